@@ -126,9 +126,9 @@ def test_old_versions_of_librdkafka_get_in() -> None:
 
 
 def test_a_login_is_for_the_name_that_is_proven() -> None:
-    with pytest.raises(SaslError, match="another name"):
+    with pytest.raises(SaslError, match="authorization identity"):
         server_of().step(b"n,a=admin,n=ann,r=cccc")
-    with pytest.raises(SaslError, match="another name"):
+    with pytest.raises(SaslError, match="authorization identity"):
         read_plain(b"admin\0ann\0pencil")
     assert read_plain(b"ann\0ann\0pencil") == read_plain(write_plain("ann", "pencil"))
 

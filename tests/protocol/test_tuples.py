@@ -92,7 +92,7 @@ def test_another_base_is_refused() -> None:
 
 
 def test_a_field_without_a_default_may_not_follow_one_with_a_default() -> None:
-    with pytest.raises(TypeError, match="stand at the end"):
+    with pytest.raises(TypeError, match="must come last"):
 
         class Wrong(NamedTuple):
             x: int = 1

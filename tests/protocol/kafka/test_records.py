@@ -182,7 +182,7 @@ def test_header_that_contradicts_itself_is_refused() -> None:
         kafka.read_record_batch_header(batch_of(section, 1, attributes=5))
     with pytest.raises(UnsupportedBatchError, match="attributes"):
         kafka.read_record_batch_header(batch_of(section, 1, attributes=128))
-    with pytest.raises(CorruptBatchError, match="behind the last record"):
+    with pytest.raises(CorruptBatchError, match="after the last record"):
         kafka.decode_record_batch(batch_of(section + b"x", 1))
 
 

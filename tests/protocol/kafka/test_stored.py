@@ -109,7 +109,7 @@ def test_wrapped_batch_is_as_good_as_any_new_one() -> None:
     with pytest.raises(BatchTooLargeError):
         check_produced_batch(stored, len(kafka_batch()) - 1)
     transactional = kafka.wrap_record_batch(kafka_batch(flags=BatchFlags.TRANSACTIONAL))
-    with pytest.raises(UnsupportedBatchError, match="of which"):
+    with pytest.raises(UnsupportedBatchError, match="no transaction id"):
         check_produced_batch(transactional, 1 << 20)
 
 

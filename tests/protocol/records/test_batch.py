@@ -169,9 +169,9 @@ def test_batch_whose_columns_do_not_fit_is_refused(columns: Any) -> None:
 
 
 def test_batch_whose_offsets_end_elsewhere_is_refused() -> None:
-    with pytest.raises(CorruptBatchError, match="end elsewhere"):
+    with pytest.raises(CorruptBatchError, match="last offset does not match"):
         decode_columns(forge([VALUES, None, None, None, None], last_offset_delta=5))
-    with pytest.raises(CorruptBatchError, match="end elsewhere"):
+    with pytest.raises(CorruptBatchError, match="last offset does not match"):
         decode_columns(forge([VALUES, VALUES, None, None, None], last_offset_delta=5))
 
 
@@ -235,7 +235,7 @@ def test_batch_of_a_producer_is_exactly_one_data_batch() -> None:
         check_produced_batch(
             encode_batch([b"a"], base_timestamp_ms=0, flags=BatchFlags.CONTROL), 1000
         )
-    with pytest.raises(UnsupportedBatchError, match="of which"):
+    with pytest.raises(UnsupportedBatchError, match="no transaction id"):
         check_produced_batch(
             encode_batch([b"a"], base_timestamp_ms=0, flags=BatchFlags.TRANSACTIONAL), 1000
         )
@@ -317,7 +317,7 @@ def test_a_batch_is_the_same_without_the_check_of_types_and_keeps_the_other_chec
     values, keys = [b"a", None], [None, b"k"]
     rest: dict[str, Any] = {"base_timestamp_ms": 5, "flat_headers": [["h", b"1"], None]}
     assert encode_batch(values, keys, verify=False, **rest) == encode_batch(values, keys, **rest)
-    with pytest.raises(InvalidRecordError, match="a column of 1 entries"):
+    with pytest.raises(InvalidRecordError, match="a column has 1 entries"):
         encode_batch(values, keys[:1], verify=False, **rest)
     with pytest.raises(InvalidRecordError, match="timestamp deltas"):
         encode_batch(values, timestamp_deltas=[0, 2**63 - 1], verify=False, **rest)

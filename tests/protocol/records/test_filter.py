@@ -84,7 +84,7 @@ def test_what_is_left_is_as_it_was_however_the_rest_went(codec: Codec) -> None:
 def test_a_thinned_batch_is_neither_produced_nor_taken_for_a_lone_record() -> None:
     batch = encode_batch([b"a", b"b"], [b"k", b"l"], base_timestamp_ms=0)
     thin = thin_batch(decode_columns(batch), [False, True])
-    with pytest.raises(UnsupportedBatchError, match="thinned"):
+    with pytest.raises(UnsupportedBatchError, match="compacted batch"):
         check_produced_batch(thin, 1_000)
     assert read_lone_record(thin) is None
 
@@ -95,5 +95,5 @@ def test_no_record_lies_outside_of_a_thinned_batch() -> None:
     batch = encode_batch([b"a", b"b"], base_timestamp_ms=0, offset_deltas=[0, 5])
     thin = bytearray(thin_batch(decode_columns(batch), [True, True]))
     thin[32:36] = (4).to_bytes(4, "big")  # the last offset delta
-    with pytest.raises(CorruptBatchError, match="offsets end elsewhere"):
+    with pytest.raises(CorruptBatchError, match="last offset does not match"):
         decode_columns(bytes(thin), verify=False)

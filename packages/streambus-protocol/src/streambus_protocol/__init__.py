@@ -1,6 +1,6 @@
 """The StreamBus wire protocol: bytes in, messages out, without I/O.
 
-Start here: ``FrameDecoder`` cuts frames out of a stream, and ``APIS`` lists the requests.
+Start here: ``FrameDecoder`` splits a stream into frames, and ``APIS`` lists the requests.
 ``decode_message`` and ``encode_message`` convert between frame bodies and the NamedTuples of
 ``_messages``. ``encode_batch`` and ``decode_columns`` convert record batches, the unit of transfer,
 storage and replication. ``docs/formats`` describes the bytes for other languages.

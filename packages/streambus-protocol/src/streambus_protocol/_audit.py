@@ -5,7 +5,7 @@ line up to that comma. The first line of each file also has ``"follows"``, the h
 that a file can be checked alone. docs/formats/audit.md has an example.
 
 An attacker who can write all lines can reseal them. So the cluster remembers the newest hash of
-each broker, and `AuditReader` is asked whether the lines lead there.
+each broker, and `AuditReader` verifies that the chain reaches that hash.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from streambus_protocol._messages.admin import AuditHead
 
 AUDIT_START = "0" * 64
-"""The hash before the first line of all."""
+"""The initial hash of the chain."""
 FORGOTTEN = "forgotten"
 """The event that names the first entry which was kept when older files were removed."""
 _SEAL = b',"hash":"'
@@ -28,7 +28,7 @@ _SEAL_BYTES = len(_SEAL) + 64 + len(b'"}')
 
 
 def seal_entry(entry: Mapping[str, Any], before: str) -> tuple[bytes, str]:
-    """Make the line of an entry; gives it, with its end, and its hash.
+    """Encode an entry; return its newline-terminated line and its hash.
 
     Args:
         entry: Names and JSON values. Control characters are escaped.
@@ -44,7 +44,7 @@ class AuditReader:
 
     Attributes:
         number: The number of the last entry.
-        seal: Its hash.
+        seal: The hash of the last entry.
         problems: Sentences about entries that are missing, changed or out of order.
     """
 
@@ -62,7 +62,7 @@ class AuditReader:
         self._heads[head.number] = head.seal
 
     def read(self, lines: bytes) -> Iterator[dict[str, Any]]:
-        """Give the entries of whole lines. A last line without an end was never written."""
+        """Yield the entries of complete lines, ignoring an unterminated last line."""
         for line in lines.splitlines(keepends=True):
             if line.endswith(b"\n"):
                 entry = self._take(line[:-1])
@@ -77,7 +77,7 @@ class AuditReader:
             if not seal.startswith(_SEAL):
                 raise ValueError("it has no seal")
         except (ValueError, KeyError, TypeError, OverflowError, RecursionError):
-            self.problems.append(f"the line after entry {self.number} is no entry")
+            self.problems.append(f"the line after entry {self.number} is not a valid entry")
             return None
         found = seal[len(_SEAL) : -2].decode("ascii", "replace")
         before = self.seal or str(entry.get("follows", ""))
@@ -103,7 +103,7 @@ class AuditReader:
         if not self.seal or number == self.number + 1:
             return
         if number <= self.number:
-            self.problems.append(f"entry {number} stands behind entry {self.number}")
+            self.problems.append(f"entry {number} is out of order after entry {self.number}")
         else:
             self.problems.append(f"entries {self.number + 1} to {number - 1} are missing")
 

@@ -43,15 +43,15 @@ def decode_columns(
     decompressed_bytes_max: int = DECOMPRESSED_BYTES_MAX,
     verify: bool = True,
 ) -> Columns:
-    """Open a batch.
+    """Decode a batch.
 
     Args:
         batch: one whole batch; bytes after it are ignored.
-        decompressed_bytes_max: the most memory that its columns may take.
+        decompressed_bytes_max: the maximum memory that its columns may take.
         verify: check the checksum; False only for bytes that were verified in this process.
 
     Raises:
-        BatchError: damaged, too large or of an unknown kind; see its subclasses.
+        BatchError: corrupt, too large or unsupported; see its subclasses.
     """
     header = check_batch(batch) if verify else read_batch_header(batch)
     if header.magic == KAFKA_MAGIC:
@@ -62,18 +62,18 @@ def decode_columns(
 
 
 def thin_batch(columns: Columns, kept: Sequence[bool]) -> bytes:
-    """Re-encode an opened batch without some of its records.
+    """Re-encode a decoded batch without some of its records.
 
-    It covers the offsets and sequence numbers of the removed records, and keeps its codec, even
-    where that makes it larger. Kafka's records become columns, unless they exceed the limits of
+    The result covers the offsets and sequence numbers of the removed records, and keeps its codec,
+    even if that makes it larger. Kafka's records become columns, unless they exceed the limits of
     columns: then they stay in Kafka's format.
 
     The result depends only on the original batch and the remaining records, not on the number of
     compaction passes, so replicas that compacted at different times are identical.
 
     Args:
-        columns: The opened batch.
-        kept: For each record whether it stays; at least one does.
+        columns: The decoded batch.
+        kept: Whether to keep each record; at least one must be kept.
     """
     header = columns.header
     deltas = columns.timestamp_deltas
@@ -119,7 +119,7 @@ def thin_batch(columns: Columns, kept: Sequence[bool]) -> bytes:
 
 
 def set_append_time(data: bytes, timestamp_ms: int) -> bytes:
-    """Give the batch with the leader's time as every record's timestamp, and a new checksum."""
+    """Return the batch with the leader's time as every record's timestamp, and a new checksum."""
     header = BatchHeader._make(HEADER.unpack_from(data))
     flags = header.flags | LOG_APPEND_TIME
     changed = header._replace(flags=flags, max_timestamp_ms=timestamp_ms)
@@ -127,9 +127,9 @@ def set_append_time(data: bytes, timestamp_ms: int) -> bytes:
 
 
 def set_settled(data: bytes) -> bytes:
-    """Give a committed batch of a transaction as a plain one, with a new checksum.
+    """Return a committed batch with its transactional flag cleared and a new checksum.
 
-    Compaction does this before the transaction's marker may go.
+    Compaction does this before it removes the transaction's marker.
     """
     header = BatchHeader._make(HEADER.unpack_from(data))
     changed = header._replace(flags=header.flags & ~TRANSACTIONAL)
@@ -137,9 +137,9 @@ def set_settled(data: bytes) -> bytes:
 
 
 def set_producer(data: bytes, producer_id: int, producer_epoch: int, base_sequence: int) -> bytes:
-    """Give the batch as another producer, epoch or sequence number's, with a new checksum.
+    """Return the batch with a new producer id, epoch, base sequence and checksum.
 
-    Cost: a copy of the batch and its checksum; the columns are not opened.
+    Cost: a copy of the batch and its checksum; the columns are not decoded.
     """
     header = BatchHeader._make(HEADER.unpack_from(data))
     changed = header._replace(
@@ -149,13 +149,13 @@ def set_producer(data: bytes, producer_id: int, producer_epoch: int, base_sequen
 
 
 def detach_batch(data: bytes | memoryview) -> bytes:
-    """Give a batch of one cluster's log as another cluster imports it, with a new checksum.
+    """Convert a batch for import into another cluster, with a new checksum.
 
     Offsets, timestamps and records stay. The producer id is removed, because it names another
     producer in the other cluster. So is the flag *transactional*: only committed records are
     imported. The leader epoch is kept as ``BatchHeader.source_epoch``.
 
-    Cost: a copy of the batch and its checksum; the columns are not opened.
+    Cost: a copy of the batch and its checksum; the columns are not decoded.
     """
     fields = list(HEADER.unpack_from(data))  # `_replace` would take longer than the checksum
     fields[6] &= ~TRANSACTIONAL

@@ -1,4 +1,4 @@
-"""The error codes of the wire, and which of them a client may try again.
+"""The protocol's error codes, and which of them are retriable.
 
 A code never changes its meaning and is never reused. ``retriable`` says that the same request may
 succeed later or at another broker without intervention. Whether it is safe to send it again is the
@@ -73,7 +73,7 @@ class ErrorCode(IntEnum):
 
     @property
     def retriable(self) -> bool:
-        """Whether the same request may succeed later, or elsewhere, as it is."""
+        """Whether the unchanged request may succeed later or on another broker."""
         return self in _RETRIABLE
 
     @property
@@ -84,7 +84,7 @@ class ErrorCode(IntEnum):
 
 _RETRIABLE = frozenset(
     {
-        ErrorCode.CORRUPT_BATCH,  # damaged on the way: the sender's copy may be whole
+        ErrorCode.CORRUPT_BATCH,  # corrupted in transit: the sender's copy may be intact
         ErrorCode.NOT_LEADER,
         ErrorCode.LEADER_NOT_AVAILABLE,
         ErrorCode.NOT_ENOUGH_REPLICAS,
@@ -105,8 +105,8 @@ _RETRIABLE = frozenset(
 
 _ADVICE: dict[ErrorCode, str] = {
     ErrorCode.NONE: "No error.",
-    ErrorCode.INTERNAL: "The broker met an error of its own; see its log.",
-    ErrorCode.MALFORMED_REQUEST: "The request could not be read; the sender errs.",
+    ErrorCode.INTERNAL: "The broker had an internal error; see its log.",
+    ErrorCode.MALFORMED_REQUEST: "The sender's request could not be decoded.",
     ErrorCode.UNSUPPORTED_VERSION: "Client and broker share no version; upgrade the older.",
     ErrorCode.UNSUPPORTED_API: "The broker does not know this request; upgrade the broker.",
     ErrorCode.FRAME_TOO_LARGE: "The frame is larger than accepted; send smaller requests.",
@@ -117,48 +117,48 @@ _ADVICE: dict[ErrorCode, str] = {
     ErrorCode.UNKNOWN_PARTITION: "The topic has no such partition; partitions count from 0.",
     ErrorCode.TOPIC_EXISTS: "A topic of this name exists already.",
     ErrorCode.INVALID_TOPIC_NAME: "Use 1 to 249 of the characters a-z A-Z 0-9 . _ - (not . or ..).",
-    ErrorCode.INVALID_PARTITIONS: "Ask for at least one partition, and never for fewer than now.",
-    ErrorCode.INVALID_REPLICATION_FACTOR: "Ask for at least 1 and at most as many as brokers.",
+    ErrorCode.INVALID_PARTITIONS: "The partition count must be at least 1, and cannot decrease.",
+    ErrorCode.INVALID_REPLICATION_FACTOR: "Use a factor between 1 and the number of brokers.",
     ErrorCode.INVALID_CONFIG: "A setting is unknown or out of its range.",
     ErrorCode.INVALID_REQUEST: "The request contradicts itself.",
-    ErrorCode.OFFSET_OUT_OF_RANGE: "The offset is before the first or after the last one kept.",
+    ErrorCode.OFFSET_OUT_OF_RANGE: "The offset is outside the range that the log retains.",
     ErrorCode.NOT_LEADER: "Another broker leads this partition; refresh the metadata.",
     ErrorCode.LEADER_NOT_AVAILABLE: "The partition has no leader at the moment; try again.",
     ErrorCode.NOT_ENOUGH_REPLICAS: "Fewer in-sync replicas than min_insync_replicas; try again.",
     ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND: "Written, but by too few replicas; try again.",
-    ErrorCode.FENCED_LEADER_EPOCH: "The leader epoch is an old one; refresh the metadata.",
+    ErrorCode.FENCED_LEADER_EPOCH: "The leader epoch is stale; refresh the metadata.",
     ErrorCode.UNKNOWN_LEADER_EPOCH: "The leader epoch is newer than the broker's; try again.",
-    ErrorCode.REQUEST_TIMED_OUT: "The time given with the request ran out.",
-    ErrorCode.STORAGE_FULL: "The broker's disk is full; make room, writing resumes by itself.",
+    ErrorCode.REQUEST_TIMED_OUT: "The request's timeout expired.",
+    ErrorCode.STORAGE_FULL: "The broker's disk is full; writes resume once space is freed.",
     ErrorCode.STORAGE_FAILED: "The broker's log stopped after a disk error; see its log.",
     ErrorCode.BROKER_SHUTTING_DOWN: "The broker is shutting down; try again.",
     ErrorCode.TOO_BUSY: "The broker is over a limit; try again after a pause.",
     ErrorCode.NOT_CONTROLLER: "Another broker is the controller; refresh the metadata.",
     ErrorCode.WRONG_CLUSTER: "This broker belongs to another cluster; check the address.",
-    ErrorCode.TOO_MANY_CONNECTIONS: "The broker has as many connections as it allows; try later.",
-    ErrorCode.UNKNOWN_PRODUCER_ID: "The producer id is not known here (any more); take a new one.",
+    ErrorCode.TOO_MANY_CONNECTIONS: "The broker has reached its connection limit; try later.",
+    ErrorCode.UNKNOWN_PRODUCER_ID: "The producer id is unknown or has expired; request a new one.",
     ErrorCode.OUT_OF_ORDER_SEQUENCE: "A batch before this one is missing; nothing was appended.",
     ErrorCode.INVALID_PRODUCER_EPOCH: "A newer producer has taken over this producer id.",
-    ErrorCode.STALE_BROKER_EPOCH: "The broker's registration is over; it has to register again.",
-    ErrorCode.STALE_PARTITION_EPOCH: "The partition has changed meanwhile; look again.",
-    ErrorCode.DUPLICATE_BROKER: "Another broker has this node id; give each its own.",
+    ErrorCode.STALE_BROKER_EPOCH: "The broker's registration has ended; it must register again.",
+    ErrorCode.STALE_PARTITION_EPOCH: "The partition epoch is stale; refresh the metadata.",
+    ErrorCode.DUPLICATE_BROKER: "Another broker has this node id; ids must be unique.",
     ErrorCode.UNKNOWN_BROKER: "There is no broker of this id; see the list of members.",
     ErrorCode.NO_REASSIGNMENT: "No reassignment of this partition is under way.",
-    ErrorCode.OFFSET_NOT_AVAILABLE: "This broker does not know the log so far yet; try again.",
+    ErrorCode.OFFSET_NOT_AVAILABLE: "The offset is not available on this broker yet; try again.",
     ErrorCode.DUPLICATE_SEQUENCE: "The batch is in the log already, its offset is not known.",
-    ErrorCode.MISSING_KEY: "A compacted topic takes only records with a key; give each one.",
+    ErrorCode.MISSING_KEY: "A compacted topic requires a key on every record.",
     ErrorCode.UNKNOWN_SCHEMA: "The topic takes only records that name one of its schemas.",
-    ErrorCode.NOT_AUTHENTICATED: "The broker does not know the caller; log in.",
-    ErrorCode.NOT_ALLOWED: "The caller may not do this; ask an administrator.",
+    ErrorCode.NOT_AUTHENTICATED: "The client is not authenticated; log in.",
+    ErrorCode.NOT_ALLOWED: "Permission denied; ask an administrator.",
     ErrorCode.NO_QUORUM: "No majority of the voters can be reached; try again.",
     ErrorCode.UNKNOWN_GROUP: "There is no such group; see `streambus group list`.",
-    ErrorCode.UNKNOWN_MEMBER: "The member was silent for too long, or has left; join again.",
-    ErrorCode.DUPLICATE_MEMBER: "A living member of the group has this name; give each its own.",
-    ErrorCode.CLAIM_LOST: "Another member reads this partition by now; its offset stays.",
+    ErrorCode.UNKNOWN_MEMBER: "The member's session expired, or it left the group; rejoin.",
+    ErrorCode.DUPLICATE_MEMBER: "A live member of the group has this name; names must be unique.",
+    ErrorCode.CLAIM_LOST: "Another member now owns this partition; the offset is unchanged.",
     ErrorCode.GROUP_NOT_EMPTY: "The group has members; stop them first.",
     ErrorCode.TRANSACTION_ENDED: "The transaction was aborted or has ended; begin another.",
     ErrorCode.TOPIC_IS_IMPORTING: "The topic takes imported records only; end its import first.",
     ErrorCode.TOPIC_NOT_IMPORTING: "The topic takes no imported records; set importing to true.",
-    ErrorCode.IMPORT_CONFLICT: "The log ends elsewhere, or holds other records; ask where it is.",
+    ErrorCode.IMPORT_CONFLICT: "The log's end offset or records differ; query its end offset.",
     ErrorCode.UNKNOWN_LINK: "There is no such link; see `streambus link list`.",
 }

@@ -1,7 +1,7 @@
 """`NamedTuple`, declared and used as `typing.NamedTuple` is, and quick to import.
 
 The standard class compiles a constructor for each class, and the annotation of each field. For
-the messages and records of a broker that took a fifth of its start. This one compiles one
+the messages and records of a broker that took a fifth of the start-up time. This one compiles one
 constructor for each number of fields, and renames its parameters. Type checkers see the standard
 class, and a test holds both to the same behaviour.
 """
@@ -18,7 +18,7 @@ __all__ = ["NamedTuple"]
 
 @cache
 def _template(count: int) -> Any:
-    """A standard named tuple with so many fields; it lends its constructor and its getters."""
+    """A standard named tuple with ``count`` fields, whose constructor and getters are reused."""
     return namedtuple("Template", [f"field{index}" for index in range(count)])
 
 
@@ -68,7 +68,7 @@ class _Declaring(type):
         fields = tuple(made.__annotations__)
         defaults = {field: body[field] for field in fields if field in body}
         if tuple(defaults) != fields[len(fields) - len(defaults) :]:
-            raise TypeError(f"{name}: fields with a default stand at the end")
+            raise TypeError(f"{name}: fields with a default must come last")
         lent = vars(_template(len(fields)))
         for field, getter in zip(fields, lent["_fields"], strict=True):
             setattr(made, field, lent[getter])

@@ -1,8 +1,8 @@
-"""Every error that this package raises, below one root.
+"""The exceptions of this package, which share one base class.
 
-The place where an error is raised shows which side erred. A broker answers an undecodable request
-with ``error.code``, and continues. A client closes the connection after an undecodable response,
-because it cannot interpret the following bytes.
+The place where an error is raised shows which side is at fault. A broker answers an undecodable
+request with ``error.code``, and continues. A client closes the connection after an undecodable
+response, because it cannot interpret the following bytes.
 """
 
 from __future__ import annotations
@@ -14,21 +14,21 @@ from streambus_protocol._error_code import ErrorCode
 
 
 class ProtocolError(Exception):
-    """The root: bytes or values that the protocol does not allow.
+    """The base class: bytes or values violate the protocol.
 
     Attributes:
-        code: the error code that a broker answers with.
+        code: the error code that a broker responds with.
     """
 
     code: ErrorCode = ErrorCode.MALFORMED_REQUEST
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Cross from one process to another whole: by the message and the facts."""
+        """Pickle the error with its message and attributes."""
         return copyreg.__newobj__, (type(self), *self.args), self.__dict__  # type: ignore[attr-defined]  # its stubs miss it
 
     @property
     def retriable(self) -> bool:
-        """Whether sending the same again may succeed."""
+        """Whether a retry may succeed."""
         return self.code.retriable
 
 
@@ -56,7 +56,7 @@ class FrameTooLargeError(ProtocolError):
 
 
 class MalformedMessageError(ProtocolError):
-    """A body is not what its type and version declare.
+    """A body does not match its declared type and version.
 
     Attributes:
         message_type: the name of the message.
@@ -90,13 +90,13 @@ class UnsupportedVersionError(ProtocolError):
 
 
 class BatchError(ProtocolError):
-    """The root of errors in record batches."""
+    """The base class of errors in record batches."""
 
     code = ErrorCode.CORRUPT_BATCH
 
 
 class CorruptBatchError(BatchError):
-    """A batch is cut short, has a wrong checksum, or columns that do not fit its header."""
+    """A batch is truncated, fails its checksum, or has columns that do not match its header."""
 
 
 class UnsupportedBatchError(BatchError):
@@ -132,6 +132,6 @@ class BatchTooLargeError(BatchError):
 
 
 class InvalidRecordError(ProtocolError):
-    """A record that a caller wants to encode is not one; nothing was encoded."""
+    """A record to be encoded is invalid; nothing was encoded."""
 
     code = ErrorCode.INVALID_REQUEST

@@ -1,10 +1,10 @@
-"""The ``streambus`` command: finds the sub-command, loads that alone, and turns errors into exits.
+"""The ``streambus`` command: loads only the requested subcommand, and maps errors to exit codes.
 
-Help of the command as a whole is printed from a table, without importing typer or any sub-command:
-it has to be there at once. Other distributions add sub-commands through the entry-point group
-``streambus.commands``; each entry names a ``typer.Typer``, or a function to be made a command of. A
-function named ``run_arguments`` is called with the raw arguments and returns the exit code. That
-lets a command start without loading typer.
+For speed, the top-level help is printed from a table, without importing typer or any subcommand.
+Other distributions add subcommands through the entry-point group ``streambus.commands``; each entry
+names a ``typer.Typer``, or a function to wrap as a command. A function named ``run_arguments`` is
+called with the raw arguments and returns the exit code. That lets a command start without loading
+typer.
 """
 
 from __future__ import annotations
@@ -38,8 +38,8 @@ Commands:
 
 _TAIL = """
 Options:
-  -b, --brokers HOST:PORT,...  Servers to begin with. Also STREAMBUS_BROKERS. [127.0.0.1:9092]
-  --version                    The version.
+  -b, --brokers HOST:PORT,...  Bootstrap brokers. Also STREAMBUS_BROKERS. [127.0.0.1:9092]
+  --version                    Show the version.
   -h, --help                   Show this help; see also `streambus COMMAND --help`.
 
 Exit codes: 0 ok, 1 failed, 2 usage, 3 unreachable or timed out, 4 not allowed, 5 not found,
@@ -50,7 +50,8 @@ _OBJECTS_BETWEEN_COLLECTIONS = 50_000
 
 def main(arguments: Sequence[str] | None = None) -> None:
     """Run the command line and exit with its code."""
-    # Imports make no garbage. Collecting during them and at the exit took a fifth of a command.
+    # Imports create no garbage, yet collections during imports and at exit took 20% of the run
+    # time.
     gc.set_threshold(_OBJECTS_BETWEEN_COLLECTIONS)
     code = run(list(sys.argv[1:] if arguments is None else arguments))
     gc.freeze()
@@ -60,8 +61,8 @@ def main(arguments: Sequence[str] | None = None) -> None:
 def run(arguments: list[str]) -> int:
     """Run the command line; returns the exit code.
 
-    A reader of our output that goes away ends a command quietly. A disk that is full, a file that
-    is not there and the like end it with one line.
+    A broken pipe ends the command silently. Other OS errors, such as a full disk or a missing file,
+    print a one-line message.
 
     Args:
         arguments: without the program's name.
@@ -77,7 +78,7 @@ def run(arguments: list[str]) -> int:
         return 130
     except OSError as error:
         return _failed_on(error)
-    except SystemExit as stop:  # also typer's answer to a reader that went away
+    except SystemExit as stop:  # typer also raises this on a broken pipe
         if isinstance(stop.__context__, BrokenPipeError):
             return _failed_on(stop.__context__)
         if not isinstance(stop.code, int):
@@ -97,7 +98,7 @@ def _failed_on(error: OSError) -> int:
         forget_output()
         if isinstance(error, BrokenPipeError):
             return 0
-        if error.errno != errno.EBADF:  # whose text names the stream
+        if error.errno != errno.EBADF:  # the EBADF message already names the stream
             reason = f"standard output: {reason}"
     sys.stderr.write(f"streambus: {reason}\n")
     return 5 if isinstance(error, FileNotFoundError) else 4 if error.errno == errno.EACCES else 1

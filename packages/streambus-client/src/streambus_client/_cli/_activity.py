@@ -1,6 +1,6 @@
 """Reports a command's activity on standard error, once it takes longer than a second.
 
-Clients report their own waits: see ``_Saying`` in ``_running``.
+Clients report their own waits: see ``_StderrHandler`` in ``_running``.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from streambus_client._cli._running import say
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-_PATIENCE_S = 1.0
-_AGAIN_S = 10.0
+_FIRST_REPORT_S = 1.0
+_REPORT_INTERVAL_S = 10.0
 
 
 @contextmanager
@@ -28,10 +28,10 @@ def told(what: str) -> Iterator[None]:
     ended = threading.Event()
 
     def tell() -> None:
-        pause_s = _PATIENCE_S
+        pause_s = _FIRST_REPORT_S
         while not ended.wait(pause_s):
             say(what)
-            pause_s = _AGAIN_S
+            pause_s = _REPORT_INTERVAL_S
 
     threading.Thread(target=tell, name="streambus-waiting", daemon=True).start()
     try:

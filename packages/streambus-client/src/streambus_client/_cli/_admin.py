@@ -7,7 +7,7 @@ from streambus_client._cli._profile import profile
 
 
 def admin_of(brokers: str, timeout_s: float) -> Admin:
-    """Connect a command to its cluster; to be closed."""
+    """Create a command's admin client, which the caller must close."""
     return Admin(
         brokers,
         request_timeout_ms=timeout_s * 1000,

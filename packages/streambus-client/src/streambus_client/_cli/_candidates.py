@@ -1,7 +1,7 @@
-"""Candidates for tab completion: the answer to ``streambus --complete LINE``.
+"""Candidates for tab completion: the output of ``streambus --complete LINE``.
 
 Commands and options come from what `--help` knows, names of topics and groups from the cluster, if
-it answers within a second. Typer is only loaded where a sub-command is being completed.
+it responds within a second. Typer is loaded only if a subcommand is being completed.
 """
 
 from __future__ import annotations
@@ -30,17 +30,17 @@ _NAMES_S = 1.0
 _FLAG = re.compile(r"^ +(?:-\w, )?(--[\w-]+)", re.MULTILINE)
 
 Candidate = tuple[str, str]
-"""A word, and what it means."""
+"""A completion and its help text."""
 
 
 def print_candidates(line: str) -> None:
-    """Write the words that may stand at the end of a command line, each with a tab and its help."""
+    """Print each completion of a command line, followed by a tab and its help text."""
     for word, text in candidates(line):
         sys.stdout.write(f"{word}\t{text}\n")
 
 
 def candidates(line: str) -> list[Candidate]:
-    """The words that may stand at the end of a command line.
+    """Return the completions for the last word of a command line.
 
     Args:
         line: from the program's name up to the cursor.
@@ -56,7 +56,7 @@ def candidates(line: str) -> list[Candidate]:
 
 
 def _words(line: str) -> list[str]:
-    """Cut a line as a shell does; the last word may be empty, or within an open quote."""
+    """Split a line as a shell does; the last word may be empty, or within an open quote."""
     for closing in ("", '"', "'"):
         with contextlib.suppress(ValueError):
             words = shlex.split(line + closing)
@@ -69,8 +69,8 @@ def _commands() -> Iterable[Candidate]:
         yield name, text
     for name in elsewhere():
         yield name, KNOWN_ELSEWHERE.get(name, "")
-    yield "--brokers", "Servers to begin with."
-    yield "--version", "The version."
+    yield "--brokers", "Bootstrap brokers."
+    yield "--version", "Show the version."
     yield "--help", "List the commands."
 
 
@@ -141,7 +141,7 @@ def _names(kind: str) -> Iterable[Candidate]:
 
 
 def _flags_of(target: str) -> Iterable[Candidate]:
-    """The options of a command that typer does not know, out of its help."""
+    """Extract the options of a non-typer command from its help text."""
     from importlib import import_module
 
     module_name, _, attribute = target.partition(":")

@@ -21,10 +21,11 @@ def health(
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: TimeoutS = 10.0,
 ) -> None:
-    """Can I write, read, and lose a broker?
+    """Check availability and fault tolerance.
 
-    Exits with code 8 if there is a problem, and describes it with its remedy on standard error.
-    Warnings, such as a lack of redundancy, do not change the exit code.
+    Reports whether the cluster can serve writes and reads, and survive the loss of a broker. Exits
+    with code 8 if there is a problem, and describes it with its remedy on standard error. Warnings,
+    such as a lack of redundancy, do not change the exit code.
     """
     with admin_of(brokers, timeout_s) as admin:
         found = admin.cluster_health()
@@ -63,7 +64,7 @@ def health(
 def check(
     topic: Annotated[
         list[str] | None,
-        typer.Option("--topic", "-t", metavar="TOPIC", help="Only this; repeatable."),
+        typer.Option("--topic", "-t", metavar="TOPIC", help="Check only this topic; repeatable."),
     ] = None,
     quick: Annotated[
         bool, typer.Option("--quick", help="Do not compare the replicas' records.")
@@ -72,7 +73,7 @@ def check(
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: TimeoutS = 600.0,
 ) -> None:
-    """List troubled partitions, compare replicas.
+    """Check partitions and compare replicas.
 
     Reports what `cluster health` does, then compares the committed records of all replicas byte by
     byte. Exits with code 8 if there is a problem, or if replicas differ.

@@ -1,4 +1,4 @@
-"""How replicas that are being copied are shown, by each command that shows them."""
+"""Formats the progress of replica copies for the commands that show it."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 def copy_rows(copies: Iterable[ReplicaCopy]) -> list[dict[str, Any]]:
-    """Copies for people."""
+    """Format replica copies as table rows."""
     return [
         {
             "partition": str(each.partition), "broker": each.node_id, "from": each.leader,
@@ -27,7 +27,7 @@ def copy_rows(copies: Iterable[ReplicaCopy]) -> list[dict[str, Any]]:
 
 
 def copy_facts(copies: Iterable[ReplicaCopy]) -> list[dict[str, Any]]:
-    """Copies for programs."""
+    """Format replica copies as JSON objects."""
     return [{**asdict(each), "seconds_left": each.seconds_left} for each in copies]
 
 

@@ -1,4 +1,4 @@
-"""Keys and values that name a schema, as JSON: the cluster's registry decodes them."""
+"""Decodes schema-encoded keys and values to JSON through the cluster's schema registry."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _HEAD_BYTES = 5
 """The magic byte and the id."""
 _UNKNOWN = "the registry has no such schema, or you may not read it"
 _PIECE_BYTES = 1024 * 1024
-"""So much is decoded with one request, or a single value that is larger."""
+"""The size limit of one decode request; a larger value is sent alone."""
 _PIECE_COUNT = 1_000
 
 
@@ -48,7 +48,7 @@ def _pieces(payloads: Sequence[bytes | None]) -> Iterator[list[bytes | None]]:
 
 
 def _decode(piece: list[bytes | None], admin: Admin, told: set[str]) -> list[bytes | None]:
-    """Decode one piece; each problem is told once."""
+    """Decode one piece; each problem is reported once."""
     if not any(each is not None and each.startswith(_MARK) for each in piece):
         return piece
     records = [
@@ -59,7 +59,7 @@ def _decode(piece: list[bytes | None], admin: Admin, told: set[str]) -> list[byt
     found = list(piece)
     for place, answer in enumerate(answers):
         schema_id = int.from_bytes((piece[place] or b"")[1:_HEAD_BYTES], "big")
-        if records[place] is None or not schema_id:  # a small number in 8 bytes begins so, too
+        if records[place] is None or not schema_id:  # may be a small 8-byte integer
             continue
         problem = _UNKNOWN if answer is None else answer["problem"]
         if not problem:

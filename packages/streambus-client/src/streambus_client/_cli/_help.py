@@ -1,7 +1,7 @@
-"""Help and usage errors of every sub-command in one form, whichever package adds it.
+"""Uniform help and usage errors for the subcommands of all packages.
 
-typer and the click below it change their own form from version to version. `styled` therefore has a
-command describe itself here, from what all versions know of it: names, metavars and help texts.
+The output of typer and click varies between versions. `styled` therefore renders help here, from
+the attributes that all versions provide: names, metavars and help texts.
 """
 
 from __future__ import annotations
@@ -40,8 +40,8 @@ ELSEWHERE = {
 
 _REWORDED = (
     ("Value error, ", ""),
-    (r"Input should be a valid integer.*", "it is no whole number"),
-    (r"Input should be a valid number.*", "it is no number"),
+    (r"Input should be a valid integer.*", "expected an integer"),
+    (r"Input should be a valid number.*", "expected a number"),
     (r"Input should be", "it has to be"),
     (r"'(-[\w-]+)'", r"\1"),
     (r"(--[\w-]+) / -\w\b|-\w / (--[\w-]+)", r"\1\2"),
@@ -50,7 +50,7 @@ _REWORDED = (
 
 
 class _HelpContext(typer.Context):
-    """Has the command describe itself by this module."""
+    """A context that renders help with `help_of`."""
 
     def get_help(self) -> str:
         """Write what ``--help`` prints."""
@@ -58,7 +58,7 @@ class _HelpContext(typer.Context):
 
 
 def styled(command: Any) -> Any:
-    """Give a command, and all below it, ``-h`` and help of this form. Returns the command."""
+    """Add ``-h`` and this help format to a command and its subcommands; return the command."""
     command.context_class = _HelpContext
     command.context_settings["help_option_names"] = ["-h", "--help"]
     for below in subcommands(command).values():
@@ -131,7 +131,7 @@ def usage_problem(error: Any) -> str:
 def suggestion(name: str, known: Iterable[str]) -> str:
     """Suggest a known name for an unknown one; empty if none is similar."""
     if name in ELSEWHERE:
-        return f", here it is {ELSEWHERE[name]}"
+        return f", use {ELSEWHERE[name]}"
     close = difflib.get_close_matches(name, list(known), 1)
     return f", did you mean {close[0]}?" if close else ""
 

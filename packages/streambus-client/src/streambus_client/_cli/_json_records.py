@@ -44,7 +44,7 @@ def record_as_json(record: Record) -> str:
 
 
 def from_json(line: bytes) -> ReadRecord:
-    """Read what ``record_as_json`` wrote. Topic and offset are of the place where it was.
+    """Parse the output of ``record_as_json``, ignoring the original topic and offset.
 
     Raises:
         ValueError: the line is not a valid record; the message gives the reason.
@@ -137,4 +137,4 @@ def _number(name: str, thing: dict[str, Any]) -> int | None:
     number = thing.get(name)
     if number is None or type(number) is int:
         return number
-    raise ValueError(f"has a {name} that is no whole number")
+    raise ValueError(f"has a {name} that is not an integer")

@@ -20,14 +20,14 @@ if TYPE_CHECKING:
 
 NO_NEWLINE = "streambus-no-newline"
 LINE_BYTES_MAX = 16 * 1024 * 1024
-"""No request of a producer is larger, so no topic takes a longer line."""
+"""The maximum size of a produce request, and therefore of a line."""
 
 
 class Lines(NamedTuple):
     """Whole lines of the input.
 
     Attributes:
-        numbers: for each the number of the line in which it begins, from 1.
+        numbers: the line number at which each entry starts, from 1.
         texts: the lines, without their delimiters.
         too_long: numbers of lines that were left out, because no topic would take them.
     """
@@ -38,7 +38,7 @@ class Lines(NamedTuple):
 
 
 class LineSplitter:
-    """Chunks of input in, whole lines out.
+    """Splits chunks of input into complete lines.
 
     Args:
         delimiter: the bytes that end a line; at least one byte.
@@ -53,7 +53,7 @@ class LineSplitter:
         self._skipping = False  # the rest is the end of a line that is too long
 
     def feed(self, chunk: bytes) -> Lines:
-        """Take the next bytes and give the lines that are now whole."""
+        """Consume a chunk, and return the lines that it completes."""
         if self._delimiter not in self._edge + chunk:
             self._keep(chunk)
             return Lines((), [])
@@ -84,7 +84,7 @@ class LineSplitter:
         self._rest.append(part)
         self._rest_bytes += len(part)
         self._skipping = self._skipping or self._rest_bytes > LINE_BYTES_MAX
-        if self._skipping:  # only what may be the beginning of a delimiter is still of use
+        if self._skipping:  # keep only the bytes that may begin a delimiter
             self._rest, self._rest_bytes = [self._edge], 0
 
 
@@ -106,7 +106,7 @@ def split_keys(
 
 
 class LineWriter:
-    """Records in, bytes out, in the default format: each value and a delimiter.
+    """Formats records in the default format: each value followed by a delimiter.
 
     Args:
         delimiter: follows each value.
@@ -125,8 +125,8 @@ class LineWriter:
 
         Args:
             where: topic and partition.
-            values: None is no value.
-            open_ended: for each whether its delimiter is missing; empty for none.
+            values: the values; None for a null value.
+            open_ended: whether each value lacks its delimiter; empty if none does.
         """
         delimiter, null = self._delimiter, self._null
         before = b""

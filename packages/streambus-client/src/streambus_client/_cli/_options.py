@@ -23,19 +23,21 @@ Brokers: TypeAlias = Annotated[
         *("--brokers", "-b"),
         envvar=BROKERS_VARIABLE,
         metavar="HOST:PORT,...",
-        help="Servers to begin with.",
+        help="Bootstrap brokers.",
     ),
 ]
 TimeoutS: TypeAlias = Annotated[
     float,
     typer.Option(
-        "--timeout", parser=options.seconds(0.1), metavar="SECONDS", help="Give up after so long."
+        "--timeout", parser=options.seconds(0.1), metavar="SECONDS", help="Maximum time to wait."
     ),
 ]
 DryRun: TypeAlias = Annotated[
-    bool, typer.Option("--dry-run", help="Only say whether it could be done.")
+    bool, typer.Option("--dry-run", help="Validate the change without applying it.")
 ]
-Yes: TypeAlias = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask.")]
+Yes: TypeAlias = Annotated[
+    bool, typer.Option("--yes", "-y", help="Do not prompt for confirmation.")
+]
 Settings: TypeAlias = Annotated[
     list[str] | None,
     typer.Option("--config", "-c", metavar="NAME=VALUE", help="A setting; repeatable."),
@@ -43,7 +45,7 @@ Settings: TypeAlias = Annotated[
 
 
 class Output(StrEnum):
-    """How a list of things is written."""
+    """The output format."""
 
     table = "table"
     json = "json"
@@ -51,7 +53,7 @@ class Output(StrEnum):
 
 
 OutputOption: TypeAlias = Annotated[
-    Output, typer.Option("--output", "-o", metavar="table|json|jsonl", help="How to write it.")
+    Output, typer.Option("--output", "-o", metavar="table|json|jsonl", help="Output format.")
 ]
 
 _ESCAPES = {"n": b"\n", "t": b"\t", "r": b"\r", "0": b"\0", "\\": b"\\"}
@@ -104,7 +106,7 @@ def time_of(text: str, option: str) -> Timestamp:
     """Read the time that an option gives.
 
     Raises:
-        typer.BadParameter: it is none.
+        typer.BadParameter: the text is not a valid time.
     """
     return Timestamp(options.time_ms(text, option))
 
@@ -113,7 +115,7 @@ def place_of(text: str, option: str) -> Place:
     """Read the position that an option gives: start, end, an offset, -N, or @ and a time.
 
     Raises:
-        typer.BadParameter: it is none of them.
+        typer.BadParameter: the text is not a valid position.
     """
     if text.startswith("@"):
         return time_of(text[1:], option)
@@ -124,10 +126,10 @@ def place_of(text: str, option: str) -> Place:
 
 
 def confirm(question: str, *, yes: bool) -> None:
-    """Ask before something is destroyed.
+    """Prompt for confirmation of a destructive action.
 
     Raises:
-        typer.BadParameter: nobody is there to be asked, and ``--yes`` was not given.
+        typer.BadParameter: stdin is not a terminal, and ``--yes`` was not given.
         typer.Exit: the answer was no (exit code 1).
     """
     if yes:
@@ -135,6 +137,8 @@ def confirm(question: str, *, yes: bool) -> None:
     import sys
 
     if not sys.stdin.isatty():
-        raise typer.BadParameter("nobody is here to be asked; give --yes", param_hint="--yes")
+        raise typer.BadParameter(
+            "cannot prompt: stdin is not a terminal; pass --yes", param_hint="--yes"
+        )
     if not typer.confirm(question, err=True):
         raise typer.Exit(1)

@@ -1,4 +1,4 @@
-"""Data on standard output: a table for people, JSON for programs."""
+"""Writes results to stdout as a table or as JSON."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _MEANT_BY_NONE = {
 
 
 def write_rows(rows: Sequence[Mapping[str, Any]], output: Output) -> None:
-    """Write a list of like things.
+    """Write rows as a table or as JSON.
 
     Args:
         rows: each with the same names, in the order of the columns.
@@ -38,7 +38,7 @@ def write_rows(rows: Sequence[Mapping[str, Any]], output: Output) -> None:
 
 
 def write_one(thing: Mapping[str, Any], output: Output) -> None:
-    """Write one thing: names and values."""
+    """Write the fields of a single object."""
     if output is Output.json:
         sys.stdout.write(json.dumps(thing, indent=2) + "\n")
     elif output is Output.jsonl:
@@ -50,7 +50,7 @@ def write_one(thing: Mapping[str, Any], output: Output) -> None:
 
 
 def cell(value: Any) -> str:
-    """Write a value for people."""
+    """Write a value for display."""
     if value is None:
         return "-"
     if isinstance(value, bool):
@@ -61,7 +61,7 @@ def cell(value: Any) -> str:
 
 
 def without_empty(rows: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
-    """Leave out the columns that say nothing of any row: for people, and for narrow terminals."""
+    """Omit columns that are None in every row, to fit narrow terminals."""
     return [
         {name: value for name, value in row.items() if any(one[name] is not None for one in rows)}
         for row in rows
@@ -77,13 +77,13 @@ def typed(value: str) -> str | int | bool:
 
 
 def explained(key: str, value: str) -> str:
-    """Format a setting's value for people, with the meaning of -1 beside it."""
+    """Format a setting's value for display, with the meaning of -1 beside it."""
     meaning = _MEANT_BY_NONE.get(key)
     return value if value != "-1" or meaning is None else f"-1 ({meaning})"
 
 
 def sized(size_bytes: int) -> str:
-    """Write a number of bytes for people."""
+    """Write a number of bytes for display."""
     size = float(size_bytes)
     for unit in ("B", "KiB", "MiB", "GiB"):
         if abs(size) < 1024:
@@ -93,7 +93,7 @@ def sized(size_bytes: int) -> str:
 
 
 def lasting(seconds: float | None) -> str:
-    """Write a duration for people; None means unknown."""
+    """Write a duration for display; None means unknown."""
     if seconds is None:
         return "unknown"
     whole = round(seconds)
@@ -103,7 +103,7 @@ def lasting(seconds: float | None) -> str:
 
 
 def table_lines(rows: Sequence[Mapping[str, Any]], columns: int | None) -> list[str]:
-    """Lay out rows for people: the first line has the names.
+    """Lay out rows for display: the first line has the names.
 
     Args:
         rows: at least one; each with the same names.

@@ -1,4 +1,4 @@
-"""Where to begin and where to stop, as people write it. Pure.
+"""Parses start and stop positions. Pure.
 
 ``streambus_client.inputs.times`` lists the forms of a time.
 """
@@ -19,7 +19,7 @@ _OFFSET_DIGITS_MAX = 30
 
 
 class Last(NamedTuple):
-    """A place to start: so many records before the end of each partition."""
+    """A start position: a number of records before the end of each partition."""
 
     records: int
 
@@ -29,14 +29,14 @@ Place = str | int | Timestamp | Last
 
 
 def parse_place(text: str, now: dt.datetime) -> Place:
-    """Read where to begin.
+    """Parse a start position.
 
     Args:
         text: ``start``, ``end``, an offset, ``-N`` for the last N records, or ``@`` and a time.
-        now: the time at which spans end, with its zone.
+        now: the timezone-aware reference for relative times.
 
     Raises:
-        ValueError: the text is not a place; the message lists the valid forms.
+        ValueError: the text is not a position; the message lists the valid forms.
     """
     text = text.strip()
     if text.lower() in EARLIEST:
@@ -57,7 +57,7 @@ def parse_time(text: str, now: dt.datetime) -> Timestamp:
     Args:
         text: such as ``-5m``, ``14:30``, ``2026-12-17T14:30Z``, or a number since 1970. A time
             without a zone is local time.
-        now: the time at which spans end, with its zone.
+        now: the timezone-aware reference for relative times.
 
     Raises:
         InputError: the text is not a time, or is ambiguous. This is a ``ValueError``.

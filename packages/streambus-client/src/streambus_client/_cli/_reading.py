@@ -20,15 +20,15 @@ if TYPE_CHECKING:
 
 _POLLED_MAX = 500
 COUNTED_MAX = 10_000
-_LOOK_S = 0.5
+_POLL_INTERVAL_S = 0.5
 """How often to check that the output still has a reader."""
 
 
 def go_back(consumer: Consumer, ends: Mapping[TopicPartition, int], count: int) -> None:
-    """Put every partition so many records before its end, or at its beginning.
+    """Seek each partition to ``count`` records before its end, or to its start if it has fewer.
 
     Offsets may have gaps, as in compacted topics, so the records are counted. Beyond
-    ``COUNTED_MAX`` that would take longer than it is worth, and offsets are taken for records.
+    ``COUNTED_MAX`` counting is too slow, and each offset is assumed to hold a record.
     """
     earliest = consumer.earliest()
     starts = {where: max(earliest.get(where, 0), end - count) for where, end in ends.items()}
@@ -61,12 +61,12 @@ def tail_first(
     count: int,
     rest: Iterable[RecordColumns],
 ) -> Iterator[RecordColumns]:
-    """The last records of all partitions together, by time; then the rest.
+    """Yield the last records across all partitions in timestamp order, and then ``rest``.
 
     Args:
         consumer: every partition is at most ``count`` records before its end.
         ends: for each partition the offset at which its last record ends.
-        count: how many.
+        count: the number of records.
         rest: the consumer's later records.
     """
     kept: list[tuple[int, str, int, int, Record]] = []
@@ -88,12 +88,12 @@ def as_member(
     """Read records as a member of a group. A record is done when the next ones are asked for.
 
     Args:
-        consumer: of a group.
-        count: how many records at most; None is without limit.
-        exit_at_end: end where all partitions that it has are read.
+        consumer: a member of a group.
+        count: how many records at most; None means no limit.
+        exit_at_end: stop at the end of all assigned partitions.
     """
     while count is None or count > 0:
-        records = consumer.poll(min(_POLLED_MAX, count or _POLLED_MAX), _LOOK_S)
+        records = consumer.poll(min(_POLLED_MAX, count or _POLLED_MAX), _POLL_INTERVAL_S)
         yield from in_columns(records)
         if count is not None:
             count -= len(records)
@@ -109,7 +109,7 @@ def _all_read(consumer: Consumer) -> bool:
 
 
 def in_columns(records: Iterable[Record]) -> Iterator[RecordColumns]:
-    """Records as batches: neighbours of one partition share one."""
+    """Group consecutive records of the same partition into batches."""
     for (topic, partition), found in groupby(records, lambda each: (each.topic, each.partition)):
         _, _, offsets, times, keys, values, headers = zip(*found, strict=True)
         yield RecordColumns(topic, partition, offsets, times, keys, values, headers)
@@ -120,13 +120,12 @@ def batches_until(
     ends: Mapping[TopicPartition, int] | None,
     look: Callable[[], None] = lambda: None,
 ) -> Iterator[RecordColumns]:
-    """Batches until the ends are reached, the last ones cut to size.
+    """Yield batches up to the end offsets, truncating each partition's last batch.
 
-    Ends as well where nobody reads standard output any more, which would otherwise be noticed with
-    the next record alone.
+    Also stops if the reader of stdout has exited, without waiting for the next write to fail.
 
     Args:
-        consumer: open.
+        consumer: an open consumer.
         ends: for each partition the offset at which to stop; None reads for ever.
         look: called twice a second while there is nothing to read.
 
@@ -138,14 +137,14 @@ def batches_until(
     ids = {where.topic: topic_id(where.topic) for where in left or ()}
 
     def check_same_topics() -> None:
-        """The ends of a deleted topic mean nothing in its successor."""
+        """Fail if a topic was re-created: the end offsets do not apply to the new topic."""
         for where in left or ():
             if ids[where.topic] and topic_id(where.topic) not in (b"", ids[where.topic]):
                 detail = "it was deleted before it was read to its end"
                 raise error_for(ErrorCode.UNKNOWN_TOPIC, f"topic {where.topic!r}", detail)
 
     while left is None or left:
-        for columns in consumer.batches(timeout=_LOOK_S):
+        for columns in consumer.batches(timeout=_POLL_INTERVAL_S):
             if left is None:
                 yield columns
                 continue
@@ -164,7 +163,7 @@ def batches_until(
 
 
 def first_records(batches: Iterable[RecordColumns], count: int | None) -> Iterator[RecordColumns]:
-    """Batches until there were so many records; None is without limit."""
+    """Yield batches up to a total of ``count`` records; None means no limit."""
     if count is None:
         yield from batches
         return
@@ -185,7 +184,7 @@ def _not_reached(
 
 
 def _first(columns: RecordColumns, count: int) -> Iterator[RecordColumns]:
-    """The batch, cut to so many records; nothing where none are left."""
+    """Yield the batch truncated to ``count`` records, unless that leaves it empty."""
     if count >= len(columns.offsets):
         yield columns
     elif count > 0:

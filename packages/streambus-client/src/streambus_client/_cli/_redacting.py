@@ -1,4 +1,4 @@
-"""Takes secrets and records out of text that goes to others. Pure.
+"""Redacts secrets and record data from text that will be shared. Pure.
 
 It errs on the side of redacting too much: the reader of a diagnosis can ask for more.
 """
@@ -33,7 +33,7 @@ def redact(text: str) -> str:
 
 
 def _unless_words(found: re.Match[str]) -> str:
-    """Keep a long word that people made, as a path or a metric's name; else it may be a key."""
+    """Redact a long token that looks random; keep readable ones, such as paths and metric names."""
     word = found.group()
     pieces = re.split(r"[/_.=-]", word)
     random = any(

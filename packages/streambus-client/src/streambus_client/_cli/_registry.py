@@ -27,7 +27,7 @@ BUILT_IN = {
     ),
     "schema": (
         "streambus_client._cli.commands.schema:app",
-        "Register schemas of records, check new ones, and show them.",
+        "Register, check and show record schemas.",
     ),
     "cluster": (
         "streambus_client._cli.commands.cluster:app",
@@ -35,7 +35,7 @@ BUILT_IN = {
     ),
     "link": (
         "streambus_client._cli.commands.link:app",
-        "Keep copies of another cluster's topics, and fail over to them.",
+        "Mirror another cluster's topics, and fail over to them.",
     ),
     "top": ("streambus_client._cli.commands.top:top", "Watch brokers, topics and groups."),
     "diagnose": (
@@ -44,9 +44,9 @@ BUILT_IN = {
     ),
     "grant": (
         "streambus_client._cli.commands.grant:grant",
-        "Grant rights to users, or list the grants.",
+        "Grant permissions (ACLs) to users, or list the grants.",
     ),
-    "role": ("streambus_client._cli.commands.grant:role", "Put grants together under one name."),
+    "role": ("streambus_client._cli.commands.grant:role", "Manage roles: named sets of grants."),
     "quota": ("streambus_client._cli.commands.grant:quota", "Set users' quotas on each broker."),
     "audit": ("streambus_client._cli.commands.audit:app", "Read and verify the audit log."),
     "user": ("streambus_client._cli.commands.user:app", "Manage users and their passwords."),
@@ -62,18 +62,18 @@ KNOWN_ELSEWHERE = {
     "serve": "Run a broker. (streambus-broker)",
     "backup": "Back up the cluster continuously, and verify backups. (streambus-broker)",
     "recover": "Rebuild a cluster that has lost its majority. (streambus-broker)",
-    "restore": "Bring a cluster or topics back to a moment. (streambus-broker)",
+    "restore": "Restore a cluster or topics to a point in time. (streambus-broker)",
     "security": "Manage TLS certificates. (streambus-broker)",
     "kubernetes": "Run a cluster in Kubernetes. (streambus-broker)",
-    "demo": "See a broker lose nothing, kill -9 included. (streambus-broker)",
-    "migrate": "Move from Apache Kafka. (streambus-migrate)",
-    "storage": "Look into a data directory. (streambus-storage)",
+    "demo": "Show that a broker loses no data, even on kill -9. (streambus-broker)",
+    "migrate": "Migrate from Apache Kafka. (streambus-migrate)",
+    "storage": "Inspect a data directory. (streambus-storage)",
 }
-"""Help texts for sub-commands of other distributions, so that help need not import them."""
+"""Help texts for subcommands of other distributions, so that help need not import them."""
 
 
 def elsewhere() -> dict[str, str]:
-    """The sub-commands that other distributions add: name to ``module:object``."""
+    """The subcommands that other distributions add: name to ``module:object``."""
     from importlib.metadata import entry_points
 
     return {entry.name: entry.value for entry in entry_points(group=GROUP)}

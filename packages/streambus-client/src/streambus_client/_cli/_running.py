@@ -1,4 +1,4 @@
-"""Runs one sub-command, and decides the exit code."""
+"""Runs one subcommand, and decides the exit code."""
 
 from __future__ import annotations
 
@@ -55,14 +55,14 @@ _EXITS: tuple[tuple[type[errors.ClientError], ExitCode], ...] = (
 
 
 def exit_code_for(error: errors.ClientError) -> ExitCode:
-    """The exit code that an error of the client stands for."""
+    """Map a client error to an exit code."""
     for kind, code in _EXITS:
         if isinstance(error, kind):
             return code
     return ExitCode.NOT_FOUND if error.code == ErrorCode.UNKNOWN_BROKER else ExitCode.FAILED
 
 
-class _Saying(logging.Handler):
+class _StderrHandler(logging.Handler):
     """Prints the clients' log messages about waits and changes in the cluster."""
 
     def emit(self, record: logging.LogRecord) -> None:
@@ -70,7 +70,7 @@ class _Saying(logging.Handler):
         say(record.getMessage())
 
 
-_SAYING = _Saying(logging.WARNING)
+_STDERR_HANDLER = _StderrHandler(logging.WARNING)
 
 
 def run_target(name: str, target: str, arguments: list[str]) -> int:
@@ -82,7 +82,9 @@ def run_target(name: str, target: str, arguments: list[str]) -> int:
 
     from streambus_client._cli._help import usage_problem
 
-    logging.getLogger("streambus_client").addHandler(_SAYING)  # once: it is the same each time
+    logging.getLogger("streambus_client").addHandler(
+        _STDERR_HANDLER
+    )  # adding it again has no effect
     _warn_of_unknown_variables()
     try:
         command = load_command(target)
@@ -131,7 +133,7 @@ def say(message: str) -> None:
 
 
 def load_command(target: str) -> Any:
-    """Load ``module:object``: a typer application, or a function to be made a command of."""
+    """Load ``module:object``: a typer application, or a function to wrap as a command."""
     import typer
 
     from streambus_client._cli._help import styled

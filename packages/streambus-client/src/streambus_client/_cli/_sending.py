@@ -1,4 +1,4 @@
-"""Records on their way from input to topic, and the outcome of each line."""
+"""Sends input lines as records, and tracks the outcome of each line."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ if TYPE_CHECKING:
 _Column = list[bytes | None]
 _Placed = Sequence[tuple[int | None, Sequence[int], _Column | None, _Column]]
 
-_UNDER_WAY_MAX = 10_000
+_IN_FLIGHT_MAX = 10_000
 _FAILURES_SHOWN_MAX = 10
 
 
 class BadLineError(ValueError):
-    """A line is not in the announced form, or was refused at once; nothing after it is sent."""
+    """A line is malformed or was rejected on submission; no later line is sent."""
 
 
 class _Sent(NamedTuple):
@@ -46,8 +46,8 @@ class Tally:
 
     Attributes:
         sent: records that are acknowledged.
-        failed: records that are not.
-        first_error: the first reason.
+        failed: records that failed.
+        first_error: the error of the first failure.
         said: which lines failed and why, at most ten entries.
     """
 
@@ -57,20 +57,20 @@ class Tally:
         self.first_error: ClientError | None = None
         self.said: list[str] = []
         self._limit_bytes = limit_bytes
-        self._under_way: deque[_Sent] = deque()
+        self._in_flight: deque[_Sent] = deque()
 
     def add(self, sent: _Sent) -> None:
-        """Watch records; wait if too many are in flight."""
-        self._under_way.append(sent)
-        self.reap(under_way_max=_UNDER_WAY_MAX)
+        """Track a send; wait if too many are in flight."""
+        self._in_flight.append(sent)
+        self.reap(in_flight_max=_IN_FLIGHT_MAX)
 
-    def reap(self, *, under_way_max: int) -> None:
-        """Count the finished sends; wait while more than ``under_way_max`` are in flight."""
-        while self._under_way:
-            sent = self._under_way[0]
-            if not sent.future.done() and len(self._under_way) <= under_way_max:
+    def reap(self, *, in_flight_max: int) -> None:
+        """Count the finished sends; wait while more than ``in_flight_max`` are in flight."""
+        while self._in_flight:
+            sent = self._in_flight[0]
+            if not sent.future.done() and len(self._in_flight) <= in_flight_max:
                 return
-            self._under_way.popleft()
+            self._in_flight.popleft()
             error = sent.future.exception()
             if error is None:
                 self.sent += len(sent.numbers)
@@ -97,10 +97,10 @@ class Tally:
 
 
 class Sender:
-    """Makes records of lines and hands them to the producer.
+    """Converts lines to records and submits them to the producer.
 
     Args:
-        producer: open.
+        producer: an open producer.
         topic: the target topic.
         tally: counts the outcome of every record.
         batch_bytes_max: the producer's batch limit. Records submitted together fit one batch, so
@@ -108,10 +108,10 @@ class Sender:
         key: the key of all records, or None.
         separator: the separator between key and value in a line; None for no keys.
         split: cuts a line at the separator.
-        null: whether an empty key or value is none.
+        null: whether an empty key or value is sent as null.
         headers: the headers of all records.
-        partition: all go there; None leaves it to the keys.
-        partitioner: the producer's, by name.
+        partition: the partition of all records; None uses the partitioner.
+        partitioner: the name of the producer's partitioner.
 
     Attributes:
         keyless: the number of lines that lacked the separator.
@@ -149,9 +149,9 @@ class Sender:
         """Send lines as values, or as keys and values.
 
         Args:
-            source: for messages: the file and a colon, or nothing.
-            lines: whole ones.
-            open_ended: they are the end of the input, and have no delimiter.
+            source: the file name that prefixes error messages; empty for stdin.
+            lines: the complete lines.
+            open_ended: whether the lines end the input without a delimiter.
         """
         for number in lines.too_long:
             self._too_long(source, number)

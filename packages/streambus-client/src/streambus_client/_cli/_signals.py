@@ -54,7 +54,7 @@ class Delay:
             raise self._delayed
 
     def handle(self, handler: Callable[..., Any], number: int, frame: FrameType | None) -> None:
-        """Call a signal's handler, and keep its interrupt if that has to wait."""
+        """Call a signal handler, deferring its `KeyboardInterrupt` while inside the block."""
         try:
             handler(number, frame)
         except KeyboardInterrupt as interrupt:

@@ -1,4 +1,4 @@
-"""Standard streams that are closed, full, or have nobody at their other end."""
+"""Handles standard streams that are closed, full, or broken pipes."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from typing import Any
 
 
 class _ClosedStream(io.TextIOBase):
-    """Stands for a standard stream that was closed before the program began."""
+    """Replaces a standard stream that was closed before the program started."""
 
     def __init__(self, name: str) -> None:
         self._name = name
 
     @property
     def buffer(self) -> Any:
-        """Itself: nothing can be written as bytes either."""
+        """This stream, so that binary I/O fails too."""
         return self
 
     def write(self, data: Any) -> int:
@@ -37,28 +37,29 @@ class _ClosedStream(io.TextIOBase):
         raise OSError(errno.EBADF, f"{self._name} is closed")
 
 
-class _DeafStream(io.TextIOBase):
+class _NullStream(io.TextIOBase):
     """Replaces a closed standard error: messages are dropped, and the command continues."""
 
     def write(self, text: str) -> int:
-        """Forget it."""
+        """Discard the text."""
         return len(text)
 
 
 def replace_closed() -> None:
     """Replace closed standard streams with streams that report the problem.
 
-    Their descriptors are taken, or the next socket would get them and be written to as output.
+    Their descriptors are opened on the null device. Otherwise the next socket would reuse one, and
+    receive the output.
     """
     for number, name in enumerate(("stdin", "stdout", "stderr")):
         if getattr(sys, name) is None:
             os.dup2(os.open(os.devnull, os.O_RDWR), number)
             said = "standard input" if name == "stdin" else "standard output"
-            setattr(sys, name, _DeafStream() if name == "stderr" else _ClosedStream(said))
+            setattr(sys, name, _NullStream() if name == "stderr" else _ClosedStream(said))
 
 
 def forget_output() -> None:
-    """Keep the interpreter from failing once more when it flushes standard output at its end."""
+    """Redirect stdout to the null device, so that the flush at exit does not fail again."""
     with suppress(OSError):
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 

@@ -1,4 +1,4 @@
-"""Topics by pattern: ``orders-*``. No name of a topic has a ``*``, ``?`` or ``[``."""
+"""Topic patterns such as ``orders-*``. Topic names never contain ``*``, ``?`` or ``[``."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ if TYPE_CHECKING:
 
 
 def is_pattern(name: str) -> bool:
-    """Whether a name stands for all topics like it."""
+    """Whether a name contains a wildcard."""
     return any(character in name for character in "*?[")
 
 
 def matching(patterns: Iterable[str], names: Iterable[str]) -> list[str]:
-    """Find the topics that patterns stand for. A plain name stands for itself, there or not.
+    """Expand patterns to topic names. A literal name is kept even if no such topic exists.
 
     Args:
         patterns: names and patterns.
@@ -45,7 +45,7 @@ def matching(patterns: Iterable[str], names: Iterable[str]) -> list[str]:
 
 
 def resolve(patterns: list[str], admin: Admin) -> list[str]:
-    """Find the topics that patterns stand for; asks the cluster only where there is a pattern.
+    """Expand patterns to topic names, querying the cluster only if there is a wildcard.
 
     Raises:
         TopicNotFoundError: a pattern matches nothing.

@@ -1,4 +1,4 @@
-"""Records on standard output: as values, in a format of one's own, or as JSON."""
+"""Writes records to stdout as raw values, in a custom format, or as JSON."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class ValueOutput:
 
     Args:
         delimiter: follows each value.
-        null: is written where there is no value.
+        null: is written for a null value.
     """
 
     def __init__(self, delimiter: bytes, null: bytes) -> None:
@@ -46,10 +46,10 @@ class ValueOutput:
 
 
 class FormatOutput:
-    """Each record in a format.
+    """Writes each record with a ``--format`` template.
 
     Args:
-        template: compiled.
+        template: the compiled template.
     """
 
     def __init__(self, template: Format) -> None:
@@ -65,10 +65,10 @@ class FormatOutput:
 
 
 class JsonOutput:
-    """One JSON object a line; or all of them as the elements of one array.
+    """Writes records as JSON lines or as one JSON array.
 
     Args:
-        array: whether they are elements of an array.
+        array: whether to write an array.
     """
 
     def __init__(self, *, array: bool) -> None:

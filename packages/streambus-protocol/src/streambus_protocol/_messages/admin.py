@@ -1,4 +1,4 @@
-"""The messages of operating a cluster at length: copies and their progress, plans, comparisons."""
+"""Admin messages: replicas, rebalancing, settings, security, schemas and imports."""
 
 from typing import Annotated
 
@@ -12,18 +12,18 @@ from streambus_protocol._wire.shape import Int32, Int64, Since, UInt16, UInt32
 class DescribeReplicasRequest(NamedTuple):
     """Ask a broker about the replicas of the partitions that it leads.
 
-    ``partitions``: which; None for those with a replica that is not in sync, or that is moved.
+    ``partitions``: None selects the partitions that are under-replicated or being reassigned.
     """
 
     partitions: tuple[TopicPartition, ...] | None
 
 
 class ReplicaProgress(NamedTuple):
-    """How far one replica is, as its leader knows it.
+    """A replica's progress, as seen by its leader.
 
-    ``state``: ``in_sync``, ``copying``, or ``waiting`` (it does not fetch). ``offset``: up to where
-    it has everything on disk, -1 where that is not known. ``copied_bytes`` of ``total_bytes`` are
-    there. ``bytes_per_s``: of late.
+    ``state``: ``in_sync``, ``copying``, or ``waiting`` (not fetching). ``offset``: the end of the
+    replica's durable log; -1 if unknown. ``copied_bytes``: how much of ``total_bytes`` the replica
+    has. ``bytes_per_s``: the recent copy rate.
     """
 
     broker_id: Int32
@@ -58,9 +58,9 @@ class DescribeReplicasResponse(NamedTuple):
 
 
 class ReplicaDigestRequest(NamedTuple):
-    """Ask a broker what its own replica holds between two offsets, committed or not.
+    """Request a digest of a broker's replica between two offsets, including uncommitted batches.
 
-    Both are boundaries of batches. Reads ``bytes_max`` and at least one batch; none where the
+    Both offsets are batch boundaries. Reads ``bytes_max`` and at least one batch; none if the
     offsets are equal.
     """
 
@@ -111,7 +111,7 @@ class PlannedMove(NamedTuple):
 class RebalanceRequest(NamedTuple):
     """Spread replicas and preferred leaders evenly, with as few moves as possible.
 
-    ``dry_run``: only say how. ``leaders_only``: move no replica.
+    ``dry_run``: only return the plan. ``leaders_only``: move no replica.
     """
 
     dry_run: bool
@@ -119,7 +119,7 @@ class RebalanceRequest(NamedTuple):
 
 
 class RebalanceResponse(NamedTuple):
-    """The plan, begun unless it was a dry run; how many partitions have another leader already."""
+    """The plan, started unless this was a dry run, and the number of leaders already changed."""
 
     error: UInt16
     detail: str | None
@@ -130,7 +130,7 @@ class RebalanceResponse(NamedTuple):
 class ReplaceBrokerRequest(NamedTuple):
     """Move all duties of one broker to another, then remove the old broker.
 
-    ``action``: ``begin``, ``plan`` (only say how) or ``cancel`` (``new_id`` is not looked at).
+    ``action``: ``begin``, ``plan`` (only return the plan) or ``cancel`` (``new_id`` is ignored).
     """
 
     action: str
@@ -150,13 +150,13 @@ class ReplaceBrokerResponse(NamedTuple):
 
 
 class AlterClusterRequest(NamedTuple):
-    """Set settings of the whole cluster; None as a value takes one back. Empty: only ask."""
+    """Change cluster-wide settings; None resets a setting. An empty request only reads them."""
 
     settings: dict[str, str | None]
 
 
 class ClusterSetting(NamedTuple):
-    """A setting in force. ``source``: ``cluster`` or ``broker`` (the answering broker)."""
+    """A setting in effect. ``source``: ``cluster`` or ``broker`` (the responding broker)."""
 
     key: str
     value: str
@@ -175,7 +175,7 @@ class AlterClusterResponse(NamedTuple):
 
 
 class AlterGrantsRequest(NamedTuple):
-    """Change what a user was granted, all at once. Both empty: only ask.
+    """Change a user's grants atomically. If both lists are empty, only read the grants.
 
     A grant is ``RIGHT`` or ``RIGHT [KIND:]PATTERN``, as in ``write orders.*``, or ``role:NAME``.
     The grants of a role are those of the user ``role:NAME``.
@@ -198,9 +198,9 @@ class AlterGrantsResponse(NamedTuple):
 
 
 class AlterQuotaRequest(NamedTuple):
-    """Change limits of a user, of ``role:NAME``, or of everybody else (``*``). Empty: only ask.
+    """Change the quota of a user, of ``role:NAME``, or the default quota (``*``).
 
-    None as a value takes a limit back.
+    A value of None removes a limit. An empty request only reads the quotas.
     """
 
     holder: str
@@ -221,14 +221,14 @@ class AlterQuotaResponse(NamedTuple):
 class RenewCertificateRequest(NamedTuple):
     """Certify a new key for the owner of the caller's certificate.
 
-    ``request``: a PKCS #10 signing request as PEM; empty to ask for the authorities alone.
+    ``request``: a PKCS #10 signing request as PEM; empty to request only the CA certificates.
     """
 
     request: bytes
 
 
 class RenewCertificateResponse(NamedTuple):
-    """The certificate, and the authorities that everybody has to trust from now on; both as PEM."""
+    """The new certificate and the CA certificates to trust from now on, in PEM."""
 
     error: UInt16
     detail: str | None
@@ -244,7 +244,7 @@ class RevokeCertificatesRequest(NamedTuple):
 
 
 class RevokeCertificatesResponse(NamedTuple):
-    """Whether they are refused from now on."""
+    """The result of the revocation."""
 
     error: UInt16
     detail: str | None
@@ -283,7 +283,7 @@ class ReadAuditResponse(NamedTuple):
 
 
 class SchemasRequest(NamedTuple):
-    """Put a request to the schema registry.
+    """Send a request to the schema registry.
 
     ``method``, ``path`` (with the query string) and ``body``: as over HTTP.
     """
@@ -306,16 +306,16 @@ class SchemasResponse(NamedTuple):
 
 
 class ImportRequest(NamedTuple):
-    """Append batches that have their offsets already, or ask how far an import is.
+    """Append batches with preassigned offsets, or query the progress of an import.
 
-    ``topic_id``: the topic's id; empty for any of this name. ``start_offset``: where the log has to
-    end now; -1 only asks. ``end_offset``: where it ends afterwards, behind the last batch or later.
-    ``log_start_offset``: drop the records before it; -1 drops nothing. ``source_epoch``: the leader
-    epoch in the source before ``end_offset``; -1 for none. ``batches``: concatenated, each with its
-    own ``base_offset`` and without a producer. ``verbatim``: the batches are those of a backup, and
-    keep producer, transaction and epoch.
+    ``topic_id``: the topic's id; empty to match by name only. ``start_offset``: the expected log
+    end offset; -1 only queries. ``end_offset``: the new log end offset, at or after the end of the
+    last batch. ``log_start_offset``: drop the records before it; -1 drops nothing.
+    ``source_epoch``: the leader epoch in the source before ``end_offset``; -1 for none.
+    ``batches``: concatenated, each with its own ``base_offset`` and without a producer.
+    ``verbatim``: the batches are those of a backup, and keep producer, transaction and epoch.
 
-    Without ``sync``, a partition with one replica answers before it has synced, and drops no
+    Without ``sync``, a partition with one replica responds before it has synced, and drops no
     records. A later request with ``sync`` does both.
     """
 
@@ -333,7 +333,7 @@ class ImportRequest(NamedTuple):
 
 
 class ImportResponse(NamedTuple):
-    """Where the log begins and ends now, also beside most errors; -1 where that is not known.
+    """The log's start and end offsets, also returned with most errors; -1 if unknown.
 
     ``source_epoch``: the leader epoch that its last record had in the source; -1 for none.
     """

@@ -1,4 +1,4 @@
-"""Which APIs there are, in which versions, and how two sides agree on one.
+"""The table of APIs and their versions, and version negotiation.
 
 A change to a message that old receivers cannot read gets a new version. The ranges of both sides
 overlap for as long as a rolling upgrade needs.
@@ -95,7 +95,7 @@ class ApiKey(IntEnum):
 
 
 class Api(NamedTuple):
-    """One API as this release speaks it.
+    """An API and the versions that this release supports.
 
     Attributes:
         key: its number.
@@ -254,7 +254,7 @@ def supported_ranges() -> tuple[m.ApiRange, ...]:
 def negotiate(theirs: Iterable[m.ApiRange]) -> dict[int, int]:
     """Choose the newest version of each API that both sides speak.
 
-    APIs without a common version are left out; ``version_for`` says so when one is used.
+    APIs without a common version are left out; ``version_for`` raises when one is used.
     """
     chosen: dict[int, int] = {}
     for key, version_min, version_max in theirs:
@@ -267,10 +267,10 @@ def negotiate(theirs: Iterable[m.ApiRange]) -> dict[int, int]:
 
 
 def version_for(negotiated: dict[int, int], key: ApiKey) -> int:
-    """The version to speak.
+    """Return the negotiated version of an API.
 
     Raises:
-        UnsupportedVersionError: the two sides share none.
+        UnsupportedVersionError: the two sides have no version in common.
     """
     version = negotiated.get(key)
     if version is None:

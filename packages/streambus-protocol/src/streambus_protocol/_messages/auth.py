@@ -1,4 +1,4 @@
-"""The messages of logging in, and of the users who may."""
+"""Messages for SASL authentication, user management and broker enrolment."""
 
 from streambus_protocol._tuples import NamedTuple
 from streambus_protocol._wire.shape import Int32, Int64, UInt16
@@ -9,22 +9,22 @@ from streambus_protocol._wire.shape import Int32, Int64, UInt16
 class AuthenticateRequest(NamedTuple):
     """One message of a SASL conversation; the first one chooses the mechanism.
 
-    A login on a connection that has one already prolongs the session; it has to be the same user's.
+    Re-authenticating on a connection extends the session; the user must be the same.
     """
 
     mechanism: str
     data: bytes
 
     def __repr__(self) -> str:
-        """Hide everything: it may hold a password."""
+        """Hide all fields: they may contain a password."""
         return "AuthenticateRequest(***)"
 
 
 class AuthenticateResponse(NamedTuple):
-    """The answer of the mechanism.
+    """The response of the mechanism.
 
-    ``session_ms``: -1 while the conversation continues. After its end the time in which the client
-    has to log in again, 0 for never.
+    ``session_ms``: -1 while the conversation continues. Afterwards, the time within which the
+    client must re-authenticate; 0 for no limit.
     """
 
     error: UInt16
@@ -51,10 +51,10 @@ class PasswordKeys(NamedTuple):
 
 
 class AlterUserRequest(NamedTuple):
-    """Change who may log in with a password.
+    """Manage users who authenticate with a password.
 
     ``action``: ``add`` (a new user), ``password`` (another password), ``remove`` (the user, the
-    grants and all sessions), or ``list`` (only ask).
+    grants and all sessions), or ``list`` (no change).
     """
 
     action: str
@@ -82,7 +82,7 @@ class AlterUserResponse(NamedTuple):
 
 
 class NewTokenRequest(NamedTuple):
-    """Let new brokers join, each once, with its number and a token."""
+    """Create a join token, which each of the given node ids can use once."""
 
     brokers: tuple[Int32, ...]
     lasts_ms: Int64
@@ -101,10 +101,10 @@ class NewTokenResponse(NamedTuple):
 
 
 class EnrolRequest(NamedTuple):
-    """Ask for a broker's certificate. Without a token only the authorities are told.
+    """Request a broker certificate. Without a token, only the CA certificates are returned.
 
-    ``request``: a signing request in PEM, whose key counts. ``hosts``: under which names and
-    addresses clients will reach the broker.
+    ``request``: a PEM signing request, which supplies the key. ``hosts``: the names and addresses
+    at which clients will reach the broker.
     """
 
     broker_id: Int32
@@ -119,7 +119,7 @@ class EnrolRequest(NamedTuple):
 
 
 class EnrolResponse(NamedTuple):
-    """The certificate, and those of the authorities that count, all in PEM."""
+    """The broker's certificate and the trusted CA certificates, in PEM."""
 
     error: UInt16
     detail: str | None

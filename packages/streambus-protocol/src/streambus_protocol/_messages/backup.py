@@ -15,7 +15,7 @@ class PartitionEnds(NamedTuple):
     """Where a partition begins and ends at its leader.
 
     ``next_offset``: the end of the log, committed or not. ``epochs``: the log's leader epochs,
-    ascending; None if they are those of the answer with the request's token. ``forgetting_to``:
+    ascending; None if unchanged since the response with the request's token. ``forgetting_to``:
     below this offset compaction may have removed tombstones and markers.
     """
 
@@ -29,9 +29,9 @@ class PartitionEnds(NamedTuple):
 
 
 class BackupEndsRequest(NamedTuple):
-    """Ask a broker where the partitions end that it leads.
+    """Ask a broker for the start and end offsets of the partitions that it leads.
 
-    ``broker_id``: the sender. ``token``: the token of the last answer; 0 asks for all partitions.
+    ``broker_id``: the sender. ``token``: the token of the last response; 0 asks for all partitions.
     """
 
     broker_id: Int32
@@ -39,7 +39,7 @@ class BackupEndsRequest(NamedTuple):
 
 
 class BackupEndsResponse(NamedTuple):
-    """The partitions whose ends are others than in the answer with the request's token.
+    """The partitions whose offsets changed since the response that carried the request's token.
 
     If the broker does not know that token, it lists all partitions that it leads.
     """
@@ -51,7 +51,7 @@ class BackupEndsResponse(NamedTuple):
 
 
 class BackupPauseRequest(NamedTuple):
-    """Ask a broker to decide no commit of a transaction for a while, and to finish earlier ones.
+    """Ask a broker to pause new transaction commits, and to finish those already decided.
 
     ``broker_id``: the sender. ``duration_ms``: the pause ends by itself after that; 0 ends it now.
     """
@@ -79,7 +79,7 @@ class BackupSaveRequest(NamedTuple):
     """Ask a leader to save committed batches as one object.
 
     ``broker_id``: the sender. ``url``: the backup's location. ``bytes_max``: stop before a batch
-    that would exceed it; the first one always comes.
+    that would exceed it; the first batch is always included.
     """
 
     broker_id: Int32
@@ -103,7 +103,7 @@ class SavedPiece(NamedTuple):
 
 
 class SavedObject(NamedTuple):
-    """An object of a backup. ``digest``: XXH3-128 of its bytes behind the head."""
+    """An object of a backup. ``digest``: XXH3-128 of its bytes after the header."""
 
     name: str
     size_bytes: Int64
@@ -136,10 +136,10 @@ class BackupCheckResponse(NamedTuple):
 
 
 class BackupRequest(NamedTuple):
-    """``action``: ``start``, ``stop``, or ``status``, which only asks.
+    """``action``: ``start``, ``stop``, or ``status``, which changes nothing.
 
-    The others are for ``start``. ``keep_ms`` -1 deletes nothing; ``throttle_bytes_per_s`` is for
-    each broker, -1 for no limit.
+    The other fields apply to ``start``. ``keep_ms`` -1 deletes nothing; ``throttle_bytes_per_s`` is
+    for each broker, -1 for no limit.
     """
 
     action: str
@@ -149,7 +149,7 @@ class BackupRequest(NamedTuple):
 
 
 class BackupTopic(NamedTuple):
-    """How far a topic is saved. ``behind_records``: committed, and not in the backup yet."""
+    """A topic's backup progress. ``behind_records``: committed records not yet backed up."""
 
     topic: str
     partitions: Int32
@@ -157,13 +157,13 @@ class BackupTopic(NamedTuple):
 
 
 class BackupResponse(NamedTuple):
-    """The backup of the cluster. ``url`` is empty where there is none.
+    """The backup of the cluster. ``url`` is empty if there is none.
 
-    Times are milliseconds since 1970, -1 where there is none. ``first_ms`` and ``last_ms``: the
-    oldest and the newest moment that can be restored. ``verified_ms``: the newest moment of which
-    the brokers have read a part back. ``problem``: why the backup is blocked.
-    ``restored_ms``: the newest moment that the controller has restored as a rehearsal.
-    ``exact_ms``: the newest moment with whole transactions only; -2 where it is not told.
+    Times are milliseconds since 1970, -1 if there is none. ``first_ms`` and ``last_ms``: the
+    oldest and the newest restore point. ``verified_ms``: the newest restore point that the brokers
+    have partly read back. ``problem``: why the backup is blocked. ``restored_ms``: the newest
+    restore point that passed the controller's restore test. ``exact_ms``: the newest restore point
+    without partial transactions; -2 if not reported.
     """
 
     error: UInt16
@@ -180,7 +180,7 @@ class BackupResponse(NamedTuple):
 
 
 class RestoreRequest(NamedTuple):
-    """Give an empty cluster the metadata of a backup, or open its topics for everybody.
+    """Load a backup's metadata into an empty cluster, or open the restored topics to clients.
 
     ``action``: ``begin``, or ``end`` once all records are there. ``metadata``: the saved state.
     """
@@ -190,7 +190,7 @@ class RestoreRequest(NamedTuple):
 
 
 class RestoreResponse(NamedTuple):
-    """Whether that is done."""
+    """The result of the restore action."""
 
     error: UInt16
     detail: str | None

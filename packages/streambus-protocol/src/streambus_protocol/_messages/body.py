@@ -1,7 +1,7 @@
-"""From a message to its body and back.
+"""Encodes and decodes message bodies.
 
 A message is a NamedTuple; its body is the msgpack array of its fields in their order, so that
-encoding is one C call. A field added in a later version stands at the end, has a default and is
+encoding is one C call. A field added in a later version comes last, has a default and is
 annotated with ``Since(version)``. A body of an earlier version ends before it, on the wire in both
 directions and at every depth.
 """
@@ -15,8 +15,8 @@ import msgpack
 
 from streambus_protocol._messages.apis import APIS
 from streambus_protocol._wire.budget import (
-    ANSWER_ELEMENTS_MAX,
     ELEMENTS_MAX,
+    RESPONSE_ELEMENTS_MAX,
     SMALL_BYTES,
     check_budget,
 )
@@ -27,11 +27,11 @@ from streambus_protocol._wire.shape import downgrade, message_shape, newest_vers
 from streambus_protocol.errors import MalformedMessageError
 
 _MessageT = TypeVar("_MessageT", bound=tuple[Any, ...])
-_ANSWERS = frozenset(api.response for api in APIS.values())
+_RESPONSES = frozenset(api.response for api in APIS.values())
 
 
 def encode_message(message: tuple[Any, ...], version: int) -> bytes:
-    """Encode a message's body as ``version`` has it: later fields are left out."""
+    """Encode a message's body in ``version``, omitting the fields of later versions."""
     message_type = type(message)
     content: Any = message
     if version < _newest(message_type):
@@ -50,9 +50,9 @@ def decode_message(message_type: type[_MessageT], body: bytes, version: int) -> 
     entries_max = ELEMENTS_MAX
     try:
         if len(body) > SMALL_BYTES:
-            if message_type in _ANSWERS:
-                entries_max = ANSWER_ELEMENTS_MAX
-                check_budget(body, ANSWER_ELEMENTS_MAX)
+            if message_type in _RESPONSES:
+                entries_max = RESPONSE_ELEMENTS_MAX
+                check_budget(body, RESPONSE_ELEMENTS_MAX)
             else:
                 check_budget(body)
         fields = msgpack.unpackb(body, max_array_len=entries_max, max_map_len=entries_max)

@@ -1,4 +1,4 @@
-"""The messages of a cluster: brokers among themselves, its operation, and idempotent producers.
+"""Messages for replication, cluster administration and idempotent producers.
 
 Requests between brokers name the sender with the epoch of its registration and its incarnation
 (random bytes that only brokers know). So a client cannot pretend to be a replica.
@@ -11,21 +11,21 @@ from streambus_protocol._wire.shape import Int32, Int64, Since, UInt16, UInt32
 
 
 class NoResponse(NamedTuple):
-    """The request is not answered."""
+    """The placeholder for an API that has no response."""
 
 
 # --- Idempotent producers ------------------------------------------------------------------------
 
 
 class InitProducerIdRequest(NamedTuple):
-    """Ask for a producer id. With an id and epoch of before: for the next epoch of that id."""
+    """Request a new producer id or, given an existing id and epoch, that id's next epoch."""
 
     producer_id: Int64
     producer_epoch: Int32
 
 
 class InitProducerIdResponse(NamedTuple):
-    """A producer id that nobody else has, and the epoch to begin with."""
+    """A unique producer id and its starting epoch."""
 
     error: UInt16
     detail: str | None
@@ -34,7 +34,7 @@ class InitProducerIdResponse(NamedTuple):
 
 
 class EpochQuery(NamedTuple):
-    """Where does ``leader_epoch`` end in this partition?"""
+    """A query for the end offset of ``leader_epoch`` in a partition."""
 
     topic: str
     partition: Int32
@@ -57,7 +57,7 @@ class EpochEndOffset(NamedTuple):
 
 
 class OffsetForLeaderEpochResponse(NamedTuple):
-    """The answers, in the request's order."""
+    """The results, in request order."""
 
     partitions: tuple[EpochEndOffset, ...]
 
@@ -73,9 +73,9 @@ class ClusterMember(NamedTuple):
     """A broker. ``state``: ``alive``, ``fenced``, ``leaving``, ``maintenance`` or ``read_only``.
 
     ``role`` in the metadata quorum: ``voter``, ``learner`` or ``none``. ``metadata_lag``: entries
-    of the metadata that it lacks, -1 where the answering broker does not know. ``pending``: a
+    of the metadata that it lacks, -1 if the responding broker does not know. ``pending``: a
     pending change of its role, and what that waits for. ``replaced_by``: the broker that takes over
-    from it. ``level_min`` and ``level_max``: the levels of metadata that its release takes part in.
+    from it. ``level_min`` and ``level_max``: the cluster versions that its release supports.
     """
 
     broker_id: Int32
@@ -114,7 +114,7 @@ class DescribeClusterResponse(NamedTuple):
     """The cluster as this broker knows it; ``controller`` is -1 while it knows none.
 
     ``raft_group`` names the metadata quorum; a broker that joins has to know it. ``level`` is the
-    cluster's level.
+    cluster version.
     """
 
     error: UInt16
@@ -165,7 +165,7 @@ class PartitionMove(NamedTuple):
 
 
 class ReassignRequest(NamedTuple):
-    """Move partitions in the background, all or none."""
+    """Start background reassignments; either all start or none does."""
 
     moves: tuple[PartitionMove, ...]
 
@@ -178,7 +178,7 @@ class ReassignResponse(NamedTuple):
 
 
 class SetReplicationFactorRequest(NamedTuple):
-    """Give every partition of a topic so many replicas; the cluster chooses where."""
+    """Set a topic's replication factor; the cluster chooses the placement."""
 
     topic: str
     replication_factor: Int32
@@ -206,7 +206,7 @@ class ElectLeadersRequest(NamedTuple):
 
 
 class ElectLeadersResponse(NamedTuple):
-    """How many partitions have another leader now, and warnings for the operator."""
+    """The number of partitions whose leader changed, and warnings for the operator."""
 
     error: UInt16
     detail: str | None
@@ -218,10 +218,10 @@ class ElectLeadersResponse(NamedTuple):
 
 
 class ReplicaPosition(NamedTuple):
-    """Where a follower's log of one partition stands.
+    """A follower's position in one partition.
 
-    ``offset``: its end; ``last_epoch``: of its last record, -1 for none; ``durable``: up to where
-    it is synced.
+    ``offset``: the log end offset. ``last_epoch``: the leader epoch of the last record; -1 for
+    none. ``durable``: the offset up to which the log is synced.
     """
 
     partition_id: Int64
@@ -234,9 +234,9 @@ class ReplicaPosition(NamedTuple):
 class ReplicaFetchRequest(NamedTuple):
     """A follower's fetch: the partitions with a new position, and the dropped partitions.
 
-    The others of the fetch session (one for each connection) stay as they are. Waits until there is
-    something, at most ``wait_max_ms``. ``metadata_index``: the last command of the metadata log
-    that the follower has applied; -1 where it does not say.
+    Other partitions of the connection's fetch session are unchanged. The leader waits for updates
+    for at most ``wait_max_ms``. ``metadata_index``: the last command of the metadata log that the
+    follower has applied; -1 if not reported.
     """
 
     broker_id: Int32
@@ -253,7 +253,7 @@ class ReplicaData(NamedTuple):
     """The new records and the watermarks of one partition.
 
     A ``diverging_end`` of 0 or more means that the logs differ. It is the leader's end offset of
-    ``diverging_epoch``, and the answer then holds nothing else.
+    ``diverging_epoch``, and the response then holds nothing else.
     """
 
     partition_id: Int64
@@ -267,7 +267,7 @@ class ReplicaData(NamedTuple):
 
 
 class ReplicaFetchResponse(NamedTuple):
-    """The partitions that have something new; none where the wait ran out."""
+    """The partitions that have updates; empty if the wait timed out."""
 
     error: UInt16
     detail: str | None
@@ -275,7 +275,7 @@ class ReplicaFetchResponse(NamedTuple):
 
 
 class ReplicaDurable(NamedTuple):
-    """A follower has synced a partition up to there.
+    """The offset up to which a follower has synced a partition.
 
     ``log_start_offset``: the leader's log start, once the follower has applied it durably; -1 if
     not reported.
@@ -296,7 +296,7 @@ class ReplicaProgressRequest(NamedTuple):
 class ReplicaEndsRequest(NamedTuple):
     """A broker asks where another broker's replicas end, to compare the logs for an election.
 
-    ``metadata_index``: the receiver applies the metadata up to this index before it answers.
+    ``metadata_index``: the receiver applies the metadata up to this index before it responds.
     """
 
     broker_id: Int32
@@ -305,7 +305,7 @@ class ReplicaEndsRequest(NamedTuple):
 
 
 class ReplicaEndsResponse(NamedTuple):
-    """An offset for each partition, in the request's order; -1 where the broker has no replica.
+    """An offset for each partition, in the request's order; -1 if the broker has no replica.
 
     A leader names its high watermark, or its log end at its election if that is higher. Any other
     replica names its log end offset.
@@ -320,7 +320,7 @@ class ReplicaEndsResponse(NamedTuple):
 
 
 class KeepaliveRequest(NamedTuple):
-    """A broker lives; to the controller.
+    """A broker's keepalive to the controller.
 
     ``time_ms``: the broker's time, in milliseconds since 1970; -1 if not reported.
     """
@@ -336,7 +336,7 @@ class KeepaliveResponse(NamedTuple):
     """The keepalive's acknowledgement, or the reason why the registration is over.
 
     ``lease_ms``: for how long after it sent the request the broker may act as a leader. The value
-    -1 means its whole timeout. ``time_ms``: the time according to a majority of brokers; -1 where
+    -1 means its whole timeout. ``time_ms``: the time according to a majority of brokers; -1 if
     that is not known.
     """
 
@@ -347,7 +347,7 @@ class KeepaliveResponse(NamedTuple):
 
 
 class RaftMessagesRequest(NamedTuple):
-    """Messages of the metadata quorum, each as its library encodes it; not answered."""
+    """Messages of the metadata quorum, encoded by the Raft library. There is no response."""
 
     sender: Int32
     messages: tuple[bytes, ...]

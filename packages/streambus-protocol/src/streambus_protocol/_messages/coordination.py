@@ -1,4 +1,4 @@
-"""Where a group is coordinated: by the leader of a partition of one internal topic."""
+"""Maps a group to its coordinator: the leader of a partition of an internal topic."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import xxhash
 COORDINATION_TOPIC = "__coordination"
 """The internal topic that holds the coordinators' state."""
 COORDINATION_PARTITIONS = 32
-"""Its partitions, for good: a group keeps its partition for as long as it exists."""
+"""The topic's partition count, which is fixed so that a group never changes partition."""
 
 
 def coordination_partition(name: str) -> int:

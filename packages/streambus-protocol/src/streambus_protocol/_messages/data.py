@@ -1,6 +1,6 @@
-"""The requests and responses, one NamedTuple each; ``_apis`` says which belong together.
+"""Messages for the handshake, metadata, produce, fetch and topics; ``apis`` pairs them.
 
-Answers about several topics or partitions stand in the order in which the request named them, so
+Results for several topics or partitions are in the order in which the request named them, so
 names are not repeated. Every ``error`` is an ErrorCode number; every ``detail`` is a sentence for a
 person, or None.
 """
@@ -47,7 +47,7 @@ class HandshakeRequest(NamedTuple):
 
 
 class HandshakeResponse(NamedTuple):
-    """The broker's identity and its API versions. ``frame_bytes_max`` holds from here on."""
+    """The broker's identity and its API versions. ``frame_bytes_max`` applies from now on."""
 
     error: UInt16
     detail: str | None
@@ -82,7 +82,7 @@ class PartitionInfo(NamedTuple):
 
 
 class TopicInfo(NamedTuple):
-    """A topic as the metadata knows it; no partitions where ``error`` is set."""
+    """A topic as the metadata knows it; no partitions if ``error`` is set."""
 
     error: UInt16
     name: str
@@ -123,7 +123,7 @@ class ProducePartition(NamedTuple):
 class ProduceRequest(NamedTuple):
     """Append batches. ``acks``: 0 (no response at all), 1 (written), -1 (durable on all in sync).
 
-    ``timeout_ms`` bounds how long an acknowledgement by all may take.
+    ``timeout_ms`` bounds how long the leader waits for the in-sync replicas.
     """
 
     acks: Int8
@@ -145,7 +145,7 @@ class ProducedPartition(NamedTuple):
 
 
 class ProduceResponse(NamedTuple):
-    """The answers, in the request's order."""
+    """The results, in request order."""
 
     throttle_ms: UInt32
     partitions: tuple[ProducedPartition, ...]
@@ -164,9 +164,10 @@ class FetchPartition(NamedTuple):
 class FetchRequest(NamedTuple):
     """Read several partitions; wait until ``bytes_min`` are there, at most ``wait_max_ms``.
 
-    ``bytes_max`` bounds the whole answer, except that one batch always fits. A consumer that names
-    its ``rack`` may be sent on to a replica there, and be served by a follower (KIP-392). With
-    ``committed`` a reader gets no records of transactions that are open or were aborted.
+    ``bytes_max`` bounds the whole response, except that at least one batch is returned. A consumer
+    that names its ``rack`` may be redirected to a replica in that rack, and be served by a follower
+    (KIP-392). With ``committed`` a reader gets no records of transactions that are open or were
+    aborted.
     """
 
     wait_max_ms: UInt32
@@ -178,11 +179,11 @@ class FetchRequest(NamedTuple):
 
 
 class FetchedPartition(NamedTuple):
-    """Whole batches, one behind the other; the first may begin before the offset asked for.
+    """Concatenated batches; the first may start before the requested offset.
 
-    With a ``preferred_read_replica`` there are none: read from that broker instead. With -1, keep
-    reading here. ``next_offset``: the next fetch offset, after records that were left out; -1 means
-    after the last batch. ``high_watermark``: the end of what this reader may see.
+    With a ``preferred_read_replica`` there are no batches: read from that broker instead. With -1,
+    keep reading here. ``next_offset``: the next fetch offset, after records that were left out; -1
+    means after the last batch. ``high_watermark``: the end of what this reader may see.
 
     With FENCED_LEADER_EPOCH, ``next_offset`` is the offset from which the log of the request's
     leader epoch was lost, by an unclean election or a repair; -1 for no loss.
@@ -198,7 +199,7 @@ class FetchedPartition(NamedTuple):
 
 
 class FetchResponse(NamedTuple):
-    """The answers, in the request's order."""
+    """The results, in request order."""
 
     throttle_ms: UInt32
     partitions: tuple[FetchedPartition, ...]
@@ -223,7 +224,7 @@ class ListOffsetsRequest(NamedTuple):
 
 
 class FoundOffset(NamedTuple):
-    """The offset and its record's timestamp; both -1 where no record is that late."""
+    """The offset and its record's timestamp; both -1 if no record is at or after that time."""
 
     error: UInt16
     detail: str | None
@@ -233,7 +234,7 @@ class FoundOffset(NamedTuple):
 
 
 class ListOffsetsResponse(NamedTuple):
-    """The answers, in the request's order."""
+    """The results, in request order."""
 
     partitions: tuple[FoundOffset, ...]
 
@@ -244,7 +245,7 @@ class ListOffsetsResponse(NamedTuple):
 class NewTopic(NamedTuple):
     """A topic to create. ``replication_factor`` -1: the cluster's default.
 
-    ``topic_id``: 16 bytes that no other topic has; none: the broker draws them. A client that
+    ``topic_id``: a unique 16-byte id; if absent, the broker generates one. A client that
     retries sends the same id, so the retry succeeds if the first attempt created the topic.
     """
 
@@ -256,7 +257,7 @@ class NewTopic(NamedTuple):
 
 
 class CreateTopicsRequest(NamedTuple):
-    """Create topics, or with ``validate_only`` say whether they could be."""
+    """Create topics, or with ``validate_only`` only validate the request."""
 
     topics: tuple[NewTopic, ...]
     timeout_ms: UInt32
@@ -271,16 +272,16 @@ class TopicResult(NamedTuple):
 
 
 class CreateTopicsResponse(NamedTuple):
-    """The answers, in the request's order."""
+    """The results, in request order."""
 
     topics: tuple[TopicResult, ...]
 
 
 class DeleteTopicsRequest(NamedTuple):
-    """Delete topics with all their records, or say whether they could be.
+    """Delete topics with all their records, or only validate the request.
 
-    ``topic_ids``: of these topics, in their order, or none. A topic with another id is not meant:
-    it was made since, and is left alone.
+    ``topic_ids``: optionally the expected id of each topic. A topic with a different id has been
+    re-created, and is not deleted.
     """
 
     topics: tuple[str, ...]
@@ -290,13 +291,13 @@ class DeleteTopicsRequest(NamedTuple):
 
 
 class DeleteTopicsResponse(NamedTuple):
-    """The answers, in the request's order."""
+    """The results, in request order."""
 
     topics: tuple[TopicResult, ...]
 
 
 class TopicAlteration(NamedTuple):
-    """A change: more partitions (-1: as many as now), and settings (None: back to the default)."""
+    """A topic's new partition count (-1: unchanged) and settings (None: reset to the default)."""
 
     name: str
     partitions: Int32
@@ -304,7 +305,7 @@ class TopicAlteration(NamedTuple):
 
 
 class AlterTopicsRequest(NamedTuple):
-    """Change topics; each change is carried out whole or not at all."""
+    """Alter topics; each topic's change is atomic."""
 
     topics: tuple[TopicAlteration, ...]
     timeout_ms: UInt32
@@ -312,13 +313,13 @@ class AlterTopicsRequest(NamedTuple):
 
 
 class AlterTopicsResponse(NamedTuple):
-    """The answers, in the request's order."""
+    """The results, in request order."""
 
     topics: tuple[TopicResult, ...]
 
 
 class TopicSetting(NamedTuple):
-    """A setting in force. ``source``: ``topic``, ``broker`` or ``default``."""
+    """A setting in effect. ``source``: ``topic``, ``broker`` or ``default``."""
 
     name: str
     value: str
@@ -341,7 +342,7 @@ class DescribeTopicsRequest(NamedTuple):
 
 
 class DescribeTopicsResponse(NamedTuple):
-    """The answers, in the request's order."""
+    """The results, in request order."""
 
     topics: tuple[TopicSettings, ...]
 
@@ -350,7 +351,7 @@ class DescribeTopicsResponse(NamedTuple):
 
 
 class HealthRequest(NamedTuple):
-    """Ask this broker how it is."""
+    """Request a broker's health."""
 
 
 class ComponentHealth(NamedTuple):
@@ -362,7 +363,7 @@ class ComponentHealth(NamedTuple):
 
 
 class HealthResponse(NamedTuple):
-    """How this broker is, part by part; ``release`` is its version."""
+    """The health of each of a broker's components; ``release`` is the broker's version."""
 
     broker_id: Int32
     live: bool

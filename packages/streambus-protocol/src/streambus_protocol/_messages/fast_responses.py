@@ -1,9 +1,9 @@
-"""The usual answers in one step: one partition, and nothing out of the ordinary.
+"""The fast path for successful single-partition produce and fetch responses.
 
-A client that produces or fetches one record at a time waits for every step between two sockets. So
-the answer that nearly all of them get is packed, and read, by one struct. The bytes match the
-general message in the same version, except that offsets always take eight bytes. Either side may
-use the general codec instead, and a reader uses it for all other answers.
+A client that produces or fetches one record at a time pays the codec's latency on every record. So
+the common response is packed and unpacked with a single struct. The bytes match the general message
+in the same version, except that offsets always take eight bytes. Either side may use the general
+codec instead, and a reader uses it for all other responses.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ _PRODUCE, _FETCH = int(ApiKey.PRODUCE), int(ApiKey.FETCH)
 _RESPONSE = int(FrameFlags.RESPONSE)
 _UNCOUNTED_BYTES = 4  # a frame's length field
 _UINT_64, _BIN_32 = b"\xcf", b"\xc6"
-_OFFSETS = (2**62 + 1, 2**62 + 2)  # nothing else in a message looks like these
+_OFFSETS = (2**62 + 1, 2**62 + 2)  # placeholders that occur nowhere else in a message
 _BATCHES = b"\x00the batches' place\x00"
 _KIND = struct.Struct(">HBB")  # of a frame: API, version and flags
 
 
 class PlainProduced:
-    """The answer to a produce request of one partition where all went well, in one version."""
+    """The codec for one version of a successful single-partition produce response."""
 
     __slots__ = ("_before_base", "_before_start", "_behind", "_head", "_struct")
 
@@ -46,7 +46,7 @@ class PlainProduced:
         self._head = length.to_bytes(4, "big") + _KIND.pack(_PRODUCE, version, _RESPONSE)
 
     def frame(self, correlation_id: int, base_offset: int, log_start_offset: int) -> bytes:
-        """Put the whole frame together; offsets are 0 or more."""
+        """Build the complete frame; offsets must not be negative."""
         return self._struct.pack(
             self._head,
             correlation_id,
@@ -58,7 +58,7 @@ class PlainProduced:
         )
 
     def read(self, frame: bytes, correlation_id: int) -> int | None:
-        """Give the base offset; None where anything is out of the ordinary.
+        """Return the base offset; None if the fast path does not apply.
 
         Args:
             frame: The bytes of one ``recv``.
@@ -89,7 +89,7 @@ class Fetched(NamedTuple):
 
 
 class PlainFetched:
-    """The answer to a fetch of one partition where all went well, in one version."""
+    """The codec for one version of a successful single-partition fetch response."""
 
     __slots__ = (
         "_before_batches",
@@ -122,7 +122,7 @@ class PlainFetched:
     def frame(
         self, correlation_id: int, high_watermark: int, log_start_offset: int, batches: bytes
     ) -> bytes:
-        """Put the whole frame together; offsets are 0 or more."""
+        """Build the complete frame; offsets must not be negative."""
         size = len(batches)
         head = self._struct.pack(
             self._length + size,
@@ -138,7 +138,7 @@ class PlainFetched:
         return b"".join((head, batches, self._behind)) if self._behind else head + batches
 
     def read(self, frame: bytes, correlation_id: int) -> Fetched | None:
-        """Give the high watermark and the batches; None where anything is out of the ordinary.
+        """Return the high watermark and the batches; None if the fast path does not apply.
 
         Args:
             frame: The bytes of one ``recv``.
@@ -166,13 +166,13 @@ class PlainFetched:
 
 
 plain_produced = cache(PlainProduced)
-"""Give the plain answer to a produce request of a version; made once."""
+"""Return the cached fast-path codec for a version of the produce response."""
 plain_fetched = cache(PlainFetched)
-"""Give the plain answer to a fetch of a version; made once."""
+"""Return the cached fast-path codec for a version of the fetch response."""
 
 
 def _divided(message: bytes) -> tuple[bytes, bytes, bytes]:
-    """Cut a message at its two offsets, their marks left in front of them."""
+    """Split a message at its two offsets, leaving each type marker with the preceding part."""
     first, second = (_UINT_64 + offset.to_bytes(8, "big") for offset in _OFFSETS)
     before, found, rest = message.partition(first)
     assert found, "the message holds its first offset"

@@ -1,7 +1,7 @@
-"""The messages of groups: members, who reads which partition, and how far.
+"""Messages for consumer groups: membership, partition assignment and committed offsets.
 
-A partition is given to a member as a *claim*. Its epoch is unique within the group and never comes
-again, so a late message can only mean the claim that it names.
+A partition is given to a member as a *claim*. Its epoch is unique within the group and never
+reused, so a delayed message cannot affect a newer claim.
 """
 
 from typing import Annotated
@@ -12,20 +12,20 @@ from streambus_protocol._wire.shape import Int32, Int64, Since, UInt16, UInt32
 NO_OFFSET = -1
 """The group has never committed an offset of this partition."""
 OFFSET_EXPIRED = -2
-"""The group had no members for so long that its offset of this partition was deleted."""
+"""The group's offset for this partition expired while the group had no members."""
 NEW_PARTITION = -3
-"""The partition is younger than the group, which reads everything of it."""
+"""The partition was created after the group, which reads it from the start."""
 
 
 class OffsetRange(NamedTuple):
-    """Offsets from ``start`` up to, and without, ``stop``."""
+    """Offsets from ``start`` (inclusive) to ``stop`` (exclusive)."""
 
     start: Int64
     stop: Int64
 
 
 class BusyRange(NamedTuple):
-    """Records that a member's program is working on: from ``start`` up to, without, ``stop``."""
+    """Records that a member is processing, from ``start`` (inclusive) to ``stop`` (exclusive)."""
 
     topic: str
     partition: Int32
@@ -37,8 +37,8 @@ class GroupClaim(NamedTuple):
     """A partition assigned to a member, with its start offset.
 
     ``offset`` is the next one to be read, or ``NO_OFFSET``, ``OFFSET_EXPIRED``, ``NEW_PARTITION``.
-    ``leader_epoch`` is the commit's leader epoch, -1 for unknown. ``finished``: beyond the offset,
-    done already.
+    ``leader_epoch`` is the commit's leader epoch, -1 for unknown. ``finished``: ranges beyond the
+    offset that are already processed.
     """
 
     topic: str
@@ -52,18 +52,18 @@ class GroupClaim(NamedTuple):
 class GroupHeartbeatRequest(NamedTuple):
     """A member's heartbeat, with its subscription and its claims.
 
-    It is answered when there is news for this member, or after ``wait_max_ms``.
+    The coordinator responds when it has an update for this member, or after ``wait_max_ms``.
 
-    ``kind``: ``consumer``. ``member_id``: random text that the member draws each time it joins.
-    ``sequence`` rises with each heartbeat: an overtaken heartbeat is ignored. ``member_name``: a
+    ``kind``: ``consumer``. ``member_id``: random text that the member generates each time it joins.
+    ``sequence`` rises with each heartbeat: an out-of-order heartbeat is ignored. ``member_name``: a
     fixed name; only one live member may have it. ``topics``: names, and patterns in which ``*``
     stands for any characters.
 
     Three fields list claims by epoch. ``held``: claims that the member reads. ``returning``: claims
-    that end once the record in hand is finished. ``returned``: claims that the member releases.
+    that end once the current record is finished. ``returned``: claims that the member releases.
     ``takes_more`` false: the member keeps its claims and gets no new ones. ``busy_ms``: how long
-    its program has been at one record. ``busy_at``: the records that the program has taken and not
-    finished; empty during the first second.
+    the application has been processing one record. ``busy_at``: the records that the application
+    has taken and not finished; empty during the first second.
     """
 
     group: str
@@ -88,10 +88,10 @@ class GroupHeartbeatRequest(NamedTuple):
 class GroupHeartbeatResponse(NamedTuple):
     """The changes of the member's assignment.
 
-    The next heartbeat may wait for ``interval_ms``; after ``session_ms`` without one the member
-    counts as dead. ``gained``: read these from now on. ``asked_back``: finish the record in hand,
-    commit, and give these back. ``taken``: claims that the member has lost. ``unmatched``: topics
-    and patterns that match nothing.
+    The next heartbeat may wait for ``interval_ms``; after ``session_ms`` without one the member's
+    session expires. ``gained``: newly assigned claims. ``asked_back``: finish the current record,
+    commit, and release these claims. ``taken``: claims that the member has lost. ``unmatched``:
+    topics and patterns that match nothing.
     """
 
     error: UInt16
@@ -105,7 +105,7 @@ class GroupHeartbeatResponse(NamedTuple):
 
 
 class ClaimOffset(NamedTuple):
-    """How far the claim ``epoch`` is: ``offset`` is the next record to be read.
+    """The position of the claim ``epoch``: ``offset`` is the next record to read.
 
     An offset below the committed one counts only with ``rewinds``: it may be a late message.
     """
@@ -118,7 +118,7 @@ class ClaimOffset(NamedTuple):
 
 
 class CommitOffsetsRequest(NamedTuple):
-    """Store how far a member is, claim by claim: the loss of one spoils none of the others."""
+    """Commit a member's offsets per claim; a lost claim does not fail the other commits."""
 
     group: str
     member_id: str
@@ -133,7 +133,7 @@ class ClaimResult(NamedTuple):
 
 
 class CommitOffsetsResponse(NamedTuple):
-    """The answers, in the request's order; none where the request failed as a whole."""
+    """The results, in request order; none if the request failed as a whole."""
 
     error: UInt16
     detail: str | None
@@ -171,9 +171,9 @@ class GroupMember(NamedTuple):
 class GroupPartition(NamedTuple):
     """A partition of a group.
 
-    ``member_id`` is empty where nobody reads it. ``offset`` is as in ``GroupClaim``.
-    ``finished_count``: offsets beyond it that are done. ``committed_ms``: when, -1 for never.
-    ``moving``: its member was asked to give it back. ``epoch`` is -1 where a member of one of
+    ``member_id`` is empty if the partition is unassigned. ``offset`` is as in ``GroupClaim``.
+    ``finished_count``: offsets beyond it that are done. ``committed_ms``: the commit time, -1 for
+    never. ``moving``: its member was asked to release it. ``epoch`` is -1 if a member of one of
     Kafka's classic groups is assigned the partition, and the group has no offset for it yet.
     ``finished``: the ranges that ``finished_count`` counts.
     """
@@ -201,7 +201,7 @@ class MarkerQuery(NamedTuple):
 
 
 class CountMarkersRequest(NamedTuple):
-    """Ask a replica how many offsets hold control batches, which are no part of a lag."""
+    """Ask a replica how many offsets hold control batches, which do not count as lag."""
 
     partitions: tuple[MarkerQuery, ...]
 
@@ -230,7 +230,7 @@ class GroupDescription(NamedTuple):
 
 
 class DescribeGroupsResponse(NamedTuple):
-    """The groups, in the request's order, or by name where it asked for all."""
+    """The groups in request order, or sorted by name if all were requested."""
 
     error: UInt16
     detail: str | None
@@ -246,7 +246,7 @@ class GroupOffset(NamedTuple):
 
 
 class AlterGroupRequest(NamedTuple):
-    """Set offsets of a group without members, or delete it; all of it or nothing."""
+    """Atomically set the offsets of an empty group, or delete the group."""
 
     group: str
     offsets: tuple[GroupOffset, ...]
@@ -255,7 +255,7 @@ class AlterGroupRequest(NamedTuple):
 
 
 class AlterGroupResponse(NamedTuple):
-    """Whether it was done."""
+    """The result of the change."""
 
     error: UInt16
     detail: str | None

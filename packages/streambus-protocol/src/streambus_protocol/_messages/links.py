@@ -45,7 +45,7 @@ class CopyDescription(NamedTuple):
     """One topic of a link. A lag is -1 while it is unknown.
 
     ``state``: ``following``, ``rewinding``, ``stopped``, ``promoted``, ``conflict`` or ``local``.
-    ``measured``: ``lag_ms`` is no estimate, as each partition has caught up under its leader.
+    ``measured``: ``lag_ms`` is not an estimate, as each partition has caught up under its leader.
     ``cut_records``: how many records a reversal has moved out of the log, into ``cut_files``.
     """
 
@@ -102,7 +102,7 @@ class LogEnd(NamedTuple):
 
 
 class SourceTopic(NamedTuple):
-    """A topic of the source, with the leader of each partition and the settings in force.
+    """A topic of the source, with the leader of each partition and the settings in effect.
 
     The other fields describe a topic that is or was a copy itself. ``origin_id``: the id of the
     topic that it copied. ``generation``: that topic's generation plus one; 0 for an original.
@@ -175,7 +175,7 @@ class LinkData(NamedTuple):
 
 
 class LinkFetchResponse(NamedTuple):
-    """The answers, in the request's order."""
+    """The results, in request order."""
 
     partitions: tuple[LinkData, ...]
 
@@ -243,9 +243,9 @@ class LinkProgress(NamedTuple):
 
 
 class LinkProgressResponse(NamedTuple):
-    """``problem``: what hinders the whole link at this broker.
+    """A broker's link progress. ``problem``: an error that blocks the whole link on this broker.
 
-    ``group_count``: how many groups the source showed last; -1 where this broker did not ask.
+    ``group_count``: how many groups the source showed last; -1 if this broker did not ask.
     """
 
     problem: str | None
@@ -254,7 +254,7 @@ class LinkProgressResponse(NamedTuple):
 
 
 class LinkOffsetsRequest(NamedTuple):
-    """Give the source's offsets to the leader of these partitions of the coordination log.
+    """Send the source's offsets to the leader of these partitions of the coordination log.
 
     Offsets in the topics ``rewound`` are set back to the last common record.
     """

@@ -84,7 +84,7 @@ def replication_problem(
     Args:
         leader: Its leader; negative for none.
         in_sync_count: The number of its working in-sync replicas.
-        min_in_sync: The min_insync_replicas in force.
+        min_in_sync: The min_insync_replicas in effect.
         replica_count: The number of its replicas, without those that a reassignment adds.
         is_moving: Whether it is being reassigned.
     """

@@ -13,7 +13,7 @@ from streambus_protocol._wire.shape import Int16, Int32, Int64, Since, UInt16
 
 _SLOT_BITS = 32
 TRANSACTIONS_PER_PRODUCER = 2**26
-"""So many transactions may begin under one producer id; then the producer takes a new one."""
+"""The number of transactions per producer id, after which the producer requests a new id."""
 
 
 def transaction_coordinator(transaction_id: int) -> int:
@@ -41,10 +41,10 @@ def transaction_id(producer_id: int, number: int, coordinator: int) -> int:
 
 
 class EndTransactionRequest(NamedTuple):
-    """Commit a transaction or abort it. A retry gets the first answer.
+    """Commit a transaction or abort it. A retry gets the first response.
 
-    ``wrote``: whether it has written records. With a ``group``, ``claims`` say how far its member
-    is; they are stored together with the commit, all of them or none.
+    ``wrote``: whether it has written records. With a ``group``, ``claims`` holds the member's
+    offsets, which are stored atomically with the commit.
     """
 
     transaction_id: Int64
@@ -56,7 +56,7 @@ class EndTransactionRequest(NamedTuple):
 
 
 class EndTransactionResponse(NamedTuple):
-    """Whether it has ended so."""
+    """The result of the commit or abort."""
 
     error: UInt16
     detail: str | None
@@ -100,13 +100,13 @@ class DescribeTransactionsResponse(NamedTuple):
 
 
 class AbortTransactionRequest(NamedTuple):
-    """An operator's order to abort a transaction whose program does not end it."""
+    """An operator's request to abort a hanging transaction."""
 
     transaction_id: Int64
 
 
 class AbortTransactionResponse(NamedTuple):
-    """Whether it is aborted."""
+    """The result of the abort."""
 
     error: UInt16
     detail: str | None
@@ -115,9 +115,9 @@ class AbortTransactionResponse(NamedTuple):
 class Enlistment(NamedTuple):
     """A partition into which a transaction is about to write for the first time.
 
-    ``reused``: the producer is a client of Kafka's, which has one id for all its transactions.
-    ``user``: whose grants the coordinator checks; empty where the writer needs none.
-    ``leader_epoch``: the epoch in which the sender leads the partition; -1 where it is not told.
+    ``reused``: the producer is a Kafka client, which has one id for all its transactions.
+    ``user``: whose grants the coordinator checks; empty if the writer needs none.
+    ``leader_epoch``: the epoch in which the sender leads the partition; -1 if not reported.
     """
 
     transaction_id: Int64
@@ -132,7 +132,7 @@ class Enlistment(NamedTuple):
 
 
 class EnlistRequest(NamedTuple):
-    """A partition's leader announces transactions to their coordinator before it takes records."""
+    """A leader asks the coordinator to add partitions to transactions before it appends."""
 
     broker_id: Int32
     partitions: tuple[Enlistment, ...]
@@ -155,7 +155,7 @@ class TransactionMarker(NamedTuple):
     """The outcome of a transaction, for one partition of it.
 
     ``reused``: other transactions will follow under the same id, as with Kafka's clients.
-    ``coordinator_epoch``: the sender's leader epoch in the coordination log; -1 where not told.
+    ``coordinator_epoch``: the sender's leader epoch in the coordination log; -1 if not reported.
     """
 
     partition_id: Int64

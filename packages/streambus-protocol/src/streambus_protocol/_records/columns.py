@@ -41,14 +41,14 @@ Headers: TypeAlias = Sequence[tuple[str, bytes | None]]
 _BYTES_OR_NONE = frozenset({bytes, type(None)})
 _DELTA_MAX = 2**62
 HEADERS_MAX = 1000
-"""The most headers of one record."""
+"""The maximum number of headers in a record."""
 _ALL_DEFAULT = [None, None, None, None]
 _COLUMNS = 5
-_GAPS = "the offsets end elsewhere than the header says"
+_GAPS = "the last offset does not match the header"
 
 
 class ProducerStamp(NamedTuple):
-    """Who made a batch, for deduplication.
+    """The producer identity and sequence number of a batch, for deduplication.
 
     Attributes:
         producer_id: given by the cluster, 0 or more; -1 for none.
@@ -71,9 +71,9 @@ class Columns(NamedTuple):
         header: the batch's header.
         values: a record's bytes, or None.
         keys: each record's key, or None. The whole column is None if no record has a key.
-        timestamp_deltas: milliseconds after base_timestamp_ms; None where all are 0.
-        flat_headers: a record's headers as name, value, name, value ...; None where none has any.
-        offset_deltas: ascending, counted from base_offset; None where they are 0, 1, 2 ...
+        timestamp_deltas: milliseconds after base_timestamp_ms; None if all are 0.
+        flat_headers: a record's headers as name, value, name, value ...; None if none has any.
+        offset_deltas: ascending, counted from base_offset; None if they are 0, 1, 2 ...
     """
 
     header: BatchHeader
@@ -154,15 +154,15 @@ def encode_batch(
         values: one for each record, 1 to RECORDS_MAX of them, bytes or None.
         keys: as many as values, or None for no keys at all.
         base_timestamp_ms: milliseconds since 1970-01-01 UTC.
-        timestamp_deltas: milliseconds after (or before) it, as many as values; None for all 0.
+        timestamp_deltas: each record's timestamp minus the base timestamp; None for all 0.
         flat_headers: as many as values, each from ``flatten_headers`` or None; None for none.
         offset_deltas: ascending from 0, for a batch with gaps; None for no gaps.
-        codec: a Codec number; a batch that it would make larger is sent uncompressed.
+        codec: a Codec number; the batch stays uncompressed if compression would enlarge it.
         flags: BatchFlags bits.
-        producer: who sends it, for deduplication.
+        producer: the producer id, epoch and sequence number, for deduplication.
         base_offset: for a caller that writes a log itself; a leader overwrites it.
         leader_epoch: the epoch of that log's writer; a leader overwrites it, too.
-        verify: check the types of values, keys and headers; False only where the caller has done
+        verify: check the types of values, keys and headers; False only if the caller has done
             so for each record. A batch with a wrong type in it cannot be read.
 
     Raises:
@@ -173,7 +173,7 @@ def encode_batch(
     if not 0 < count <= RECORDS_MAX:
         raise InvalidRecordError(f"a batch holds 1 to {RECORDS_MAX} records, not {count}")
     if verify and not set(map(type, values)) <= _BYTES_OR_NONE:
-        raise InvalidRecordError("every value is bytes or None: encode other types first")
+        raise InvalidRecordError("every value must be bytes or None: encode other types first")
     max_timestamp_ms = base_timestamp_ms
     columns = [values, keys, timestamp_deltas, flat_headers, offset_deltas]
     if columns[1:] != _ALL_DEFAULT:
@@ -219,9 +219,9 @@ def check_columns(
     """Refuse columns that a decoder would refuse; values were checked before."""
     for column in columns:
         if column is not None and len(column) != count:
-            raise InvalidRecordError(f"a column of {len(column)} entries beside {count} values")
+            raise InvalidRecordError(f"a column has {len(column)} entries for {count} values")
     if verify and keys is not None and not set(map(type, keys)) <= _BYTES_OR_NONE:
-        raise InvalidRecordError("every key is bytes or None: encode other types first")
+        raise InvalidRecordError("every key must be bytes or None: encode other types first")
     _, _, deltas, flat_headers, offset_deltas = columns
     problem = _invalid_rest(deltas, flat_headers if verify else None, offset_deltas)
     if problem:
@@ -229,7 +229,7 @@ def check_columns(
 
 
 def fit_columns(deltas: list[int] | None, flat_headers: Any) -> bool:
-    """Whether a decoder of columns takes these timestamp deltas and headers."""
+    """Whether the native format can hold these timestamp deltas and headers."""
     return _invalid_rest(deltas, flat_headers, None) is None
 
 
@@ -262,7 +262,7 @@ def _are_deltas(numbers: Any) -> bool:
 
 
 def _are_flat_headers(column: Any) -> bool:
-    """Check all records' headers together: a call for each would cost as much as the rest."""
+    """Validate all headers in one pass: a call per record would double the cost."""
     given = [flat for flat in column if flat is not None]
     if not set(map(type, given)) <= {list}:
         return False
@@ -311,7 +311,7 @@ def decode_native_columns(
 def _check_decoded(
     header: BatchHeader, keys: Any, deltas: Any, flat_headers: Any, offset_deltas: Any
 ) -> None:
-    """Judge the columns that are seldom there."""
+    """Validate the optional columns."""
     if keys is not None and not set(map(type, keys)) <= _BYTES_OR_NONE:
         raise CorruptBatchError("a key is neither bytes nor nil")
     thinned = bool(header.flags & THINNED)

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 DECOMPRESSED_BYTES_MAX = 64 * 1024 * 1024
-"""The cap by default: 4 times the largest frame."""
+"""The default limit on the decompressed size: 4 times the largest frame."""
 
 
 class Codec(IntEnum):
@@ -60,7 +60,7 @@ _DECOMPRESS_INTO: dict[int, Callable[[bytes | memoryview, bytearray], int]] = {
 
 
 def compress(codec: int, data: bytes) -> bytes:
-    """Compress ``data``; with Codec.NONE it is given back as it is.
+    """Compress ``data``; Codec.NONE returns it unchanged.
 
     Raises:
         UnsupportedCodecError: there is no such codec.
@@ -85,11 +85,11 @@ def decompress(
         codec: a Codec number as it was received.
         data: the compressed bytes.
         size_bytes: the size that the sender declares.
-        size_bytes_max: the most that the receiver is willing to take memory for.
+        size_bytes_max: the maximum size that the receiver will allocate.
 
     Raises:
-        BatchTooLargeError: more is declared than ``size_bytes_max``; no memory was taken.
-        CorruptBatchError: the data is damaged, or its size is not the declared one.
+        BatchTooLargeError: more is declared than ``size_bytes_max``; no memory was allocated.
+        CorruptBatchError: the data is corrupt, or its size is not the declared one.
         UnsupportedCodecError: there is no such codec.
     """
     if size_bytes > size_bytes_max:

@@ -1,6 +1,6 @@
 """The fixed header of a record batch, and how a broker validates and stamps it.
 
-A broker never opens the columns. It reads this header, verifies the checksum, and writes the base
+A broker never decodes the columns. It reads this header, verifies the checksum, and writes the base
 offset and the leader epoch into the first 12 bytes. That is why the checksum leaves them out
 (``docs/formats/batch.md``). Everything is big-endian::
 
@@ -52,7 +52,7 @@ _MAGIC_AT = CHECKED_FROM + 4
 _COPY_BYTES_MAX = 4096
 _EXPANSION_MAX = 4  # a consumer allocates the decompressed size: no bombs in the log
 RECORDS_MAX = 1_000_000
-"""The most records that one batch may hold."""
+"""The maximum number of records in a batch."""
 NO_PRODUCER_ID = -1
 _new_tuple = tuple.__new__
 _CODEC_MAX = int(max(Codec))
@@ -84,15 +84,15 @@ class BatchHeader(NamedTuple):
 
     Attributes:
         base_offset: offset of the first record.
-        leader_epoch: epoch of the leader that took it; -1 before that.
+        leader_epoch: epoch of the leader that appended the batch; -1 before that.
         checksum: xxh3-64 of the batch from byte 20 on.
         length: bytes of the whole batch, header included.
-        magic: 1 where columns follow, 2 where Kafka's records do.
+        magic: 1 for native columns, 2 for Kafka records.
         codec: a Codec number.
         flags: BatchFlags bits.
         record_count: 1 to RECORDS_MAX.
         last_offset_delta: last record's offset minus base_offset; at least record_count - 1, and
-            more where compaction has removed records.
+            more if compaction has removed records.
         columns_length: bytes of the columns before compression; 0 (unknown) for Kafka's records.
         base_timestamp_ms: the timestamp that the timestamp deltas count from.
         max_timestamp_ms: the largest timestamp of a record.
@@ -137,7 +137,7 @@ class BatchHeader(NamedTuple):
 
 
 def read_batch_header(data: bytes | memoryview, position: int = 0) -> BatchHeader:
-    """Read a header and check it against itself and the bytes that are there; no checksum.
+    """Read a header and validate its fields and length, without verifying the checksum.
 
     Raises:
         CorruptBatchError: fewer bytes than declared, or fields that contradict each other.
@@ -159,7 +159,7 @@ def read_batch_header(data: bytes | memoryview, position: int = 0) -> BatchHeade
     if codec > _CODEC_MAX:
         raise UnsupportedCodecError(codec)
     if not BATCH_HEADER_BYTES < length <= available:
-        raise CorruptBatchError(f"a batch declares {length} bytes, {available} are there")
+        raise CorruptBatchError(f"a batch declares {length} bytes, {available} are available")
     if magic == KAFKA_MAGIC and length <= KAFKA_BATCH_BYTES_MIN:
         raise CorruptBatchError(f"a batch of Kafka's records has only {length} bytes")
     if not 0 < count <= RECORDS_MAX or last_delta < count - 1:
@@ -168,7 +168,7 @@ def read_batch_header(data: bytes | memoryview, position: int = 0) -> BatchHeade
 
 
 def check_batch(data: bytes | memoryview, position: int = 0) -> BatchHeader:
-    """Read a header and verify the checksum: what a receiver does before it keeps a batch.
+    """Read a header and verify the checksum, as a receiver must before storing a batch.
 
     Raises:
         CorruptBatchError: as for ``read_batch_header``, or the checksum is wrong.
@@ -179,17 +179,18 @@ def check_batch(data: bytes | memoryview, position: int = 0) -> BatchHeader:
     covered = data[start:stop] if stop - start <= _COPY_BYTES_MAX else memoryview(data)[start:stop]
     if xxh3_64_intdigest(covered) != header[2]:
         raise CorruptBatchError(
-            f"checksum of a batch of {header.length} bytes does not match: it was damaged"
+            f"checksum of a batch of {header.length} bytes does not match: the batch is corrupt"
         )
     return header
 
 
 def check_produced_batch(data: bytes | memoryview, batch_bytes_max: int) -> BatchHeader:
-    """Check what a producer sent as exactly one new batch.
+    """Validate that a producer's data is exactly one new batch.
 
     Args:
-        data: the whole of it; its offset and leader epoch are not looked at.
-        batch_bytes_max: the topic's max_message_bytes. A batch of Kafka's counts as it was sent.
+        data: the complete batch; its offset and leader epoch are ignored.
+        batch_bytes_max: the topic's max_message_bytes. A Kafka batch is measured at the size that
+            the producer sent.
 
     Raises:
         BatchTooLargeError: it is over the limit, or expands to more than 4 times the limit.
@@ -221,10 +222,10 @@ def check_produced_batch(data: bytes | memoryview, batch_bytes_max: int) -> Batc
         ):
             good: BatchHeader = _new_tuple(BatchHeader, header)
             return good
-    return _judge_produced_batch(data, batch_bytes_max)
+    return _diagnose_produced_batch(data, batch_bytes_max)
 
 
-def _judge_produced_batch(data: bytes | memoryview, batch_bytes_max: int) -> BatchHeader:
+def _diagnose_produced_batch(data: bytes | memoryview, batch_bytes_max: int) -> BatchHeader:
     """Find the exact fault of an invalid batch."""
     size = len(data)
     if size > KAFKA_BATCH_BYTES_MIN and data[_MAGIC_AT] == KAFKA_MAGIC:
@@ -240,16 +241,16 @@ def _judge_produced_batch(data: bytes | memoryview, batch_bytes_max: int) -> Bat
     if header.flags & _CONTROL:
         raise UnsupportedBatchError("a producer may not send a control batch")
     if header.flags & TRANSACTIONAL and header.producer_id < 0:
-        raise UnsupportedBatchError("a batch of a transaction does not say of which")
+        raise UnsupportedBatchError("a transactional batch has no transaction id")
     if header.flags & THINNED:
-        raise UnsupportedBatchError("a producer may not send a batch that compaction has thinned")
+        raise UnsupportedBatchError("a producer may not send a compacted batch")
     if header.last_offset_delta != header.record_count - 1:
         raise CorruptBatchError("a new batch has gaps between its offsets")
     return header
 
 
 def stamp_batch(data: bytes, base_offset: int, leader_epoch: int) -> bytes:
-    """Give the batch with its offset and its leader's epoch; the checksum stays valid."""
+    """Return the batch with its offset and its leader's epoch; the checksum stays valid."""
     return STAMP.pack(base_offset, leader_epoch) + data[STAMP_BYTES:]
 
 
@@ -257,7 +258,7 @@ def iterate_batches(data: bytes | memoryview) -> Iterator[tuple[BatchHeader, mem
     """Iterate over consecutive whole batches, as a fetch returns them.
 
     Yields:
-        Each header with a view of its batch; checksums are left to who opens the columns.
+        Each header with a view of its batch; checksums are verified on decoding the columns.
 
     Raises:
         CorruptBatchError: the bytes do not divide into whole batches.

@@ -1,8 +1,8 @@
-"""The batch of one plain record: read in as few steps as there are.
+"""The fast path for decoding a batch that holds a single record.
 
-A consumer that asks for one record at a time waits for all of them. So the batch that a single
-``send`` makes (docs/formats/batch.md) is read by one struct, and everything else by the general
-decoder.
+A consumer that fetches one record at a time pays the decoder's latency on every record. So the
+batch that a single ``send`` creates (docs/formats/batch.md) is read with one struct. All other
+batches use the general decoder.
 """
 
 from __future__ import annotations
@@ -36,8 +36,8 @@ def read_lone_record(batch: bytes) -> LoneRecord | None:
     """Read a batch of exactly one plain record, its checksum verified.
 
     Returns:
-        The record's offset, timestamp in ms, key and value. None where anything is out of the
-        ordinary, damage included: ``decode_columns`` then judges the same bytes.
+        The record's offset, timestamp in ms, key and value. None for any other batch, including a
+        corrupt one: ``decode_columns`` then handles the same bytes.
     """
     size = len(batch)
     if size < _VALUE_AT:

@@ -12,13 +12,13 @@ from __future__ import annotations
 from typing import Any
 
 SMALL_BYTES = 64 * 1024
-"""Up to here a body needs no budget: 72 times as much is still little."""
+"""Bodies up to this size need no budget: even a 72-fold expansion is small."""
 ELEMENTS_MAX = 100_000
-"""The most entries of any one array or map in a request."""
+"""The maximum number of entries in any one array or map in a request."""
 ELEMENTS_IN_ALL_MAX = 500_000
-"""The most objects of a whole request."""
-ANSWER_ELEMENTS_MAX = 5_000_000
-"""The most objects of a whole answer, which may describe every topic or group of a cluster."""
+"""The maximum object count of a request."""
+RESPONSE_ELEMENTS_MAX = 5_000_000
+"""The maximum object count of a response, which may describe every topic or group of a cluster."""
 
 _ONE_BYTE = {0xC0, 0xC2, 0xC3}
 _FIXED = {0xCA: 5, 0xCB: 9, 0xCC: 2, 0xCD: 3, 0xCE: 5, 0xCF: 9, 0xD0: 2, 0xD1: 3, 0xD2: 5, 0xD3: 9}
@@ -29,7 +29,7 @@ _MAPS = {0xDE: 2, 0xDF: 4}
 
 
 class OverBudgetError(ValueError):
-    """More objects than any honest sender would send; a ValueError like the decoder's own."""
+    """A body has more objects than the budget allows; a ValueError, like msgpack's own errors."""
 
 
 def check_budget(body: bytes, elements_max: int = ELEMENTS_IN_ALL_MAX) -> None:
@@ -87,4 +87,4 @@ class ListBudget:
 
 def no_maps(_: dict[Any, Any]) -> Any:
     """An ``object_hook``: a batch has no maps, and even an empty one takes memory."""
-    raise OverBudgetError("a map where a batch has none")
+    raise OverBudgetError("unexpected map in a batch")

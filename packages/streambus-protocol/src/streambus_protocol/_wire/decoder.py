@@ -1,9 +1,9 @@
-"""Decoders compiled from shapes: the path that every body takes.
+"""Compiles message shapes into the decoders that validate every body.
 
 As dataclasses and NamedTuples do, a function is written as source and compiled once for each
 message and version. A body of a produce request is validated and built in half a microsecond, four
 times faster than by calling a closure for each field. A decoder only detects that a body is
-invalid; ``_faults`` then locates the fault. Nothing received ever becomes part of the source.
+invalid; ``diagnosis`` then locates the fault. Nothing received ever becomes part of the source.
 """
 
 from __future__ import annotations
@@ -32,9 +32,9 @@ class MismatchError(Exception):
 
 @cache
 def compiled_decoder(message_type: type[tuple[Any, ...]], version: int) -> Callable[[Any], Any]:
-    """Compile the decoder of a message: the list that msgpack gave in, the message out.
+    """Compile a function that converts an unpacked msgpack list into a message.
 
-    The decoder raises MismatchError where anything has a wrong type, length or range.
+    The decoder raises MismatchError if a field has a wrong type, length or range.
     """
     shape = message_shape(message_type)
     present = shape.present(version)
@@ -66,7 +66,7 @@ def compiled_decoder(message_type: type[tuple[Any, ...]], version: int) -> Calla
 def _expressions(
     shape: Shape, variable: str, version: int, names: dict[str, Any]
 ) -> tuple[str, str]:
-    """Source that tests the variable (empty: the value tests itself), and that builds its value."""
+    """Return source to validate a variable (empty if building validates) and to build its value."""
     match shape:
         case IntShape(low, high):
             return f"type({variable}) is int and {low} <= {variable} <= {high}", variable
@@ -99,8 +99,8 @@ def _expressions(
 def _element_decoder(shape: Shape, version: int) -> Callable[[Any], Any]:
     """Compile the decoder of one entry of an array or a map.
 
-    It is kept by the message that it belongs to. Shapes are no keys: "one or None" and "any number"
-    of the same are equal, because NamedTuples compare as tuples.
+    The message's decoder holds the result. Shapes cannot be cache keys: an optional and a list of
+    the same inner shape are equal, because NamedTuples compare as tuples.
     """
     if isinstance(shape, MessageShape):
         return compiled_decoder(shape.type, version)

@@ -19,7 +19,7 @@ _SHOWN_CHARACTERS_MAX = 60
 
 
 class Fault(NamedTuple):
-    """The first thing that is wrong: the path of the field, such as ``partitions[2].offset``."""
+    """The first invalid field, with its path, such as ``partitions[2].offset``."""
 
     where: str
     problem: str

@@ -1,4 +1,4 @@
-"""Frames: how messages are cut out of a byte stream.
+"""Framing: splits a byte stream into messages.
 
 A frame is a fixed header of 12 bytes, big-endian, and a body (``docs/formats/frame.md``)::
 
@@ -39,14 +39,14 @@ class FrameFlags(IntFlag):
     ERROR = 2
     """The body is an ErrorResponse: the request as a whole could not be served."""
     TRACED = 4
-    """A trace context of 25 bytes precedes the body (see ``_trace``)."""
+    """A trace context of 25 bytes precedes the body (see ``trace``)."""
 
 
 _new_tuple = tuple.__new__
 _LONG_FRAME_BYTES = 64 * 1024
-"""From this length on a frame's pieces are kept as they came."""
+"""Frames of at least this length are buffered as a list of chunks, to avoid copying."""
 _PIECE_BYTES_MIN = 4096
-"""Smaller pieces are gathered."""
+"""Smaller chunks are coalesced."""
 _KNOWN_FLAGS = int(FrameFlags.RESPONSE | FrameFlags.ERROR | FrameFlags.TRACED)
 
 
@@ -58,7 +58,7 @@ class Frame(NamedTuple):
         version: 0 to 255, not checked.
         flags: an int of FrameFlags bits, known ones only.
         correlation_id: 0 to 2**32 - 1.
-        body: the bytes behind the header (trace context included where flagged).
+        body: the bytes after the header (trace context included where flagged).
     """
 
     api: int
@@ -69,12 +69,12 @@ class Frame(NamedTuple):
 
 
 def encode_frame(api: int, version: int, flags: int, correlation_id: int, body: bytes) -> bytes:
-    """Put a header before ``body``; the caller keeps to the receiver's limit."""
+    """Prepend a frame header to ``body``; the caller must respect the receiver's size limit."""
     return HEADER.pack(_LENGTH_MIN + len(body), api, version, flags, correlation_id) + body
 
 
 class Pieces:
-    """The pieces of a body of which ``missing`` bytes have not come yet."""
+    """The received chunks of a large body, of which ``missing`` bytes are outstanding."""
 
     __slots__ = ("missing", "pieces")
 
@@ -83,7 +83,7 @@ class Pieces:
         self.pieces: list[bytes | bytearray | memoryview] = []
 
     def add(self, data: bytes | memoryview) -> None:
-        """Take a piece that does not complete the body."""
+        """Add a chunk that does not complete the body."""
         self.missing -= len(data)
         if len(data) >= _PIECE_BYTES_MIN:
             self.pieces.append(data)
@@ -93,16 +93,16 @@ class Pieces:
             self.pieces.append(bytearray(data))
 
     def finish(self, data: memoryview) -> bytes:
-        """Take the last piece and give the body."""
+        """Add the last chunk and return the body."""
         self.pieces.append(data)
         return b"".join(self.pieces)
 
 
 class FrameDecoder:
-    """Bytes in, frames out; one for each direction of a connection. Not thread-safe.
+    """Splits one direction of a connection into frames. Not thread-safe.
 
     A long frame is copied once: its pieces are kept as they came, and joined when it is whole.
-    After an error the stream is out of step: every later call raises the same error again.
+    After an error the stream is out of sync: every later call raises the same error again.
     """
 
     def __init__(self, frame_bytes_max: int = FRAME_BYTES_MAX) -> None:
@@ -121,10 +121,10 @@ class FrameDecoder:
         return len(self._pending)
 
     def receive(self, data: bytes) -> list[Frame]:
-        """Take the next bytes of the stream and give every frame that is now whole.
+        """Consume the next bytes of the stream, and return the frames that they complete.
 
         Args:
-            data: the bytes as they came, any number of them.
+            data: the received bytes, of any length.
 
         Raises:
             FrameTooLargeError: a frame declares more than ``frame_bytes_max``.
@@ -164,7 +164,7 @@ class FrameDecoder:
                     position += HEADER_BYTES
                     self._long_header = (api, version, flags, correlation_id)
                     self._long = Pieces(stop - position)
-                    # A view keeps all of the data: right where it is most of it, as usual.
+                    # A view keeps all of `data` alive, so use one only if it covers at least half.
                     most = 2 * position <= end
                     self._long.add(memoryview(data)[position:] if most else data[position:])
                     return frames
@@ -178,7 +178,7 @@ class FrameDecoder:
         return frames
 
     def _needed(self, pending: bytearray) -> int:
-        """Bytes until the first pending frame is whole; judges its length once it is known.
+        """Return the size of the first pending frame, validating its length once that is known.
 
         For a long frame, the header is enough.
         """

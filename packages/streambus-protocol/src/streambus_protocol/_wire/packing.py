@@ -1,4 +1,4 @@
-"""Packers of msgpack that are used again: making one costs more than a small message does.
+"""A pool of msgpack packers: creating a packer costs more than packing a small message.
 
 Each call has a packer to itself. Packing can start the garbage collector, whose finalizers let
 other threads run or encode something themselves. A shared buffer would then mix two values.

@@ -20,14 +20,14 @@ from streambus_protocol._tuples import NamedTuple
 
 
 class Range(NamedTuple):
-    """Bounds of an int, both included."""
+    """Bounds of an int, inclusive."""
 
     low: int
     high: int
 
 
 class Since(NamedTuple):
-    """The API version that brought a field."""
+    """The API version that introduced a field."""
 
     version: int
 
@@ -41,7 +41,7 @@ UInt32 = Annotated[int, Range(0, 2**32 - 1)]
 
 
 class IntShape(NamedTuple):
-    """An int from ``low`` to ``high``, both included."""
+    """An int from ``low`` to ``high``, inclusive."""
 
     low: int
     high: int
@@ -73,7 +73,7 @@ class MapShape(NamedTuple):
 
 
 class Field(NamedTuple):
-    """One field of a message: since which version, and its value in bodies from before."""
+    """A field of a message, the version that introduced it, and its default in older versions."""
 
     name: str
     shape: Shape
@@ -82,7 +82,7 @@ class Field(NamedTuple):
 
 
 class MessageShape(NamedTuple):
-    """A NamedTuple; fields of later versions stand behind those of earlier ones."""
+    """A NamedTuple; fields of later versions follow those of earlier ones."""
 
     type: type[tuple[Any, ...]]
     fields: tuple[Field, ...]
@@ -100,7 +100,7 @@ def message_shape(message_type: type[tuple[Any, ...]]) -> MessageShape:
     """Read the declaration of a message.
 
     Raises:
-        TypeError: a declaration that the rules do not allow; a bug of ours, found at import.
+        TypeError: the declaration is invalid; this is a programming error.
     """
     defaults: dict[str, Any] = getattr(message_type, "_field_defaults", {})
     fields: list[Field] = []
@@ -111,7 +111,7 @@ def message_shape(message_type: type[tuple[Any, ...]]) -> MessageShape:
         if since and name not in defaults:
             raise TypeError(f"{message_type.__name__}.{name}: a later field needs a default")
         if fields and since < fields[-1].since:
-            raise TypeError(f"{message_type.__name__}.{name}: later fields stand at the end")
+            raise TypeError(f"{message_type.__name__}.{name}: later fields must come last")
         fields.append(Field(name, _shape(hint), since, default))
     return MessageShape(message_type, tuple(fields))
 
@@ -135,7 +135,7 @@ def _shape(hint: Any) -> Shape:
 
 
 def newest_version(shape: Shape) -> int:
-    """The version that brought the latest field anywhere in the shape."""
+    """The version that introduced the latest field anywhere in the shape."""
     match shape:
         case MessageShape():
             return max(

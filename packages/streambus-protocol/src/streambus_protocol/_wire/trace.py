@@ -28,16 +28,16 @@ class TraceContext(NamedTuple):
     flags: int
 
     def to_bytes(self) -> bytes:
-        """Give the 25 bytes that precede a body in a frame with the TRACED flag."""
+        """Return the 25 bytes that precede a body in a frame with the TRACED flag."""
         return self.trace_id + self.span_id + bytes((self.flags,))
 
     def to_traceparent(self) -> str:
-        """Give the W3C text form, ``00-<trace id>-<span id>-<flags>``."""
+        """Return the W3C text form, ``00-<trace id>-<span id>-<flags>``."""
         return f"00-{self.trace_id.hex()}-{self.span_id.hex()}-{self.flags:02x}"
 
     @classmethod
     def from_traceparent(cls, text: str) -> TraceContext | None:
-        """Read the W3C text form; None when it is not one, as the specification asks."""
+        """Parse the W3C text form; return None if it is invalid, as the specification requires."""
         parts = text.split("-")
         if (
             len(parts) < 4

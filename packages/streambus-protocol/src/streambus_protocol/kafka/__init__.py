@@ -1,6 +1,6 @@
 """Kafka's wire protocol as a library without I/O, for clients, proxies and brokers.
 
-Start here: ``FrameDecoder`` cuts frames out of a stream. A broker calls ``decode_request`` and
+Start here: ``FrameDecoder`` splits a stream into frames. A broker calls ``decode_request`` and
 ``encode_response``, a client ``encode_request`` and ``decode_response``. Messages are NamedTuples,
 one module for each API: ``streambus_protocol.kafka.messages.fetch`` and so on.
 ``encode_record_batch`` and ``iterate_records`` do the same for the records in them.

@@ -1,4 +1,4 @@
-"""Which APIs there are, in which versions, and which classes their messages are."""
+"""Kafka's APIs, their versions and their message classes."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ class Api:
         """Make sure that this codec knows a version.
 
         Raises:
-            UnsupportedKafkaVersionError: it does not.
+            UnsupportedKafkaVersionError: the version is outside the supported range.
         """
         if not self.version_min <= version <= self.version_max:
             known = f"of {self.name}, {self.version_min} to {self.version_max} are known"
@@ -91,7 +91,7 @@ def api_of_message(message: type[tuple[Any, ...]]) -> Api:
     """Find the API that a message class belongs to.
 
     Raises:
-        TypeError: the class is no request and no response.
+        TypeError: the class is neither a request nor a response.
     """
     name = message.__name__
     api = _BY_NAME.get(name.removesuffix("Request").removesuffix("Response"))

@@ -1,4 +1,4 @@
-"""Whole record batches: columns in, a batch out, and back.
+"""Encodes columns as Kafka record batches, and decodes them.
 
 The columns and the header have the types of StreamBus's own batches. So a reader need not know in
 which format the records were stored.
@@ -65,12 +65,12 @@ def encode_record_batch(
         values: one for each record, 1 to RECORDS_MAX of them, bytes or None.
         keys: as many as values, or None for no keys at all.
         base_timestamp_ms: milliseconds since 1970-01-01 UTC.
-        timestamp_deltas: milliseconds after (or before) it, as many as values; None for all 0.
+        timestamp_deltas: each record's timestamp minus the base timestamp; None for all 0.
         flat_headers: as many as values, each from ``flatten_headers`` or None; None for none.
         offset_deltas: ascending from 0, for a batch with gaps; None for no gaps.
-        codec: a Codec number; a batch that it would make larger is sent uncompressed.
+        codec: a Codec number; the batch stays uncompressed if compression would enlarge it.
         flags: BatchFlags bits.
-        producer: who sends it, for deduplication.
+        producer: the producer id, epoch and sequence number, for deduplication.
         base_offset: offset of the first record; a leader overwrites it.
         leader_epoch: epoch of the leader; a leader overwrites it.
         max_timestamp_ms: the time of every record, with BatchFlags.LOG_APPEND_TIME; None for the
@@ -85,7 +85,7 @@ def encode_record_batch(
     if not 0 < count <= RECORDS_MAX:
         raise InvalidRecordError(f"a batch holds 1 to {RECORDS_MAX} records, not {count}")
     if not set(map(type, values)) <= _BYTES_OR_NONE:
-        raise InvalidRecordError("every value is bytes or None: encode other types first")
+        raise InvalidRecordError("every value must be bytes or None: encode other types first")
     check_columns(count, keys, [values, keys, timestamp_deltas, flat_headers, offset_deltas])
     section = encode_records(values, keys, timestamp_deltas, flat_headers, offset_deltas)
     if max_timestamp_ms is None:
@@ -109,9 +109,9 @@ def encode_record_batch(
 
 
 def seal_record_batch(header: RecordBatchHeader, section: bytes) -> bytes:
-    """Compress records as the header says, unless that makes them larger, and put it before them.
+    """Prepend the header to the records, compressing them unless that makes them larger.
 
-    Its length, codec and checksum are those of the result.
+    The header's length, codec and checksum are updated to match.
 
     Raises:
         InvalidRecordError: a number does not fit into the header.
@@ -138,15 +138,15 @@ def decode_record_batch(
     decompressed_bytes_max: int = DECOMPRESSED_BYTES_MAX,
     verify: bool = True,
 ) -> Columns:
-    """Open a batch of magic 2.
+    """Decode a batch of magic 2.
 
     Args:
         batch: one whole batch; bytes after it are ignored.
-        decompressed_bytes_max: the most memory that its records section may take.
+        decompressed_bytes_max: the maximum memory that its records section may take.
         verify: check the CRC32C; False only for bytes that were verified in this process.
 
     Raises:
-        BatchError: damaged, too large or of an unknown kind; see its subclasses.
+        BatchError: corrupt, too large or unsupported; see its subclasses.
         ModuleNotFoundError: the package ``crc32c`` is missing; the extra ``kafka`` installs it.
     """
     header = check_record_batch(batch) if verify else read_record_batch_header(batch)
@@ -160,7 +160,7 @@ def open_records(header: RecordBatchHeader, section: memoryview, bytes_max: int)
     columns = decode_records(records, header.record_count, header.last_offset_delta)
     last = columns.offset_deltas[-1] if columns.offset_deltas else header.record_count - 1
     if last > header.last_offset_delta:
-        raise CorruptBatchError("a record lies behind the last offset of its batch")
+        raise CorruptBatchError("a record lies beyond the last offset of its batch")
     return Columns(native_header(header), *columns)
 
 
@@ -170,18 +170,19 @@ def iterate_records(
     decompressed_bytes_max: int = DECOMPRESSED_BYTES_MAX,
     verify: bool = True,
 ) -> Iterator[Columns]:
-    """Open everything that a fetch returned for a partition, whatever its format.
+    """Decode all records that a fetch returned for a partition, in any message format.
 
     Batches of magic 2 come one by one. Messages of magic 0 and 1, which old logs still hold, come
-    together. A broker may cut the last batch short; it is left out, and the next fetch brings it.
+    together. A broker may truncate the last batch; that batch is skipped, and the next fetch
+    returns it.
 
     Args:
         data: the records field of a fetched partition.
-        decompressed_bytes_max: the most memory that one batch may take.
+        decompressed_bytes_max: the maximum memory that one batch may take.
         verify: check the checksums.
 
     Raises:
-        BatchError: damaged, too large or of an unknown kind; the earlier records were yielded.
+        BatchError: corrupt, too large or of an unknown kind; the earlier records were yielded.
     """
     view = memoryview(data)
     at = old_from = 0
@@ -218,7 +219,7 @@ def encode_marker(
 
     Args:
         is_commit: False for an aborted transaction.
-        producer_id: whose transaction it is.
+        producer_id: the transaction's producer id.
         producer_epoch: that producer's epoch.
         coordinator_epoch: epoch of the transaction's coordinator.
         timestamp_ms: milliseconds since 1970-01-01 UTC.
@@ -240,9 +241,9 @@ def is_commit_marker(key: bytes | None) -> bool | None:
     """Read the key of a control record: True for commit, False for abort, None for another kind.
 
     Raises:
-        CorruptBatchError: the key is too short to say its kind.
+        CorruptBatchError: the key is too short to hold the type.
     """
     if key is None or len(key) < _MARKER_KEY.size:
-        raise CorruptBatchError("a control record does not say its kind")
+        raise CorruptBatchError("a control record's key is too short to hold its type")
     kind = _MARKER_KEY.unpack_from(key)[1]
     return bool(kind) if kind in (0, 1) else None

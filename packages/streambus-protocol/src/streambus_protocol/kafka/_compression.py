@@ -1,7 +1,7 @@
 """Compression of Kafka's records, whose uncompressed size is not declared.
 
-Each format tells a bound of that size in the lengths of its blocks. Memory for that bound is taken
-at once, unless it is above the caller's cap. So a decompression bomb costs only the check.
+The block lengths of each format give an upper bound on that size. That much memory is allocated up
+front, unless it exceeds the caller's cap. So a decompression bomb costs only the check.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ _ZSTD_COMPRESSED_BLOCK = 2
 def compress_records(codec: int, section: bytes) -> bytes:
     """Compress a records section as Kafka's clients can read it.
 
-    Their snappy has no frame, and their lz4 reads blocks only that do not refer to earlier ones.
+    Their snappy has no frame, and their lz4 reads only independent blocks.
 
     Raises:
         UnsupportedCodecError: there is no such codec.
@@ -62,11 +62,11 @@ def decompress_records(codec: int, data: bytes | memoryview, bytes_max: int) -> 
     Args:
         codec: a Codec number as it was received.
         data: the compressed bytes.
-        bytes_max: the most bytes that the caller wants to get.
+        bytes_max: the maximum decompressed size.
 
     Raises:
-        BatchTooLargeError: it would be more than ``bytes_max``.
-        CorruptBatchError: the data is damaged.
+        BatchTooLargeError: the output would exceed ``bytes_max``.
+        CorruptBatchError: the data is corrupt.
         UnsupportedCodecError: there is no such codec.
     """
     function = _DECOMPRESS.get(codec)
@@ -76,7 +76,7 @@ def decompress_records(codec: int, data: bytes | memoryview, bytes_max: int) -> 
         return function(bytes(data), bytes_max)
     except ProtocolError:
         raise
-    except Exception as error:  # cramjam's errors have no root of their own
+    except Exception as error:  # cramjam's errors have no common base class
         name = Codec(codec).name.lower()
         raise CorruptBatchError(f"{name} data of records is damaged: {error}") from error
 
@@ -104,7 +104,7 @@ def _gzip(data: bytes, bytes_max: int) -> bytes:
 
 
 def _snappy(data: bytes, bytes_max: int) -> bytes:
-    """Both kinds that are in use: Java's blocks behind a header, and a single raw block."""
+    """Decompress either snappy variant: Java's xerial framing, or a single raw block."""
     if not data.startswith(_XERIAL):
         return _snappy_block(data, bytes_max)
     parts: list[bytes] = []
@@ -158,7 +158,7 @@ def _into(
 
 
 def _lz4_bound(data: bytes) -> int:
-    """Sum up what the blocks of the frames can hold at most."""
+    """Compute an upper bound on the decompressed size from the block headers."""
     bound = at = 0
     while at < len(data):
         magic, flags, block = struct.unpack_from("<IBB", data, at)
@@ -180,7 +180,7 @@ def _lz4_bound(data: bytes) -> int:
 
 
 def _zstd_bound(data: bytes) -> int:
-    """Sum up what the blocks of the frames can hold at most."""
+    """Compute an upper bound on the decompressed size from the block headers."""
     bound = at = 0
     while at < len(data):
         magic, descriptor = struct.unpack_from("<IB", data, at)
@@ -201,10 +201,10 @@ def _zstd_bound(data: bytes) -> int:
     return bound
 
 
-def mend_old_lz4(data: bytes) -> bytes:
+def fix_old_lz4_checksum(data: bytes) -> bytes:
     """Correct the header's checksum of an lz4 frame in a message of magic 0.
 
-    Kafka computed it over four bytes too many then (KAFKA-3160).
+    Old Kafka versions computed the checksum over four extra bytes (KAFKA-3160).
     """
     stop = 6 + 8 * bool(data[4] & _LZ4_CONTENT_SIZE)
     checksum = xxhash.xxh32_intdigest(data[4:stop]) >> 8 & 0xFF

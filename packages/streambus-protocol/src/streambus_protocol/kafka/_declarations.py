@@ -25,17 +25,17 @@ _SPECIAL = {*NUMBERS, "records"}
 
 
 class Field(NamedTuple):
-    """One field as a version has it.
+    """A field as it appears in one version.
 
     Attributes:
         name: its name in the NamedTuple.
         kind: "int32", "str", "bytes", "records" …, or the NamedTuple of a structure.
-        is_array: whether it is any number of that kind.
+        is_array: whether the field is an array of that kind.
         is_present: whether the version has it.
         is_nullable: whether it may be None in this version.
         is_ignorable: whether a version without it drops its value.
         tag: its number in the tagged section, or None.
-        default: its value where nothing else was received.
+        default: the value if the field is absent.
     """
 
     name: str

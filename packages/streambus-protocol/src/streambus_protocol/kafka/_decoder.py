@@ -1,7 +1,7 @@
 """The compiler of decoders: from a message's declaration to straight-line Python.
 
 Consecutive fields of a fixed size become one ``struct`` call, together with the length of the field
-behind them. A length is checked against the bytes that are left before anything is built from it.
+after them. A length is checked against the bytes that are left before anything is built from it.
 Tagged fields and the entries of all arrays are counted against a budget.
 """
 
@@ -24,7 +24,7 @@ class NullError(Exception):
 
 
 class CutShortError(Exception):
-    """A length leads behind the end of the data."""
+    """A length extends past the end of the data."""
 
 
 class DecoderCompiler:
@@ -133,7 +133,7 @@ class DecoderCompiler:
         return variable
 
     def _length(self, short: str, *, is_nullable: bool) -> str:
-        """Read a length; the variable is negative for None, and never without need."""
+        """Emit code to read a length; it may be negative (null) only if the field is nullable."""
         length = self.source.variable()
         if self._flexible:
             self._run.add("B", length)
@@ -185,7 +185,7 @@ class DecoderCompiler:
             code = NUMBERS[field.kind]
             size = struct.calcsize(f">{code}")
             source.add(f"if {length} * {size} > end - at: raise CutShort")
-            if self._is_request:  # a number names a partition, and asks for an entry of the answer
+            if self._is_request:  # each number names a partition, and costs a response entry
                 self._spend(length)
             source.add(
                 f'{items} = unpack_from(f">{{{length}}}{code}", data, at)',

@@ -15,7 +15,7 @@ from streambus_protocol.kafka._varint import write_varint
 
 
 class NotInVersionError(Exception):
-    """A field that a version does not have holds something that may not be left out."""
+    """A non-ignorable field has a non-default value, but the version lacks the field."""
 
 
 class UuidLengthError(Exception):
@@ -151,7 +151,7 @@ class EncoderCompiler:
             source.add(f"out.append({name})")
 
     def _length(self, name: str, short: str) -> None:
-        """Write the length of what follows, behind the pending fields."""
+        """Write the length of what follows, after the pending fields."""
         if not self._flexible:
             self._run.add(short, f"len({name})")
             self._flush()

@@ -53,7 +53,7 @@ _CODES = {
 def kafka_code_of(code: ErrorCode) -> KafkaErrorCode:
     """The Kafka error code that makes a client react as a native client does to ``code``.
 
-    A code without a counterpart becomes REQUEST_TIMED_OUT where another attempt may help: Kafka's
+    A code without a counterpart becomes REQUEST_TIMED_OUT if a retry may help: Kafka's
     clients give up on UNKNOWN_SERVER_ERROR.
     """
     found = _CODES.get(code)

@@ -75,7 +75,7 @@ def read_request_header(frame: bytes) -> RequestHeader:
     follow.
 
     Raises:
-        MalformedKafkaMessageError: the frame is no request.
+        MalformedKafkaMessageError: the frame has no valid request header.
     """
     try:
         key, version, correlation_id, length = _REQUEST.unpack_from(frame)
@@ -106,7 +106,7 @@ def decode_request(
     Args:
         frame: the frame without its length.
         header: the result of ``read_request_header``, if it was called before.
-        entries_max: the most entries that all arrays may have together.
+        entries_max: the maximum total number of array entries.
 
     Raises:
         UnsupportedKafkaVersionError: the codec does not know the API, or that version of it. A
@@ -150,7 +150,7 @@ def decode_response(
 ) -> Response[_MessageT]:
     """Decode a response; the request says which class and version it has.
 
-    A broker that does not know a version of ApiVersions answers in version 0; that is decoded too.
+    A broker that does not know a version of ApiVersions responds in version 0; that is decoded too.
 
     Raises:
         MalformedKafkaMessageError: the bytes are not that message.
@@ -190,9 +190,9 @@ def _has_tags(api: Api, version: int) -> bool:
 
 
 class FrameDecoder:
-    """Bytes in, frames without their lengths out; one for each direction. Not thread-safe.
+    """Splits one direction of a connection into frames, without their lengths. Not thread-safe.
 
-    A frame that comes in pieces is copied once. After an error the stream is out of step: every
+    A frame that comes in pieces is copied once. After an error the stream is out of sync: every
     later call raises the same error again.
     """
 
@@ -211,10 +211,10 @@ class FrameDecoder:
         return len(self._start)
 
     def receive(self, data: bytes) -> list[bytes]:
-        """Take the next bytes of the stream and give every frame that is now whole.
+        """Consume the next bytes of the stream, and return the frames that they complete.
 
         Raises:
-            KafkaFrameError: a frame declares more than ``frame_bytes_max``, or next to nothing.
+            KafkaFrameError: a frame declares more than ``frame_bytes_max``, or fewer than 4 bytes.
                 Frames before it in the same ``data`` are not delivered.
         """
         if self._error is not None:

@@ -1,4 +1,4 @@
-"""From a message to its body and back; encoder and decoder are compiled on first use."""
+"""Encodes and decodes message bodies; each encoder and decoder is compiled on first use."""
 
 from __future__ import annotations
 
@@ -29,11 +29,11 @@ ENTRIES_MAX = 500_000
 The numbers in the arrays of a response do not count.
 """
 
-_RECEIVED_WRONG = (
+_DECODE_ERRORS = (
     *(IndexError, struct.error, UnicodeDecodeError, VarintError),
     *(CutShortError, NullError, TooManyEntriesError),
 )
-_SENT_WRONG = (
+_ENCODE_ERRORS = (
     *(struct.error, TypeError, ValueError, AttributeError, OverflowError),
     *(NotInVersionError, UuidLengthError),
 )
@@ -43,8 +43,8 @@ _PROBLEMS: dict[type[Exception], str] = {
     CutShortError: "it is longer than the data",
     NullError: "it is null, which this version does not allow",
     TooManyEntriesError: "the message has more entries than the limit allows",
-    NotInVersionError: "this version cannot say it: leave the default, or use a newer version",
-    UuidLengthError: "an id has 16 bytes",
+    NotInVersionError: "this version lacks the field: leave the default, or use a newer version",
+    UuidLengthError: "an id must have 16 bytes",
 }
 
 
@@ -110,7 +110,7 @@ def decode_message(
         data: the bytes that hold the body; records in the message are views into them.
         version: the API's version.
         position: where the body begins. Bytes after it are ignored, as Kafka ignores them.
-        entries_max: the most entries that all arrays may have together.
+        entries_max: the maximum total number of array entries.
 
     Raises:
         MalformedKafkaMessageError: the bytes are not that message; the error names the field.
@@ -121,7 +121,7 @@ def decode_message(
         data = bytes(data)
     try:
         decoded: _MessageT = decoder.run(data, position, entries_max)[0]
-    except _RECEIVED_WRONG as error:
+    except _DECODE_ERRORS as error:
         field = decoder.source.field_at(error.__traceback__)
         problem = _PROBLEMS.get(type(error)) or str(error)
         raise MalformedKafkaMessageError(decoder.name, field, problem) from None
@@ -140,13 +140,13 @@ def encode_message(message: tuple[Any, ...], version: int) -> bytes:
 
 
 def encode_pieces(message: tuple[Any, ...], version: int, header: bytes) -> list[bytes]:
-    """Encode a body in pieces behind a header; raises as ``encode_message`` does."""
+    """Encode a body in pieces after a header; raises as ``encode_message`` does."""
     kind = type(message)
     encoder = _encoders.get((kind, version)) or encoder_of(kind, version)
     pieces = [header]
     try:
         encoder.run(message, pieces)
-    except _SENT_WRONG as error:
+    except _ENCODE_ERRORS as error:
         _refuse(encoder, error)
     return pieces
 

@@ -24,7 +24,7 @@ from streambus_protocol.errors import (
     CorruptBatchError,
     UnsupportedBatchError,
 )
-from streambus_protocol.kafka._compression import decompress_records, mend_old_lz4
+from streambus_protocol.kafka._compression import decompress_records, fix_old_lz4_checksum
 
 _START = struct.Struct(">qiIbb")
 _TIMESTAMP = struct.Struct(">q")
@@ -48,14 +48,14 @@ def decode_old_messages(data: bytes | memoryview, bytes_max: int, *, verify: boo
 
     Args:
         data: whole messages.
-        bytes_max: the most memory that all compressed messages may take together.
+        bytes_max: the maximum memory that all compressed messages may take together.
         verify: check the checksums.
 
     Returns:
         All records as one batch; a message of magic 0 has the timestamp -1.
 
     Raises:
-        BatchError: damaged, too large or of an unknown kind; see its subclasses.
+        BatchError: corrupt, too large or unsupported; see its subclasses.
     """
     messages: list[_Message] = []
     for magic, attributes, message in _walk(bytes(data), verify=verify):
@@ -65,7 +65,7 @@ def decode_old_messages(data: bytes | memoryview, bytes_max: int, *, verify: boo
             continue
         packed = message.value or b""
         if codec == Codec.LZ4 and magic == 0 and len(packed) > _LENGTH.size:
-            packed = mend_old_lz4(packed)
+            packed = fix_old_lz4_checksum(packed)
         inner = decompress_records(codec, packed, bytes_max)
         bytes_max -= len(inner)
         messages += _inner(inner, magic, attributes, message, verify=verify)
@@ -75,7 +75,7 @@ def decode_old_messages(data: bytes | memoryview, bytes_max: int, *, verify: boo
 
 
 def _walk(data: bytes, *, verify: bool) -> list[tuple[int, int, _Message]]:
-    """Read messages without opening compressed ones."""
+    """Read messages without decompressing them."""
     found: list[tuple[int, int, _Message]] = []
     at = 0
     try:
@@ -96,7 +96,9 @@ def _walk(data: bytes, *, verify: bool) -> list[tuple[int, int, _Message]]:
             key, at = _read_bytes(data, at, stop)
             value, at = _read_bytes(data, at, stop)
             if at != stop:
-                raise CorruptBatchError(f"the message at {offset} has another length than declared")
+                raise CorruptBatchError(
+                    f"the message at {offset} does not have its declared length"
+                )
             found.append((magic, attributes, _Message(offset, timestamp_ms, key, value)))
     except struct.error:
         raise CorruptBatchError("messages end too early") from None
@@ -116,7 +118,7 @@ def _read_bytes(data: bytes, at: int, stop: int) -> tuple[bytes | None, int]:
 def _inner(
     data: bytes, magic: int, attributes: int, outer: _Message, *, verify: bool
 ) -> list[_Message]:
-    """Read the messages of a compressed one, with their own offsets and timestamps."""
+    """Read the inner messages of a compressed wrapper, with their own offsets and timestamps."""
     inner = _walk(data, verify=verify)
     if any(one[1] & _CODEC_BITS for one in inner):
         raise CorruptBatchError("a compressed message within a compressed one")

@@ -1,4 +1,4 @@
-"""The header of Kafka's record batches (magic 2), read and checked without opening the records.
+"""The header of Kafka's record batches (magic 2), read and checked without decoding the records.
 
 Everything is big-endian::
 
@@ -58,7 +58,7 @@ _FLAGS = {
 _FLAGS_OF = [
     sum(flag for bit, flag in _FLAGS.items() if attributes & bit) for attributes in range(128)
 ]
-_SHARED_FLAGS = 7  # the others say nothing to Kafka's clients
+_SHARED_FLAGS = 7  # the other flags have no Kafka equivalent
 _ATTRIBUTES_OF = [sum(bit for bit, flag in _FLAGS.items() if flags & flag) for flags in range(8)]
 
 
@@ -67,18 +67,18 @@ class RecordBatchHeader(NamedTuple):
 
     Attributes:
         base_offset: offset of the first record.
-        length: bytes of the batch behind this field; ``size`` is all of it.
-        leader_epoch: epoch of the leader that took it; -1 before that.
+        length: bytes of the batch after this field; ``size`` is the total.
+        leader_epoch: epoch of the leader that appended the batch; -1 before that.
         magic: 2.
         crc: CRC32C of the batch from its attributes on.
         attributes: codec, timestamp type and kind of the batch, as bits.
-        last_offset_delta: last record's offset minus base_offset, also where that record is gone.
+        last_offset_delta: last record's offset minus base_offset, even if that record was removed.
         base_timestamp_ms: the timestamp that the timestamp deltas count from.
         max_timestamp_ms: the largest timestamp of a record.
         producer_id: -1, or the id of an idempotent producer.
         producer_epoch: -1, or the producer's epoch.
         base_sequence: -1, or the producer's sequence number of the first record.
-        record_count: how many records there are; 0 where compaction has removed all of them.
+        record_count: how many records there are; 0 if compaction has removed all of them.
     """
 
     base_offset: int
@@ -117,12 +117,12 @@ class RecordBatchHeader(NamedTuple):
 
 
 def attributes_of(codec: int, flags: int) -> int:
-    """Give Kafka's attributes for a codec and BatchFlags bits."""
+    """Return Kafka's attributes for a codec and BatchFlags bits."""
     return codec | _ATTRIBUTES_OF[flags & _SHARED_FLAGS]
 
 
 def read_record_batch_header(data: bytes | memoryview, position: int = 0) -> RecordBatchHeader:
-    """Read a header and check it against itself and the bytes that are there; no checksum.
+    """Read a header and validate its fields and length, without verifying the checksum.
 
     Raises:
         CorruptBatchError: fewer bytes than declared, or fields that contradict each other.
@@ -145,7 +145,7 @@ def read_record_batch_header(data: bytes | memoryview, position: int = 0) -> Rec
         raise UnsupportedCodecError(attributes & CODEC_BITS)
     if not RECORD_BATCH_HEADER_BYTES <= length + LENGTH_FROM <= available:
         raise CorruptBatchError(
-            f"a batch declares {length + LENGTH_FROM} bytes, {available} are there"
+            f"a batch declares {length + LENGTH_FROM} bytes, {available} are available"
         )
     if not 0 <= count <= RECORDS_MAX or last_delta < count - 1:
         raise CorruptBatchError(f"a batch of {count} records with last offset delta {last_delta}")
@@ -153,7 +153,7 @@ def read_record_batch_header(data: bytes | memoryview, position: int = 0) -> Rec
 
 
 def check_record_batch(data: bytes | memoryview, position: int = 0) -> RecordBatchHeader:
-    """Read a header and verify the checksum: what a receiver does before it keeps a batch.
+    """Read a header and verify the checksum, as a receiver must before storing a batch.
 
     Raises:
         CorruptBatchError: as for ``read_record_batch_header``, or the checksum is wrong.
@@ -163,15 +163,15 @@ def check_record_batch(data: bytes | memoryview, position: int = 0) -> RecordBat
     covered = memoryview(data)[position + CHECKED_FROM : position + LENGTH_FROM + header.length]
     if crc32c_function()(covered) != header.crc:
         raise CorruptBatchError(
-            f"checksum of a batch of {header.size} bytes does not match: it was damaged"
+            f"checksum of a batch of {header.size} bytes does not match: the batch is corrupt"
         )
     return header
 
 
 def set_record_batch_producer(batch: bytes | memoryview, producer_id: int) -> bytes:
-    """Give a batch with another producer id; epoch and sequence numbers stay.
+    """Return the batch with a new producer id, keeping its epoch and sequence numbers.
 
-    A proxy needs it where two clusters give out ids that must not meet.
+    A proxy needs this to keep the producer ids of two clusters from colliding.
 
     Args:
         batch: one whole batch of magic 2; its checksum is verified.
@@ -194,10 +194,10 @@ def iterate_record_batches(
 ) -> Iterator[tuple[RecordBatchHeader, memoryview]]:
     """Walk over the batches of a fetched partition.
 
-    A broker may cut the last one short; it is left out, because the next fetch brings it whole.
+    A broker may truncate the last batch; that batch is skipped, and the next fetch returns it.
 
     Yields:
-        Each header with a view of its batch; checksums are left to who opens the records.
+        Each header with a view of its batch; checksums are verified on decoding the records.
 
     Raises:
         CorruptBatchError, UnsupportedBatchError, UnsupportedCodecError: as for

@@ -1,8 +1,8 @@
-"""Kafka's records and columns: one section of a batch in, five columns out, and back.
+"""Converts between the records section of a Kafka batch and five columns.
 
 A record is ``length, attributes, timestamp delta, offset delta, key, value, headers``; all numbers
 but the attributes are zigzag varints, and -1 as a length is None. The columns are those of
-StreamBus's own batches; all but the values are None where they would say nothing.
+StreamBus's own batches; all but the values are None if they hold only defaults.
 
 Most numbers take one or two bytes. The loops below read those in place and call a function for the
 others. That makes them four times faster than a call for each number.
@@ -23,7 +23,7 @@ FlatHeaders: TypeAlias = list[str | bytes | None]
 
 _NULL = b"\x01"
 _OFFSET_WIDTHS = ((64, 1), (8192, 2), (1 << 20, 3))
-"""Below which delta an offset takes how many bytes."""
+"""Pairs of an exclusive upper bound on the offset delta, and its varint width in bytes."""
 _KEPT_MAX = 1 << 16
 _VARINT_BYTES_MAX = 10
 
@@ -34,9 +34,9 @@ class RecordColumns(NamedTuple):
     Attributes:
         values: a record's bytes, or None.
         keys: each record's key, or None. The whole column is None if no record has a key.
-        timestamp_deltas: milliseconds after the batch's base timestamp; None where all are 0.
-        flat_headers: a record's headers as name, value, name, value ...; None where none has any.
-        offset_deltas: ascending, counted from the base offset; None where they are 0, 1, 2 ...
+        timestamp_deltas: milliseconds after the batch's base timestamp; None if all are 0.
+        flat_headers: a record's headers as name, value, name, value ...; None if none has any.
+        offset_deltas: ascending, counted from the base offset; None if they are 0, 1, 2 ...
     """
 
     values: list[bytes | None]
@@ -47,7 +47,7 @@ class RecordColumns(NamedTuple):
 
 
 class _Varints(dict[int, bytes]):
-    """Ready varints: small numbers are encoded once and kept."""
+    """A cache of the encoded varints of small numbers."""
 
     def __missing__(self, number: int) -> bytes:
         rest = number << 1 if number >= 0 else ~(number << 1)
@@ -66,7 +66,7 @@ VARINTS = _Varints()
 
 
 def read_zigzag(data: bytes, at: int) -> tuple[int, int]:
-    """Read a signed number of up to 64 bits; give it and the position after it.
+    """Read a signed number of up to 64 bits; return it and the position after it.
 
     Raises:
         IndexError: the data ends within the number.
@@ -85,7 +85,7 @@ def decode_records(section: bytes, count: int, last_offset_delta: int) -> Record
     """Decode an uncompressed records section.
 
     Args:
-        section: all of it.
+        section: the complete records section.
         count: how many records the batch's header declares.
         last_offset_delta: the header's last offset delta, which shows whether offsets are missing.
 
@@ -107,7 +107,7 @@ def decode_records(section: bytes, count: int, last_offset_delta: int) -> Record
 
 
 def _decode(data: bytes, count: int) -> RecordColumns | None:
-    """Decode records whose offsets have no gaps; None where anything is out of the ordinary.
+    """Decode records whose offsets have no gaps; None if the fast path does not apply.
 
     The offset deltas are known then, so that only their widths matter.
     """
@@ -127,7 +127,7 @@ def _decode(data: bytes, count: int) -> RecordColumns | None:
                 if size > 16383:
                     size, at = read_length(data, at - 2)
             stop = at + (size >> 1)
-            delta = data[at + 1]  # behind the attributes, which say nothing
+            delta = data[at + 1]  # skip the unused attributes byte
             at += 2
             if delta:
                 if delta > 127:
@@ -195,7 +195,7 @@ def decode_any(data: bytes, count: int) -> RecordColumns:
         else:
             at += 1
         if at != stop or at > len(data):
-            raise CorruptBatchError(f"record {index} has another length than it declares")
+            raise CorruptBatchError(f"record {index} does not have its declared length")
         if offset < 0 or (offsets and offset <= offsets[-1]):
             raise CorruptBatchError(f"the offset of record {index} does not ascend")
         values.append(value)
@@ -203,7 +203,7 @@ def decode_any(data: bytes, count: int) -> RecordColumns:
         deltas.append(delta)
         offsets.append(offset)
     if at != len(data):
-        raise CorruptBatchError(f"{len(data) - at} bytes behind the last record")
+        raise CorruptBatchError(f"{len(data) - at} bytes after the last record")
     return _columns(values, keys, deltas, headers, offsets)
 
 
@@ -266,7 +266,7 @@ def encode_records(
 ) -> bytes:
     """Encode columns as an uncompressed records section.
 
-    The columns are taken as they are: equal lengths and right types are the caller's duty.
+    The columns are not validated: the caller must ensure equal lengths and correct types.
     Cost: about 0.2 µs a record with nothing but values, 0.6 µs otherwise.
     """
     if all(column is None for column in (keys, timestamp_deltas, flat_headers, offset_deltas)):
@@ -298,7 +298,7 @@ def encode_records(
 def _encode_values(values: Sequence[bytes | None]) -> bytes:
     """Encode records that are nothing but values.
 
-    All bytes before and behind the offset are the same for values of the same length.
+    All bytes before and after the offset are the same for values of the same length.
     """
     varints = VARINTS
     parts: list[bytes] = []

@@ -1,4 +1,4 @@
-"""Straight-line Python for one message and version: what both compilers write into.
+"""Builds the straight-line Python source that the encoder and decoder compilers generate.
 
 Every line remembers the field that it serves. When it fails, the line number of the traceback names
 the field. So no second implementation is needed to find the fault.
@@ -82,7 +82,7 @@ class Source:
 
     @contextmanager
     def field(self, name: str) -> Iterator[None]:
-        """Say which field the following lines serve."""
+        """Attribute the following lines to a field."""
         self._path.append(name)
         yield
         self._path.pop()
@@ -105,7 +105,7 @@ class Source:
         return name
 
     def compile(self) -> Callable[..., Any]:
-        """Make the function, which has to be the first thing in the source."""
+        """Compile the function, which must come first in the source."""
         code = compile("\n".join(self._lines), self.title, "exec")
         exec(code, self.names)  # noqa: S102 - the source is made of our own declarations alone
         function: Callable[..., Any] = self.names["run"]

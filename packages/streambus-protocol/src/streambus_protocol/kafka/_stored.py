@@ -2,7 +2,8 @@
 
 A stored batch of magic 2 has StreamBus's own header, so that a broker handles it like any other.
 Kafka's attributes and checksum follow, then Kafka's records (``docs/formats/batch.md``). Those 78
-bytes tell every field of Kafka's header, so that a batch comes out as it went in. No record is
+bytes determine every field of Kafka's header, so the original batch can be restored exactly. No
+record is
 decoded: 1,000 of them take 20 µs, where translating them takes 600.
 """
 
@@ -53,13 +54,13 @@ RECORDS_FROM = BATCH_HEADER_BYTES + SEAL.size
 
 
 def wrap_record_batch(batch: bytes | memoryview) -> bytes:
-    """Turn a batch of Kafka's into one for StreamBus's log, its records untouched.
+    """Wrap a Kafka batch for StreamBus's log, leaving its records untouched.
 
     Args:
         batch: one whole batch of magic 2; its CRC32C is verified. Bytes after it are ignored.
 
     Raises:
-        BatchError: damaged, of an unknown kind, or without records; see its subclasses.
+        BatchError: corrupt, of an unknown kind, or without records; see its subclasses.
         ModuleNotFoundError: the package ``crc32c`` is missing; the extra ``kafka`` installs it.
     Cost: two checksums and one copy.
     """
@@ -80,12 +81,12 @@ def wrap_produced_batch(
 
     Args:
         batch: exactly one batch of magic 2; its CRC32C is verified.
-        check_inside: check each record, too. That is done in any case where the largest timestamp
+        check_inside: check each record, too. Records are always checked if the largest timestamp
             lies below the base timestamp.
-        decompressed_bytes_max: the most memory that its records section may take for that.
+        decompressed_bytes_max: the maximum memory that its records section may take for that.
 
     Returns:
-        Kafka's header, and the batch as ``wrap_record_batch`` gives it.
+        Kafka's header, and the batch as ``wrap_record_batch`` returns it.
 
     Raises:
         BatchError: as for ``wrap_record_batch``; or bytes follow the batch, a record is malformed,
@@ -112,7 +113,7 @@ def wrap_produced_batch(
 
 
 def _resealed(header: RecordBatchHeader, section: memoryview) -> RecordBatchHeader:
-    """Give a changed header its checksum."""
+    """Recompute the checksum of a changed header."""
     crc32c = crc32c_function()
     return header._replace(crc=crc32c(section, crc32c(KAFKA_CHECKED_HEADER.pack(*header[5:]))))
 
@@ -121,10 +122,10 @@ def detach_record_batch(batch: bytes | memoryview) -> bytes:
     """Convert a batch from a Kafka log for import into StreamBus, leaving its records untouched.
 
     As ``wrap_record_batch`` and then ``detach_batch`` of ``streambus_protocol``: the producer and
-    the flag *transactional* go, the leader epoch becomes ``BatchHeader.source_epoch``.
+    the flag *transactional* are removed, and the leader epoch becomes ``BatchHeader.source_epoch``.
 
     Raises:
-        BatchError: damaged, of an unknown kind, or without records; see its subclasses.
+        BatchError: corrupt, of an unknown kind, or without records; see its subclasses.
         ModuleNotFoundError: the package ``crc32c`` is missing; the extra ``kafka`` installs it.
     Cost: three checksums and one copy.
     """
@@ -166,14 +167,14 @@ def _wrapped(header: RecordBatchHeader, section: memoryview) -> bytes:
 
 
 def unwrap_record_batch(stored: bytes | memoryview, *, verify: bool = True) -> bytes:
-    """Turn a batch out of StreamBus's log into one of Kafka's, whichever kind of client wrote it.
+    """Convert a stored batch of either format to a Kafka batch.
 
     Args:
         stored: one whole batch; bytes after it are ignored.
         verify: check StreamBus's checksum; False only for bytes that were verified before.
 
     Raises:
-        BatchError: damaged or of an unknown kind; see its subclasses.
+        BatchError: corrupt or unsupported; see its subclasses.
         ModuleNotFoundError: the package ``crc32c`` is missing, and a native client wrote the batch.
     Cost: one copy for Kafka's batches, about 0.6 µs a record for StreamBus's own.
     """
@@ -212,8 +213,8 @@ def _checked_header(header: BatchHeader, attributes: int) -> bytes:
 def _translate(columns: Columns) -> bytes:
     """Encode the records of a native batch as Kafka's, with the same codec.
 
-    A control batch says nothing to Kafka's clients. They get one of an unknown kind in its place,
-    and step over it to the offsets behind it.
+    Kafka clients cannot interpret a native control batch. They receive a control batch of an
+    unknown type instead, which they skip.
     """
     header = columns.header
     if header.flags & BatchFlags.CONTROL:
@@ -254,7 +255,7 @@ def open_stored(header: BatchHeader, stored: bytes | memoryview, bytes_max: int)
     """Decode the records of a stored batch of magic 2; ``decode_columns`` calls this.
 
     Raises:
-        BatchError: the records are damaged or too large; see its subclasses.
+        BatchError: the records are corrupt or too large; see its subclasses.
     """
     section = memoryview(stored)[RECORDS_FROM : header.length]
     records = decompress_records(header.codec, section, bytes_max)
@@ -266,7 +267,7 @@ def seal_again(header: BatchHeader, payload: bytes | memoryview) -> bytes:
 
     Args:
         header: the header as it is now.
-        payload: everything behind it, with the old attributes and checksum.
+        payload: everything after it, with the old attributes and checksum.
 
     Raises:
         ModuleNotFoundError: the package ``crc32c`` is missing; the extra ``kafka`` installs it.

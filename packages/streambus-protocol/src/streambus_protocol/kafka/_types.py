@@ -1,7 +1,7 @@
 """The types of Kafka's protocol, as the message declarations name them.
 
-A declaration is a NamedTuple whose fields stand in the order of the wire. ``Annotated`` adds a note
-where a field is not in every version::
+A declaration is a NamedTuple whose fields are in the order of the wire. ``Annotated`` adds a note
+if a field is not in every version::
 
     partition: Int32 = 0                                  # in every version
     session_id: Annotated[Int32, "7+ ignorable"] = 0      # from version 7 on
@@ -26,6 +26,6 @@ Float64: TypeAlias = Annotated[float, "float64"]
 Uuid: TypeAlias = Annotated[bytes, "uuid"]
 """16 bytes."""
 Records: TypeAlias = Annotated[bytes | bytearray | memoryview, "records"]
-"""Record batches as they are; a decoder gives a view into what it was given."""
+"""Raw record batches; the decoder returns a view of its input."""
 
 NO_UUID = bytes(16)

@@ -12,11 +12,11 @@ from streambus_protocol.errors import CorruptBatchError
 from streambus_protocol.kafka._records import decode_any, read_headers, read_zigzag
 
 _RUN_MIN = 24
-"""Fewer records are walked sooner than sliced."""
+"""Shorter runs are faster to check record by record than by slicing."""
 _RUN_MAX = 512
-"""Bounds the slices that are made in vain, where a run ends early."""
+"""Limits the slicing work that is wasted if a run ends early."""
 _OFFSETS_MAX = 1 << 14
-"""Runs are looked for among so many records of a batch."""
+"""Runs are detected only within this many records of a batch."""
 _HIGH_BIT = bytes(byte & 128 for byte in range(256))
 _LOW_BITS = bytes(byte & 127 for byte in range(256))
 _BYTES = bytes(range(256))
@@ -35,7 +35,7 @@ def check_records(section: bytes, count: int) -> int:
         Their largest timestamp delta.
 
     Raises:
-        CorruptBatchError: it does not.
+        CorruptBatchError: the records, their count or their offsets are invalid.
     Cost: about half as much as ``decode_records``, and far less for records of one size.
     """
     try:
@@ -56,7 +56,7 @@ def check_records(section: bytes, count: int) -> int:
 def _walk(data: bytes, count: int) -> int | None:
     """Walk over the lengths of records; return their largest timestamp delta.
 
-    None or an error leaves the verdict to ``decode_any``.
+    On None or an error, the caller falls back to ``decode_any``.
     """
     at = done = 0
     largest, counted = _BELOW_ALL_DELTAS, -1  # counted: the latest delta of one byte, as it is sent
@@ -67,7 +67,7 @@ def _walk(data: bytes, count: int) -> int | None:
         size = data[at]
         if size > 127:
             if data[at + 1] > 127:
-                at, delta = _behind_long_record(data, at, offset)
+                at, delta = _skip_long_record(data, at, offset)
                 largest = max(largest, delta)
                 continue
             at += 1
@@ -108,10 +108,10 @@ def _walk(data: bytes, count: int) -> int | None:
     return largest if at == len(data) else None
 
 
-def _behind_long_record(data: bytes, at: int, offset: int) -> tuple[int, int]:
-    """Walk over a record of 8 KiB or more; return the position behind it, and its timestamp delta.
+def _skip_long_record(data: bytes, at: int, offset: int) -> tuple[int, int]:
+    """Walk over a record of 8 KiB or more; return the position after it, and its timestamp delta.
 
-    The position is `_NOWHERE` unless the record is sound, and has this zigzag offset.
+    The position is `_NOWHERE` unless the record is valid, and has this zigzag offset.
     """
     size, at = read_zigzag(data, at)
     stop = at + size
@@ -127,11 +127,11 @@ def _behind_long_record(data: bytes, at: int, offset: int) -> tuple[int, int]:
 
 
 def _run_at(data: bytes, at: int, done: int, count: int) -> tuple[int, int, int] | None:
-    """Check the records that are laid out as the one at ``at``, behind ``done`` checked ones.
+    """Check the run of records with the same layout as record number ``done``, at ``at``.
 
     Returns:
-        The position behind them, how many are checked then, and their largest timestamp delta.
-        None where no run begins here.
+        The position after them, the total number checked, and their largest timestamp delta.
+        None if no run begins here.
     """
     size, attributes = read_zigzag(data, at)
     stride = attributes + size - at

@@ -1,4 +1,4 @@
-"""Numbers of a variable length: seven bits a byte, the lowest first."""
+"""Unsigned varints: seven bits per byte, least significant first."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ class VarintError(ValueError):
 
 
 def read_varint(data: bytes | memoryview, at: int) -> tuple[int, int]:
-    """Read an unsigned number of up to 32 bits; give it and the position after it.
+    """Read an unsigned number of up to 32 bits; return it and the position after it.
 
     Raises:
         IndexError: the data ends within the number.
@@ -50,7 +50,7 @@ def skip_tags(data: bytes | memoryview, at: int, end: int, count: int) -> int:
     """Skip the ``count`` tagged fields of a header.
 
     Raises:
-        IndexError, VarintError: the section is damaged, or has more than 127 fields.
+        IndexError, VarintError: the section is corrupt, or has more than 127 fields.
     """
     if count > 127:
         raise VarintError("a header has more than 127 tagged fields")

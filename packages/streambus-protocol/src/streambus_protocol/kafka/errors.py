@@ -1,6 +1,6 @@
 """Errors in Kafka's frames and messages; each is a ``ProtocolError``.
 
-``kafka_code`` is what a broker answers with. Errors of record batches are those of StreamBus's own
+``kafka_code`` is what a broker responds with. Errors of record batches are those of StreamBus's own
 batches, in ``streambus_protocol.errors``; ``kafka_code_of`` gives Kafka's code for each of them.
 """
 
@@ -11,17 +11,17 @@ from streambus_protocol.kafka._error_codes import KafkaErrorCode
 
 
 class KafkaProtocolError(ProtocolError):
-    """The root of the errors about Kafka's frames and messages.
+    """The base class of errors in Kafka's frames and messages.
 
     Attributes:
-        kafka_code: the error code that a broker answers with.
+        kafka_code: the error code that a broker responds with.
     """
 
     kafka_code = KafkaErrorCode.INVALID_REQUEST
 
 
 class KafkaFrameError(KafkaProtocolError):
-    """A frame declares an impossible length: close the connection, its bytes mean nothing more.
+    """A frame declares an invalid length. The stream is unreadable, so close the connection.
 
     Attributes:
         length_bytes: the frame's declared length.
@@ -38,7 +38,7 @@ class KafkaFrameError(KafkaProtocolError):
 
 
 class KafkaMessageError(KafkaProtocolError):
-    """A message does not fit its declaration; see the two kinds below.
+    """A message does not match its declaration; see the two subclasses.
 
     Attributes:
         message: name and version, such as "FetchRequest 12".
@@ -52,7 +52,7 @@ class KafkaMessageError(KafkaProtocolError):
 
 
 class MalformedKafkaMessageError(KafkaMessageError):
-    """Received bytes are not the message that they are said to be; nothing was built of them."""
+    """The received bytes cannot be decoded as the expected message."""
 
 
 class InvalidKafkaMessageError(KafkaMessageError):

@@ -1,8 +1,8 @@
-"""How a client proves who it is: the SASL mechanisms, without I/O, clock or randomness.
+"""SASL authentication mechanisms, without I/O, clock or randomness.
 
 Start here: `ScramClient` and `ScramServer` are the two halves of a login by password. Each takes
-the other side's messages as bytes and gives its own. `make_keys` makes what a server keeps of a
-password.
+the other side's messages as bytes and returns its own. `make_keys` derives the keys that a server
+stores for a password.
 """
 
 from streambus_protocol.sasl._bearer import OAUTHBEARER, read_bearer, write_bearer

@@ -1,4 +1,4 @@
-"""OAUTHBEARER (RFC 7628): a token that an identity provider has signed. For TLS alone."""
+"""OAUTHBEARER (RFC 7628): a token that an identity provider has signed. Use only over TLS."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ _SCHEME = "bearer"
 
 
 def read_bearer(message: bytes) -> tuple[str, str]:
-    """Read a client's only message; returns the name that it wants to have, or nothing, and token.
+    """Parse the client's message; return the authorization identity (may be empty) and the token.
 
     Raises:
-        SaslError: It is none, or holds no token.
+        SaslError: The message is malformed, or holds no token.
     """
     header, *parts = message.split(_SEPARATOR)
     flag, _, rest = header.partition(b",")
     identity = rest.removesuffix(b",")
     if parts[-2:] != [b"", b""] or flag not in (b"n", b"y") or not rest.endswith(b","):
-        raise SaslError("the login message is none of OAUTHBEARER")
+        raise SaslError("the login message is not valid OAUTHBEARER")
     found = [part[5:] for part in parts if part[:5] == b"auth="]
     if len(found) != 1 or len(found[0]) > TOKEN_BYTES_MAX:
         raise SaslError("the login message does not hold one token, or it is too long")

@@ -1,7 +1,7 @@
-"""Which TLS connection a login belongs to: ``tls-server-end-point`` of RFC 5929.
+"""TLS channel binding: ``tls-server-end-point`` of RFC 5929.
 
-Both sides hash the server's certificate. A man in the middle has another one, so a login that was
-passed on does not fit.
+Both sides hash the server's certificate. A man in the middle has a different certificate, so a
+relayed login fails.
 """
 
 from __future__ import annotations
@@ -26,16 +26,16 @@ _SEQUENCE, _OBJECT_IDENTIFIER = 0x30, 0x06
 
 
 def end_point_of(certificate: bytes) -> bytes | None:
-    """Hash a server's certificate as its signature does.
+    """Hash a server's certificate with the hash algorithm of its signature.
 
     Args:
-        certificate: In DER, as ``ssl.SSLSocket.getpeercert(binary_form=True)`` gives it.
+        certificate: In DER, as ``ssl.SSLSocket.getpeercert(binary_form=True)`` returns it.
 
     Returns:
-        None where the binding is not defined, as for Ed25519.
+        None if the binding is not defined, as for Ed25519.
 
     Raises:
-        ValueError: It is no certificate.
+        ValueError: The data is not a certificate.
     """
     start, _ = _element(certificate, 0, _SEQUENCE)
     _, end_of_content = _element(certificate, start, _SEQUENCE)
@@ -55,5 +55,5 @@ def _element(data: bytes, at: int, tag: int) -> tuple[int, int]:
         size = int.from_bytes(data[start : start + count], "big")
         start += count
     if start + size > len(data):
-        raise ValueError("a certificate that was cut off")
+        raise ValueError("the certificate is truncated")
     return start, start + size

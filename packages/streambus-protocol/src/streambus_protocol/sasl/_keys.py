@@ -12,16 +12,16 @@ from streambus_protocol._tuples import NamedTuple
 
 SCRAM_SHA_256, SCRAM_SHA_512 = "SCRAM-SHA-256", "SCRAM-SHA-512"
 PLUS = "-PLUS"
-"""Ends the name of a mechanism that is bound to the TLS connection."""
+"""The suffix of mechanisms that use TLS channel binding."""
 
 HASHES = {SCRAM_SHA_256: "sha256", SCRAM_SHA_512: "sha512"}
 
 ITERATIONS = 16_384
-"""For new passwords: the most that Kafka's tools allow."""
+"""The iteration count for new passwords: the maximum that Kafka's tools allow."""
 ITERATIONS_MIN = 4_096
-"""Fewer are refused on both sides (RFC 7677)."""
+"""Client and server reject a lower iteration count (RFC 7677)."""
 ITERATIONS_MAX = 1_000_000
-"""Both sides refuse more: the side that names the count decides how long the other computes."""
+"""Client and server reject a higher count, which would let the peer waste their CPU time."""
 SALT_BYTES_MAX = 1_024
 
 
@@ -41,7 +41,7 @@ class ScramKeys(NamedTuple):
     server_key: bytes
 
     def __repr__(self) -> str:
-        """Hide everything: with it a password can be guessed offline."""
+        """Hide all fields: they allow an offline attack on the password."""
         return "ScramKeys(***)"
 
 
@@ -79,7 +79,7 @@ def make_keys(
 
     Args:
         mechanism: ``SCRAM-SHA-256`` or ``SCRAM-SHA-512``.
-        password: Any text; it is taken as it is, as Kafka's clients do.
+        password: Any text; as in Kafka's clients, it is not normalized.
         salt: At least 16 random bytes.
         iterations: `ITERATIONS_MIN` to `ITERATIONS_MAX`.
     """
@@ -104,7 +104,7 @@ def false_keys(mechanism: str, secret: bytes, user: str) -> ScramKeys:
 
 
 def check_password(mechanism: str, password: str, keys: ScramKeys) -> bool:
-    """Report whether a password fits. Slow, as `salt_password`, and as slow where it does not."""
+    """Verify a password. This is as slow as `salt_password`, whether or not it matches."""
     salted = salt_password(mechanism, password, keys.salt, keys.iterations)
     found = stored_key(mechanism, client_key(mechanism, salted))
     return hmac.compare_digest(found, keys.stored_key)

@@ -1,4 +1,4 @@
-"""PLAIN (RFC 4616): a name and a password as they are. For encrypted connections alone."""
+"""PLAIN (RFC 4616): a cleartext name and password. Use only over TLS."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ def read_plain(message: bytes) -> tuple[str, str]:
     try:
         identity, user, password = (part.decode() for part in parts)
     except UnicodeDecodeError:
-        raise SaslError("the login message is no UTF-8") from None
+        raise SaslError("the login message is not valid UTF-8") from None
     if identity not in ("", user):
-        raise SaslError("a login may not act under another name than its own")
+        raise SaslError("the authorization identity must match the login name")
     return user, password
 
 

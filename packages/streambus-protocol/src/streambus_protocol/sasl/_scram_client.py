@@ -34,7 +34,8 @@ class ScramClient:
     """One login: `first`, `final`, `check`, in this order.
 
     Args:
-        mechanism: ``SCRAM-SHA-256`` or ``SCRAM-SHA-512``; with ``-PLUS`` the login is bound.
+        mechanism: ``SCRAM-SHA-256`` or ``SCRAM-SHA-512``; with ``-PLUS`` the login uses channel
+            binding.
         user: The name.
         password: The user's password.
         nonce: Random printable characters without a comma, at least 24.
@@ -56,21 +57,21 @@ class ScramClient:
         self._signature = b""
 
     def first(self) -> bytes:
-        """Give the first message."""
+        """Return the first message."""
         return f"{self._header}{self._bare}".encode()
 
     def final(self, answer: bytes) -> bytes:
-        """Take the server's first message and give the proof.
+        """Process the server's first message, and return the client proof.
 
         It hashes the password, which takes milliseconds: keep it off an event loop.
 
         Raises:
-            SaslError: The server did not keep the nonce, or wants too little or too much work.
+            SaslError: The server did not keep the nonce, or its iteration count is out of range.
         """
         text = text_of(answer)
         nonce, salt, count = attributes_of(text, "r", "s", "i")
         if not nonce.startswith(self._nonce) or len(nonce) == len(self._nonce):
-            raise SaslError("the broker did not add to the nonce that it was sent")
+            raise SaslError("the broker did not extend the client's nonce")
         iterations = int(count) if count.isascii() and count.isdigit() and len(count) < 9 else 0
         if not ITERATIONS_MIN <= iterations <= ITERATIONS_MAX:
             raise SaslError(
@@ -79,7 +80,7 @@ class ScramClient:
             )
         salt_bytes = unpack(salt)
         if not 0 < len(salt_bytes) <= SALT_BYTES_MAX:
-            raise SaslError("the broker sent no salt, or too much")
+            raise SaslError("the broker's salt is empty or too long")
         mechanism = self._mechanism
         salted = salt_password(mechanism, self._password, salt_bytes, iterations)
         key = client_key(mechanism, salted)
@@ -92,10 +93,10 @@ class ScramClient:
         return f"{without_proof},p={pack(proof)}".encode()
 
     def check(self, answer: bytes) -> None:
-        """See that the server knows the password's keys, too.
+        """Verify the server's signature, which proves that the server knows the password's keys.
 
         Raises:
-            SaslError: It does not: it only pretends to be the broker.
+            SaslError: The signature is wrong: the peer is impersonating the broker.
         """
         (signature,) = attributes_of(text_of(answer), "v")
         if not self._signature or not hmac.compare_digest(unpack(signature), self._signature):

@@ -15,21 +15,21 @@ def text_of(message: bytes) -> str:
     """Read a message.
 
     Raises:
-        SaslError: It is too long, or no text.
+        SaslError: The message is too long, or not UTF-8.
     """
     if len(message) > MESSAGE_BYTES_MAX:
         raise SaslError(f"a login message of {len(message)} bytes; at most {MESSAGE_BYTES_MAX}")
     try:
         return message.decode()
     except UnicodeDecodeError:
-        raise SaslError("a login message is no UTF-8") from None
+        raise SaslError("a login message is not valid UTF-8") from None
 
 
 def attributes_of(text: str, *names: str) -> list[str]:
     """Read ``a=...,b=...``: the values of these names, in this order; further ones may follow.
 
     Raises:
-        SaslError: One is missing, or one is mandatory and unknown (``m=``).
+        SaslError: An attribute is missing, or is mandatory and unknown (``m=``).
     """
     parts = text.split(",")
     values = []
@@ -38,7 +38,7 @@ def attributes_of(text: str, *names: str) -> list[str]:
             break
         values.append(part[2:])
     if len(values) != len(names):
-        raise SaslError("a login message lacks a part, or has them in a wrong order")
+        raise SaslError("a login message has missing or misordered attributes")
     return values
 
 
@@ -46,14 +46,14 @@ def unpack(text: str) -> bytes:
     """Read base64 in its canonical form (RFC 5802, section 2.1): the spare bits are zero.
 
     Raises:
-        SaslError: It is none.
+        SaslError: The text is not canonical base64.
     """
     try:
         data = base64.b64decode(text, validate=True)
     except (binascii.Error, ValueError):
         data = None
     if data is None or pack(data) != text:
-        raise SaslError("a login message has a part that is no base64")
+        raise SaslError("a login message has a part that is not valid base64")
     return data
 
 
@@ -71,8 +71,8 @@ def unescape(name: str) -> str:
     """Read a name.
 
     Raises:
-        SaslError: It holds an equals sign that begins no escape.
+        SaslError: The name holds an equals sign that begins no escape.
     """
     if "=" in name.replace("=2C", "").replace("=3D", ""):
-        raise SaslError("the name in a login message is not escaped as it has to be")
+        raise SaslError("the name in a login message is not escaped correctly")
     return name.replace("=2C", ",").replace("=3D", "=")

@@ -35,14 +35,14 @@ class ScramServer:
 
     Args:
         mechanism: ``SCRAM-SHA-256``, ``SCRAM-SHA-512``, or one of these with ``-PLUS``.
-        find: Gives the keys for a name; those of `false_keys` where nobody has it.
+        find: Returns a user's keys, or `false_keys` for an unknown user.
         nonce: Random printable characters without a comma, at least 24.
         end_point: This connection's channel binding; None if there is none.
         offers_binding: Whether clients were told of a mechanism with ``-PLUS``.
 
     Attributes:
         user: The user's name; proven only once `step` has given the last message.
-        is_done: Whether the client has proven it.
+        is_done: Whether the client has authenticated.
     """
 
     def __init__(
@@ -70,7 +70,7 @@ class ScramServer:
         self._keys = ScramKeys(b"", 0, b"", b"")
 
     def step(self, message: bytes) -> bytes:
-        """Take the client's next message and give the answer.
+        """Process the client's next message, and return the response.
 
         Raises:
             SaslError: The message is not the expected one, or the password is wrong.
@@ -89,7 +89,7 @@ class ScramServer:
         name, client_nonce = attributes_of(bare, "n", "r")
         self.user = unescape(name)
         if identity and identity != f"a={name}":
-            raise SaslError("a login may not act under another name than its own")
+            raise SaslError("the authorization identity must match the login name")
         if not 0 < len(client_nonce) <= _NONCE_CHARACTERS_MAX:
             raise SaslError("the nonce of a login message is empty, or too long")
         keys = self._keys = self._find(self.user)
@@ -103,19 +103,19 @@ class ScramServer:
         return answer
 
     def _check_flag(self, flag: str) -> None:
-        """See that the client binds the login as the mechanism says, and was not misled."""
+        """Check that the channel binding flag matches the mechanism, and detect a downgrade."""
         if self._is_bound:
             if self._end_point is None or flag != f"p={END_POINT}":
                 raise SaslError(f"this login has to be bound to its TLS connection by {END_POINT}")
         elif flag == "y" and self._offers_binding:
-            raise SaslError("somebody has hidden from the client that logins can be bound to TLS")
+            raise SaslError("channel binding downgrade: the -PLUS offer was hidden from the client")
         elif flag not in ("n", "y"):
             raise SaslError("a login that is bound to TLS needs a mechanism with -PLUS")
 
     def _final(self, text: str) -> str:
         without_proof, comma, proof = text.rpartition(",p=")
         binding, nonce = attributes_of(without_proof, "c", "r")
-        # librdkafka before 2.6.1 puts its own nonce before the answer's once more (its issue 4895).
+        # librdkafka before 2.6.1 prepends its own nonce to the server's again (its issue 4895).
         is_doubled = not self._is_bound and nonce == self._doubled
         if not comma or not (nonce == self._nonce or is_doubled):
             raise SaslError("the nonce of the last login message is not the one that was sent")

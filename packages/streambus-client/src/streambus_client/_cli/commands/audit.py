@@ -1,4 +1,4 @@
-"""``streambus audit``: who did what."""
+"""``streambus audit``: read and verify the audit log."""
 
 import json
 from collections.abc import Iterator
@@ -29,16 +29,16 @@ app = typer.Typer(
 @app.command(name="list")
 def list_(
     last: Annotated[
-        int, typer.Option("--last", "-n", min=1, metavar="COUNT", help="So many entries.")
+        int, typer.Option("--last", "-n", min=1, metavar="COUNT", help="Number of entries to show.")
     ] = 50,
     who: Annotated[
-        str, typer.Option(metavar="NAME", help="Only what this user or broker did.")
+        str, typer.Option(metavar="NAME", help="Show only entries of this user or broker.")
     ] = "",
     output: OutputOption = Output.table,
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: TimeoutS = 30.0,
 ) -> None:
-    """Show the newest logins, refusals and changes, of all brokers.
+    """Show the latest logins, denied requests and changes on all brokers.
 
     The caller needs the grant 'audit'.
     """
@@ -58,17 +58,17 @@ def verify(
         typer.Argument(
             parser=options.path,
             metavar="[FILE]...",
-            help="Copies of one broker's files. [all brokers]",
+            help="Copies of one broker's audit files to verify. [all brokers]",
         ),
     ] = None,
     output: OutputOption = Output.table,
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: TimeoutS = 300.0,
 ) -> None:
-    """Find entries that were removed, changed, put elsewhere or cut off.
+    """Detect removed, modified, reordered or truncated entries.
 
-    Ends with 8 if there are any. The brokers remember each other's newest entry. Files alone cannot
-    show whether entries were cut off the end.
+    Exits with code 8 if there are any. The cluster records each broker's latest entry, so
+    truncation at the end can be detected on the brokers, but not from files alone.
     """
     if files:
         reader = AuditReader()
@@ -85,12 +85,12 @@ def verify(
     ]
     write_rows(rows, output)
     if any(problems for _, _, problems in found):
-        say("the audit log is not what was written")
+        say("the audit log failed verification")
         raise typer.Exit(EXIT_CHECK_FAILED)
 
 
 def _row(entry: dict[str, Any]) -> dict[str, Any]:
-    """An entry for people: place, time and caller, and the rest in one column."""
+    """Format an entry as a table row: position, time, caller, and one column for the rest."""
     names = ("broker", "number", "time", "event", "who", "from")
     row = {name: entry.get(name) for name in names}
     row["time"] = str(row["time"])[:19].replace("T", " ")

@@ -19,24 +19,29 @@ _COLUMN = 10_000
 
 def bench(
     records: Annotated[
-        int, typer.Option("--records", "-n", min=1, metavar="N", help="In each part.")
+        int,
+        typer.Option("--records", "-n", min=1, metavar="N", help="Records to produce and consume."),
     ] = 200_000,
     sends: Annotated[
         int, typer.Option("--sends", min=1, metavar="N", help="Single sends to time.")
     ] = 2_000,
     size_bytes: Annotated[
-        int, typer.Option("--size", "-s", parser=options.size, metavar="BYTES", help="Of a value.")
+        int,
+        typer.Option(
+            "--size", "-s", parser=options.size, metavar="BYTES", help="Size of each value."
+        ),
     ] = 100,
     partitions: Annotated[
         int, typer.Option("--partitions", "-p", min=1, metavar="N", help="The topic's partitions.")
     ] = 1,
     acks: Annotated[
-        str, typer.Option("--acks", metavar="0|1|all", help="When a send is answered.")
+        str,
+        typer.Option("--acks", metavar="0|1|all", help="Acknowledgements that a send waits for."),
     ] = "1",
     output: OutputOption = Output.table,
     brokers: Brokers = DEFAULT_BROKERS,
 ) -> None:
-    """Time single sends, batched produce and consume on a topic of its own, which is then deleted.
+    """Time single sends, batched produce and consume on a temporary topic.
 
     Latencies with acks=1 do not include a sync to disk; with acks=all they do.
     """

@@ -1,4 +1,4 @@
-"""``streambus cluster``: inspect a cluster; ``_cluster_*`` have the other commands."""
+"""``streambus cluster``: inspect a cluster, and change its members, leaders and replicas."""
 
 from collections.abc import Iterable, Sequence
 from dataclasses import asdict
@@ -34,7 +34,7 @@ from streambus_client._cli.commands import upgrade as upgrading
 from streambus_client.inputs import options
 
 Node = Annotated[int, typer.Argument(metavar="NODE", help="Node id of the broker.")]
-Wait = Annotated[bool, typer.Option("--wait/--no-wait", help="Wait until it is done.")]
+Wait = Annotated[bool, typer.Option("--wait/--no-wait", help="Wait for the change to finish.")]
 
 
 app = typer.Typer(
@@ -89,10 +89,10 @@ def members(
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: TimeoutS = 10.0,
 ) -> None:
-    """Show every broker, living or not.
+    """Show all brokers, running or not.
 
-    With its state, its role in the metadata quorum, and how many partitions it leads and holds. Its
-    metadata lag, its rack and any pending change are shown if it has them.
+    Shows each broker's state, its role in the metadata quorum, and its leader and replica counts.
+    Metadata lag, rack and pending changes are shown if present.
     """
     with admin_of(brokers, timeout_s) as admin:
         described = admin.describe_cluster()
@@ -103,7 +103,7 @@ def members(
 
 
 def member_rows(members: Iterable[ClusterMember]) -> list[dict[str, object]]:
-    """Brokers for people, in 60 columns where nothing is out of the ordinary."""
+    """Format brokers as table rows; the table of a healthy cluster fits in 60 columns."""
     return without_empty(
         [
             {
@@ -128,7 +128,7 @@ def copies(
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: TimeoutS = 10.0,
 ) -> None:
-    """Show how far copies of replicas are.
+    """Show the progress of replica copies.
 
     Shows the progress, rate and remaining time of each replica that is being copied.
     """
@@ -147,7 +147,9 @@ def settings(
     config: Settings = None,
     unset: Annotated[
         list[str] | None,
-        typer.Option("--unset", metavar="NAME", help="Leave it to the brokers; repeatable."),
+        typer.Option(
+            "--unset", metavar="NAME", help="Revert to each broker's own value; repeatable."
+        ),
     ] = None,
     output: OutputOption = Output.table,
     brokers: Brokers = DEFAULT_BROKERS,
@@ -155,7 +157,7 @@ def settings(
 ) -> None:
     """Show or change the cluster's settings.
 
-    They hold for all brokers, at once and without a restart.
+    Changes apply to all brokers immediately, without a restart.
     """
     changes: dict[str, object | None] = {**parse_settings(config), **dict.fromkeys(unset or [])}
     with admin_of(brokers, timeout_s) as admin:
@@ -173,9 +175,9 @@ def promote(
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: TimeoutS = 10.0,
 ) -> None:
-    """Let a broker that joined become a voter.
+    """Promote a learner to a voter.
 
-    It does so by itself, once it has caught up.
+    The promotion takes effect once the broker has caught up.
     """
     outcome = "becomes a voter once it has caught up"
     _alter(node, "promote", outcome, output, admin_of(brokers, timeout_s))
@@ -187,9 +189,9 @@ def demote(
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: TimeoutS = 10.0,
 ) -> None:
-    """Make a voter a learner.
+    """Demote a voter to a learner.
 
-    A learner follows the metadata, and counts in no majority.
+    A learner replicates the metadata, but does not count towards the quorum.
     """
     _alter(node, "demote", "becomes a learner", output, admin_of(brokers, timeout_s))
 
@@ -201,9 +203,9 @@ def remove(
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: TimeoutS = 10.0,
 ) -> None:
-    """Take a broker out for good.
+    """Remove a broker permanently.
 
-    It must not hold partitions any more: see `streambus cluster replace`.
+    The broker must not hold any replicas: see `streambus cluster replace`.
     """
     with admin_of(brokers, timeout_s) as admin:
         _warn_of_ca_key(admin, node)
@@ -226,14 +228,14 @@ def transfer_leader(
 
 def maintenance(
     node: Node,
-    off: Annotated[bool, typer.Option("--off", help="End it.")] = False,
+    off: Annotated[bool, typer.Option("--off", help="End maintenance mode.")] = False,
     output: OutputOption = Output.table,
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: TimeoutS = 10.0,
 ) -> None:
-    """Keep leadership away from a broker.
+    """Put a broker in maintenance mode.
 
-    New replicas, too; --off ends it.
+    Keeps leadership and new replicas away from the broker. --off ends maintenance mode.
     """
     action: MemberAction = "maintenance_off" if off else "maintenance_on"
     outcome = f"is {'out of' if off else 'in'} maintenance"
@@ -242,7 +244,9 @@ def maintenance(
 
 def rebalance(
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show the plan.")] = False,
-    leaders_only: Annotated[bool, typer.Option("--leaders-only", help="Copy nothing.")] = False,
+    leaders_only: Annotated[
+        bool, typer.Option("--leaders-only", help="Move leadership only, not replicas.")
+    ] = False,
     output: OutputOption = Output.table,
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: TimeoutS = 10.0,
@@ -268,13 +272,13 @@ def add(
             "--timeout",
             parser=options.seconds(0.1),
             metavar="SECONDS",
-            help="Wait no longer than this.",
+            help="Maximum time to wait.",
         ),
     ] = 300.0,
 ) -> None:
-    """Give a broker a vote on metadata.
+    """Add a broker to the metadata quorum.
 
-    Waits for it to join and to catch up, then promotes it.
+    Waits for the broker to join and to catch up, then promotes it.
 
     The broker itself is started with `streambus serve --node-id N --join HOST:PORT`. The cluster
     finishes the change even if this command is interrupted.
@@ -288,7 +292,7 @@ def add(
             found = {each.node_id: each for each in admin.describe_cluster().members}
             member = found.get(node)
             if member is not None and member.role == "voter":
-                _told(node, output, action="add", outcome="is a voter")
+                _report_change(node, output, action="add", outcome="is a voter")
                 say("`streambus cluster rebalance` moves replicas to it")
                 return
             if member is None or member.role == "none":
@@ -305,20 +309,24 @@ def add(
                 say(f"waiting for {news}")
                 told = news
             if not wait and wished:
-                _told(node, output, action="add", outcome="becomes a voter once it has caught up")
+                _report_change(
+                    node, output, action="add", outcome="becomes a voter once it has caught up"
+                )
                 return
             if time.monotonic() > ends_s:
-                say(f"not within {timeout_s:g} s")
+                say(f"timed out after {timeout_s:g} s")
                 raise typer.Exit(int(ExitCode.UNREACHABLE))
             time.sleep(0.25)
 
 
 def replace(
-    old: Annotated[int, typer.Argument(metavar="OLD", help="Node id of who goes, alive or dead.")],
+    old: Annotated[
+        int, typer.Argument(metavar="OLD", help="Node id of the broker to remove, running or not.")
+    ],
     new: Annotated[
-        int | None, typer.Argument(metavar="NEW", help="Node id of who takes everything over.")
+        int | None, typer.Argument(metavar="NEW", help="Node id of the replacement broker.")
     ] = None,
-    cancel: Annotated[bool, typer.Option("--cancel", help="Call it off.")] = False,
+    cancel: Annotated[bool, typer.Option("--cancel", help="Cancel the replacement.")] = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show the plan.")] = False,
     wait: Wait = True,
     yes: Yes = False,
@@ -328,17 +336,18 @@ def replace(
 ) -> None:
     """Replace a broker with another.
 
-    Moves every replica, the leaderships and the vote of the old one, and removes it at the end.
+    Moves every replica, the leaderships and the vote of the old broker, and then removes that
+    broker.
 
     The cluster finishes the change even if this command is interrupted.
     """
     if (new is None) != cancel:
-        raise typer.BadParameter("give OLD and NEW, or OLD and --cancel")
+        raise typer.BadParameter("pass OLD and NEW, or OLD and --cancel")
     with admin_of(brokers, timeout_s) as admin:
         if new is None:
             moves = admin.cancel_replacement(old)
             outcome = f"stays; {len(moves)} partition(s) go back"
-            _told(old, output, action="cancel", outcome=outcome, partitions=len(moves))
+            _report_change(old, output, action="cancel", outcome=outcome, partitions=len(moves))
             return
         moves = admin.replace_broker(old, new, dry_run=True)
         _show_moves(moves, output, begun=False)
@@ -354,7 +363,7 @@ def replace(
 
 
 def _warn_of_ca_key(admin: Admin, leaving: int) -> None:
-    """Warn if no broker that stays is known to be able to renew certificates."""
+    """Warn if no remaining broker is known to be able to renew certificates."""
     holders = admin.cluster_health().ca_key_holders
     if holders is None or set(holders) - {leaving}:
         return
@@ -366,7 +375,7 @@ def _warn_of_ca_key(admin: Admin, leaving: int) -> None:
 
 
 def _watch(admin: Admin, old: int) -> None:
-    """Tell how far a replacement is, until it is over."""
+    """Report the progress of a replacement until it finishes."""
     import time
 
     told = ""
@@ -406,7 +415,7 @@ def _show_moves(moves: Sequence[ReplicaMove], output: Output, *, begun: bool) ->
 
 def elect_unclean(
     topic: Annotated[str, typer.Argument(metavar="TOPIC", help="Name of the topic.")],
-    partition: Annotated[int, typer.Argument(metavar="PARTITION", help="Its number.")],
+    partition: Annotated[int, typer.Argument(metavar="PARTITION", help="Partition number.")],
     yes: Yes = False,
     output: OutputOption = Output.table,
     brokers: Brokers = DEFAULT_BROKERS,
@@ -414,7 +423,8 @@ def elect_unclean(
 ) -> None:
     """Elect a leader that is not in sync.
 
-    Gives a leaderless partition to the fullest live replica: acknowledged records may be lost.
+    Elects the most complete live replica of a leaderless partition. Acknowledged records may be
+    lost.
     """
     where = TopicPartition(topic, partition)
     confirm(f"Accept that acknowledged records of {where} may be lost?", yes=yes)
@@ -427,17 +437,17 @@ def elect_unclean(
     if election.elected:
         say(f"{where} has a leader again")
     else:
-        say(f"nothing is changed: {where} has a leader, or no replica of it lives")
+        say(f"nothing is changed: {where} has a leader, or has no live replica")
 
 
 def _alter(node: int, action: MemberAction, outcome: str, output: Output, admin: Admin) -> None:
     with admin:
         admin.alter_member(node, action)
-    _told(node, output, action=action, outcome=outcome)
+    _report_change(node, output, action=action, outcome=outcome)
 
 
-def _told(node: int, output: Output, **facts: object) -> None:
-    """Report a broker's change: as a sentence for people, as facts for programs."""
+def _report_change(node: int, output: Output, **facts: object) -> None:
+    """Report a change to a broker, as a sentence or as JSON."""
     if output is Output.table:
         say(f"broker {node} {facts['outcome']}")
     else:

@@ -51,7 +51,7 @@ complete -c streambus -f -a '(__streambus_complete)'
 
 
 class Shell(StrEnum):
-    """A shell that can be told how to complete."""
+    """A shell for which a completion script exists."""
 
     bash = "bash"
     zsh = "zsh"
@@ -66,7 +66,7 @@ def completion(
         Shell | None, typer.Argument(metavar="bash|zsh|fish", help="Your login shell by default.")
     ] = None,
     install: Annotated[
-        bool, typer.Option("--install", help="Load it in every new terminal.")
+        bool, typer.Option("--install", help="Load the script in every new shell.")
     ] = False,
 ) -> None:
     """Set up tab completion of commands, options and topics.
@@ -85,7 +85,7 @@ def completion(
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(SCRIPTS[chosen], encoding="utf-8")
     say(f"wrote {path}")
-    if chosen is not Shell.fish:  # which looks there by itself
+    if chosen is not Shell.fish:  # fish loads that directory automatically
         home = os.environ.get("ZDOTDIR") if chosen is Shell.zsh else None
         _load_from(Path(home or Path.home()) / f".{chosen.value}rc", path)
     say("open a new terminal, and press Tab")

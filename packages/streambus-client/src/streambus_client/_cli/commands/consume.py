@@ -39,21 +39,21 @@ from streambus_client._types import Timestamp
 from streambus_client.errors import ClientError
 
 _NEW_TOPICS_S = 3.0
-"""How often topics that match a pattern are looked for."""
+"""The interval between checks for new topics that match a pattern."""
 
 
 @interrupted_by_sigterm()
 def consume(
     topics: Annotated[
         list[str],
-        typer.Argument(metavar="TOPIC", help="Where from: names, or patterns such as 'orders-*'."),
+        typer.Argument(metavar="TOPIC", help="Topic names, or patterns such as 'orders-*'."),
     ],
     offset: Annotated[
         list[str] | None,
         typer.Option(
             *("--offset", "-o"),
             metavar="PLACE",
-            help="Where to begin: start, end, an offset, -N for the last N of each partition, or @"
+            help="Start position: start, end, an offset, -N for the last N of each partition, or @"
             " and a time: @-5m, @14:30, @2026-12-17, seconds or milliseconds since 1970. json and"
             " jsonl are taken as --output. [start]",
         ),
@@ -61,7 +61,9 @@ def consume(
     from_beginning: Annotated[bool, typer.Option("--from-beginning", hidden=True)] = False,
     tail: Annotated[
         int | None,
-        typer.Option(min=1, metavar="N", help="Begin with the last N of all partitions together."),
+        typer.Option(
+            min=1, metavar="N", help="Start with the last N records across all partitions."
+        ),
     ] = None,
     until: Annotated[
         str | None,
@@ -69,10 +71,10 @@ def consume(
     ] = None,
     count: Annotated[
         int | None,
-        typer.Option("--count", "-n", "-c", min=0, metavar="N", help="Stop after so many records."),
+        typer.Option("--count", "-n", "-c", min=0, metavar="N", help="Stop after N records."),
     ] = None,
     exit_at_end: Annotated[
-        bool, typer.Option("--exit", "-e", help="Stop at the end, as it is now.")
+        bool, typer.Option("--exit", "-e", help="Exit at the current end of the log.")
     ] = False,
     format_: Annotated[
         str | None,
@@ -91,14 +93,16 @@ def consume(
     ] = False,
     partition: Annotated[
         list[int] | None,
-        typer.Option("--partition", "-p", min=0, metavar="N", help="Only this; repeatable."),
+        typer.Option(
+            "--partition", "-p", min=0, metavar="N", help="Read only this partition; repeatable."
+        ),
     ] = None,
     group: Annotated[
         str | None,
         typer.Option(
             *("--group", "-G"),
             metavar="GROUP",
-            help="Share the partitions with the group's other members, and go on where it stopped.",
+            help="Join this consumer group, and resume from its committed offsets.",
         ),
     ] = None,
     output: Annotated[
@@ -111,7 +115,7 @@ def consume(
     ] = False,
     client_rack: Annotated[
         str,
-        typer.Option(envvar=RACK_VARIABLE, metavar="RACK", help="Read from replicas there."),
+        typer.Option(envvar=RACK_VARIABLE, metavar="RACK", help="Prefer replicas in this rack."),
     ] = "",
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: TimeoutS = 10.0,
@@ -136,9 +140,7 @@ def consume(
     )
     if group is not None:
         if partition or until or isinstance(asked.place, Last):
-            problem = (
-                "decides where to go on: -p, -N, --tail and --until are for readers on their own"
-            )
+            problem = "cannot be combined with -p, -N, --tail or --until"
             raise typer.BadParameter(problem, param_hint="--group")
         with admin_of(brokers, timeout_s) as admin:
             for name in topics:
@@ -176,7 +178,7 @@ def consume(
 
 
 class _Asked(NamedTuple):
-    """Where to begin, and how to write."""
+    """The requested start position and output format."""
 
     place: Place
     shape: Shape
@@ -188,7 +190,7 @@ def _asked(
     """Separate the values of ``-o`` into start positions and output formats.
 
     Raises:
-        typer.BadParameter: a value is neither, or there are several places.
+        typer.BadParameter: a value is neither, or there are several start positions.
     """
     places: list[Place] = ["earliest"] * from_beginning
     if tail is not None:
@@ -200,7 +202,7 @@ def _asked(
             continue
         places.append(place_of(text, "--offset"))
     if len(places) > 1:
-        raise typer.BadParameter("there are several places to begin", param_hint="--offset")
+        raise typer.BadParameter("more than one start position was given", param_hint="--offset")
     return _Asked(places[0] if places else "earliest", shape or Shape.lines)
 
 
@@ -219,16 +221,16 @@ def _past(text: str) -> Timestamp:
     """Read the time at which to stop.
 
     Raises:
-        typer.BadParameter: it is no time, or still to come.
+        typer.BadParameter: the text is not a time, or is in the future.
     """
     found = time_of(text.removeprefix("@"), "--until")
     if found.ms > time.time() * 1000:
-        raise typer.BadParameter(f"{text} is still to come", param_hint="--until")
+        raise typer.BadParameter(f"{text} is in the future", param_hint="--until")
     return found
 
 
 def _say_if_beyond(start: int, ends: dict[TopicPartition, int]) -> None:
-    """An offset beyond the end is likely a mistake: nothing is there yet."""
+    """Warn of a start offset beyond the log end, which is probably a mistake."""
     for where, end in sorted(ends.items()):
         if start > end:
             say(f"{where} ends at offset {end}; there is no record at {start} yet")
@@ -239,22 +241,22 @@ def _print(batches: Iterable[RecordColumns], writer: Output) -> None:
     try:
         with delaying_interrupts() as delay:
             for columns in batches:
-                with delay:  # a reader would take a part of a record for a whole one
+                with delay:  # a reader would mistake a partial record for a complete one
                     data = memoryview(writer.records(columns))
                     while data:  # a signal shortens a write if the output is unbuffered
                         data = data[out.write(data) :]
                     out.flush()
-    finally:  # an array is closed also where Ctrl-C ends it
+    finally:  # close a JSON array even after Ctrl-C
         out.write(writer.end())
         out.flush()
 
 
 def _nothing() -> None:
-    """Nobody has to look for new topics."""
+    """Do nothing: without patterns there are no new topics to discover."""
 
 
 class _NewTopics:
-    """Looks now and then for topics that match the patterns and were created since."""
+    """Periodically subscribes to newly created topics that match the patterns."""
 
     def __init__(
         self,
@@ -285,5 +287,5 @@ class _NewTopics:
             self._names += new
             self._consumer.subscribe(self._names)
             for where in self._consumer.latest():
-                if where.topic in new:  # the whole of it came after this command
+                if where.topic in new:  # created after the command started, so read all records
                     self._consumer.seek(*where, "earliest")

@@ -41,7 +41,7 @@ LOG_BYTES_MAX = 20 << 20
 """Only the end of each log file is included."""
 _PAGES = ("health", "metrics", "metrics/detail", "metrics/kafka")
 _NO_TLS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
-"""What versions of OpenSSL say of an answer in plain text."""
+"""The errors that OpenSSL versions report for a plaintext response."""
 
 
 def diagnose(
@@ -50,7 +50,7 @@ def diagnose(
         typer.Argument(
             parser=options.path,
             metavar="[FILE]",
-            help="Write it here; streambus-DATE.tar.gz without.",
+            help="The archive to write. [streambus-DATE.tar.gz]",
         ),
     ] = None,
     log: Annotated[
@@ -60,7 +60,7 @@ def diagnose(
             "-l",
             parser=options.path,
             metavar="LOG",
-            help="Log of a broker, with older ones; repeatable.",
+            help="A broker's log file, including its rotated files; repeatable.",
         ),
     ] = None,
     config: Annotated[
@@ -70,25 +70,25 @@ def diagnose(
             "-c",
             parser=options.path,
             metavar="TOML",
-            help="Settings of a broker; repeatable.",
+            help="A broker's configuration file; repeatable.",
         ),
     ] = None,
     http: Annotated[
         list[str] | None,
-        typer.Option("--http", metavar="HOST:PORT", help="Metrics of a broker; repeatable."),
+        typer.Option("--http", metavar="HOST:PORT", help="A broker's metrics address; repeatable."),
     ] = None,
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: TimeoutS = 10.0,
 ) -> None:
     """Pack logs, settings and metrics for a support request.
 
-    State of the cluster, settings, metrics and logs. Secrets and records are left out; look into
+    The archive also holds the cluster's state. Secrets and records are redacted; review
     the file before you send it.
     """
     target = file or Path(time.strftime("streambus-%Y%m%d-%H%M%S.tar.gz"))
     for path in (*(log or ()), *(config or ())):
         check_readable(path)  # before the archive is created
-    # Nobody else on this machine shall read it, and no older file is lost.
+    # Make the archive readable only by its owner, and never overwrite an existing file.
     handle = os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     count = 0
     with os.fdopen(handle, "wb") as raw, closing(tarfile.open(fileobj=raw, mode="w:gz")) as packed:
@@ -98,9 +98,7 @@ def diagnose(
             entry.size, entry.mtime, entry.mode = len(data), int(time.time()), 0o600
             packed.addfile(entry, io.BytesIO(data))
             count += 1
-    say(
-        f"{target}: {count} files, {target.stat().st_size:,} bytes; look into it before you send it"
-    )
+    say(f"{target}: {count} files, {target.stat().st_size:,} bytes; review it before you send it")
 
 
 def _parts(
@@ -139,7 +137,7 @@ def _page(place: str, timeout_s: float) -> str:
         try:
             return _read(request, timeout_s, security.context())
         except urllib.error.URLError as error:
-            # A cluster that changes over to certificates still serves HTTP without TLS.
+            # A cluster that is migrating to certificates still serves HTTP without TLS.
             if getattr(error.reason, "reason", "") not in _NO_TLS:
                 raise
     return _read(urllib.request.Request(f"http://{place}"), timeout_s, None)
@@ -162,7 +160,7 @@ def _settings_in(path: Path) -> str:
 
 
 def _end_of(path: Path) -> str:
-    """The last lines of a log, whole ones."""
+    """Read the last complete lines of a log."""
     end = bytearray()
     is_cut = path.is_file() and path.stat().st_size > LOG_BYTES_MAX
     if is_cut:

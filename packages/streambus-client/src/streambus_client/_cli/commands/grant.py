@@ -1,4 +1,4 @@
-"""``streambus grant``, ``role`` and ``quota``: who may do what, and how much."""
+"""``streambus grant``, ``role`` and ``quota``: manage permissions (ACLs) and quotas."""
 
 from typing import Annotated
 
@@ -31,20 +31,20 @@ On = Annotated[
         help="orders, 'orders.*', group:billing, transaction:, subject: or user:NAME.",
     ),
 ]
-Remove = Annotated[bool, typer.Option("--remove", help="Take the grant back.")]
+Remove = Annotated[bool, typer.Option("--remove", help="Revoke the grant.")]
 
 
 def grant(
-    user: Annotated[str, typer.Argument(metavar="[USER]", help="Whose grants.")] = "",
+    user: Annotated[str, typer.Argument(metavar="[USER]", help="User name.")] = "",
     right: Right = "",
     on: On = "",
     remove: Remove = False,
     output: OutputOption = Output.table,
     brokers: Brokers = DEFAULT_BROKERS,
 ) -> None:
-    """Grant a user a right, or list the grants.
+    """Grant a user a permission (ACL), or list the grants.
 
-    Nothing is allowed without a grant, except to the user 'admin'. A change holds at once.
+    Nothing is allowed without a grant, except to the user 'admin'. Changes apply immediately.
     """
     grants = _changed(user, right, on, remove, brokers)
     rows = [
@@ -57,17 +57,17 @@ def grant(
 
 
 def role(
-    name: Annotated[str, typer.Argument(metavar="[ROLE]", help="Its name.")] = "",
+    name: Annotated[str, typer.Argument(metavar="[ROLE]", help="Role name.")] = "",
     right: Right = "",
     on: On = "",
     remove: Remove = False,
     output: OutputOption = Output.table,
     brokers: Brokers = DEFAULT_BROKERS,
 ) -> None:
-    """Put grants together under one name, or list the roles and who has them.
+    """Add a grant to a role, or list the roles and their users.
 
-    The first grant makes a role, and `streambus grant USER role:NAME` gives it to a user. Revoking
-    its last grant deletes the role, and takes it from its users.
+    The first grant creates a role, and `streambus grant USER role:NAME` gives it to a user.
+    Revoking its last grant deletes the role, and takes it from its users.
     """
     holder = name and _ROLE + name
     grants = _changed(holder, right, on, remove, brokers)
@@ -86,7 +86,7 @@ def role(
 def quota(
     holder: Annotated[
         str,
-        typer.Argument(metavar="[USER]", help="Whose: a user, role:NAME, or '*' for the others."),
+        typer.Argument(metavar="[USER]", help="A user, role:NAME, or '*' for the default."),
     ] = "",
     limits: Annotated[
         list[str] | None,
@@ -95,14 +95,15 @@ def quota(
             help="bytes_in_per_s, bytes_out_per_s, handler_percent, changes_per_min; -1 for none.",
         ),
     ] = None,
-    remove: Annotated[bool, typer.Option("--remove", help="Take all limits back.")] = False,
+    remove: Annotated[bool, typer.Option("--remove", help="Remove all limits.")] = False,
     output: OutputOption = Output.table,
     brokers: Brokers = DEFAULT_BROKERS,
 ) -> None:
     """Set a user's quota on each broker, or list the quotas.
 
-    A client that is over a limit is slowed down, and gets no error. A user's own limits come first,
-    then its roles' limits, then the default. The user 'admin' has none but its own.
+    A client that is over a limit is throttled, and gets no error. A user's own limits come first,
+    then its roles' limits, then the default. The user 'admin' is subject only to limits set for
+    that user.
     """
     wanted: dict[str, object | None] = {**parse_settings(limits, "LIMIT=VALUE")}
     with admin_of(brokers, 30.0) as admin:
@@ -120,13 +121,15 @@ def quota(
 def _changed(
     holder: str, right: str, on: str, remove: bool, brokers: str
 ) -> dict[str, tuple[str, ...]]:
-    """Change one grant, if one is named; gives all that there are.
+    """Change one grant, if one is named, and return all grants.
 
     Raises:
-        typer.BadParameter: A change is incomplete. A list instead would look like its success.
+        typer.BadParameter: A change is incomplete. Listing the grants would suggest success.
     """
     if (right or on or remove) and not (holder and right):
-        raise typer.BadParameter("a change needs a name and a right, such as: alice read orders")
+        raise typer.BadParameter(
+            "a change needs a name and a permission, such as: alice read orders"
+        )
     wanted = [f"{right} {on}".strip()] if right else []
     with admin_of(brokers, 30.0) as admin:
         if remove:

@@ -66,7 +66,7 @@ def describe(
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: TimeoutS = 10.0,
 ) -> None:
-    """Show the members of a group, what each reads, and how far it is."""
+    """Show a group's members, assignments, offsets and lag."""
     with admin_of(brokers, timeout_s) as admin:
         group = _described(admin, name)
     members = [
@@ -96,7 +96,7 @@ def describe(
         write_one(facts, output)
         return
     write_one({"group": group.name, "state": group.state, "lag": group.lag}, output)
-    for rows in (members, _for_people(partitions)):
+    for rows in (members, _for_display(partitions)):
         if rows:
             typer.echo()
             write_rows(rows, output)
@@ -112,7 +112,7 @@ def offsets(
     """Show a group's offset in each partition; `reset --from-file` reads this as JSON."""
     with admin_of(brokers, timeout_s) as admin:
         rows = _rows(_described(admin, name), with_member=False)
-    write_rows(_for_people(rows) if output is Output.table else rows, output)
+    write_rows(_for_display(rows) if output is Output.table else rows, output)
 
 
 def _described(admin: Admin, name: str) -> GroupInfo:
@@ -143,7 +143,7 @@ def _rows(group: GroupInfo, *, with_member: bool) -> list[dict[str, Any]]:
     return rows
 
 
-def _for_people(rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
+def _for_display(rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Return the rows with readable times."""
     shown = []
     for row in rows:
@@ -171,7 +171,7 @@ def reset(
         typer.Option(
             *("--topic", "-t"),
             metavar="TOPIC[:PARTITION]",
-            help="Only this one; repeatable. Without, all that the group reads.",
+            help="Reset only this topic or partition; repeatable. [all that the group reads]",
         ),
     ] = None,
     from_file: Annotated[
@@ -188,9 +188,9 @@ def reset(
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: TimeoutS = 10.0,
 ) -> None:
-    """Move the offsets of a group that has no members."""
+    """Reset the offsets of a group that has no members."""
     if (to is None) == (from_file is None):
-        raise typer.BadParameter("give either --to or --from-file")
+        raise typer.BadParameter("pass either --to or --from-file")
     with admin_of(brokers, timeout_s) as admin:
         before, is_whole = _offsets_of(admin, name)
         if from_file is not None:
@@ -258,7 +258,7 @@ def _named(admin: Admin, topics: list[str]) -> Iterable[TopicPartition]:
 def _find(
     admin: Admin, to: str, partitions: Iterable[TopicPartition]
 ) -> dict[TopicPartition, int | None]:
-    """Resolve a place to an offset in each partition, within the log's range."""
+    """Resolve a position to an offset in each partition, within the log's range."""
     place = place_of(to, "--to")
     time = place if isinstance(place, Timestamp) else None
     found: dict[TopicPartition, int | None] = {}
@@ -289,7 +289,7 @@ def _find(
 
 
 def _read(path: Path, topics: list[str] | None) -> dict[TopicPartition, int | None]:
-    """Read offsets from a file; of some topics alone, where these are named."""
+    """Read offsets from a file, restricted to ``topics`` if given."""
     try:
         with options.usage_errors():
             found = read_offsets(path)
@@ -310,7 +310,7 @@ def delete(
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: TimeoutS = 10.0,
 ) -> None:
-    """Forget a group without members, and its offsets."""
+    """Delete an empty group and its offsets."""
     with admin_of(brokers, timeout_s) as admin:
         admin.delete_group(name, validate_only=True)
         if dry_run:

@@ -21,7 +21,7 @@ from streambus_client._cli._running import ExitCode, say
 from streambus_client.errors import RequestTimedOutError
 
 app = typer.Typer(
-    help="Keep copies of another cluster's topics, and fail over to them.",
+    help="Mirror another cluster's topics, and fail over to them.",
     no_args_is_help=True,
     add_completion=False,
     rich_markup_mode=None,
@@ -37,7 +37,9 @@ Topics = Annotated[
 ]
 Groups = Annotated[
     list[str] | None,
-    typer.Option("--groups", metavar="PATTERN,...", help="Groups that follow; '' for none."),
+    typer.Option(
+        "--groups", metavar="PATTERN,...", help="Groups whose offsets to copy; '' for none."
+    ),
 ]
 Profile = Annotated[
     str | None,
@@ -59,9 +61,9 @@ def create(
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: TimeoutS = _REQUEST_S,
 ) -> None:
-    """Begin to copy topics into this cluster.
+    """Start mirroring topics into this cluster.
 
-    By default all topics and groups follow. The copies are read-only, and keep their offsets.
+    By default all topics and groups are mirrored. The copies are read-only, and keep their offsets.
     """
     with admin_of(brokers, timeout_s) as admin:
         admin.create_link(
@@ -71,7 +73,7 @@ def create(
             groups=_split(groups or ["*"]),
             profile=profile or "",
         )
-    say(f"link {name!r} copies from {source}; `streambus link status {name}` shows how far it is")
+    say(f"link {name!r} copies from {source}; `streambus link status {name}` shows its progress")
 
 
 @app.command(name="list")
@@ -98,9 +100,9 @@ def status(
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: TimeoutS = 300.0,
 ) -> None:
-    """Show how far each copy is behind.
+    """Show the lag of each mirrored topic.
 
-    Ends with exit code 8 if a link or one of its topics has a problem.
+    Exits with code 8 if a link or one of its topics has a problem.
     """
     with admin_of(brokers, min(timeout_s, _REQUEST_S)) as admin:
         links = admin.list_links() if name is None else [admin.link_status(name)]
@@ -131,7 +133,7 @@ def alter(
 ) -> None:
     """Change a link's addresses, patterns or profile."""
     if not (source or topics or groups) and profile is None:
-        raise typer.BadParameter("give --from, --topics, --groups or --source-profile")
+        raise typer.BadParameter("pass --from, --topics, --groups or --source-profile")
     with admin_of(brokers, timeout_s) as admin:
         admin.alter_link(
             name, source=source, topics=_given(topics), groups=_given(groups), profile=profile
@@ -143,16 +145,14 @@ def alter(
 def promote(
     name: Name,
     now: Annotated[
-        bool, typer.Option("--now", help="Do not wait for the source; records may stay behind.")
+        bool, typer.Option("--now", help="Do not wait for the source; records may be missing.")
     ] = False,
-    cancel: Annotated[
-        bool, typer.Option("--cancel", help="Call off a promotion that still waits.")
-    ] = False,
+    cancel: Annotated[bool, typer.Option("--cancel", help="Cancel a pending promotion.")] = False,
     yes: Yes = False,
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: TimeoutS = 300.0,
 ) -> None:
-    """Open the copies to producers.
+    """Fail over: make the mirrored topics writable.
 
     The link first closes the source's topics to producers and copies the rest, so no record is
     lost. Use --now when the source is gone.
@@ -184,7 +184,7 @@ def promote(
         try:
             after = admin.promote_link(name, now=now, timeout=timeout_s)
         except RequestTimedOutError:
-            say("the brokers go on with a promotion until it ends, or you give --cancel")
+            say("the promotion continues on the brokers; pass --cancel to stop it")
             raise
     say(f"link {name!r} is promoted: producers may write to its {len(after.topics)} topic(s) here")
     for problem in after.problems:
@@ -204,8 +204,8 @@ def reverse(
 ) -> None:
     """Make a former source follow its promoted copies.
 
-    Run it against the former source. Its topics become read-only, and are truncated to the last
-    common record. Later records are kept in files, which `link status` names.
+    Run this command against the former source. Its topics become read-only, and are truncated to
+    the last common record. Later records are kept in files, which `link status` names.
     """
     confirm(f"Truncate the topics at {brokers}, and have them follow {source}?", yes=yes)
     with admin_of(brokers, timeout_s) as admin:

@@ -54,7 +54,7 @@ class Form(StrEnum):
 
 
 class AcksChoice(StrEnum):
-    """When a record counts as sent."""
+    """The acknowledgements that a send waits for."""
 
     none = "0"
     leader = "1"
@@ -72,7 +72,7 @@ class CompressionChoice(StrEnum):
 
 
 class PartitionerChoice(StrEnum):
-    """How a record finds its partition."""
+    """How records are assigned to partitions."""
 
     xxhash = "xxhash"
     murmur2 = "murmur2"
@@ -82,10 +82,10 @@ class PartitionerChoice(StrEnum):
 
 
 def produce(
-    topic: Annotated[str, typer.Argument(metavar="TOPIC", help="Where to.")],
+    topic: Annotated[str, typer.Argument(metavar="TOPIC", help="The topic to write to.")],
     files: Annotated[
         list[str] | None,
-        typer.Argument(metavar="FILE", help="Files to read; - and none are standard input."),
+        typer.Argument(metavar="FILE", help="Files to read; - is stdin. [stdin]"),
     ] = None,
     form: Annotated[
         Form,
@@ -104,43 +104,48 @@ def produce(
         typer.Option(
             *("--key-separator", "-k", "-K"),
             metavar="TEXT",
-            help=r"What stands between key and value; \t is a tab.",
+            help=r"Separator between key and value; \t is a tab.",
         ),
     ] = None,
     key: Annotated[
         str | None, typer.Option("--key", metavar="TEXT", help="The key of all records.")
     ] = None,
     null: Annotated[
-        bool, typer.Option("--null", "-Z", help="An empty key or value is none (a tombstone).")
+        bool, typer.Option("--null", "-Z", help="Send an empty key or value as null (a tombstone).")
     ] = False,
     header: Annotated[
         list[str] | None,
-        typer.Option("--header", "-H", metavar="NAME=VALUE", help="For all; repeatable."),
+        typer.Option(
+            "--header", "-H", metavar="NAME=VALUE", help="Add to every record; repeatable."
+        ),
     ] = None,
     partition: Annotated[
         int | None,
-        typer.Option("--partition", "-p", min=0, metavar="N", help="All to this partition."),
+        typer.Option(
+            "--partition", "-p", min=0, metavar="N", help="Send all records to this partition."
+        ),
     ] = None,
     keep_partitions: Annotated[
         bool,
-        typer.Option("--keep-partitions", help="With -i jsonl: to the partitions that it names."),
+        typer.Option("--keep-partitions", help="With -i jsonl, keep each record's partition."),
     ] = False,
     partitioner: Annotated[
         PartitionerChoice,
         typer.Option(
-            metavar="xxhash|murmur2|crc32|round_robin|sticky", help="How keys are spread."
+            metavar="xxhash|murmur2|crc32|round_robin|sticky",
+            help="How records are assigned to partitions.",
         ),
     ] = PartitionerChoice.xxhash,
     acks: Annotated[
-        AcksChoice, typer.Option("--acks", metavar="0|1|all", help="When a record counts as sent.")
+        AcksChoice, typer.Option("--acks", metavar="0|1|all", help="Acknowledgements to wait for.")
     ] = AcksChoice.all,
     compression: Annotated[
         CompressionChoice,
         typer.Option(
-            "--compression", "-z", metavar="none|gzip|snappy|lz4|zstd", help="Of batches."
+            "--compression", "-z", metavar="none|gzip|snappy|lz4|zstd", help="Compression codec."
         ),
     ] = CompressionChoice.none,
-    quiet: Annotated[bool, typer.Option("--quiet", "-q", help="No summary.")] = False,
+    quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Do not print a summary.")] = False,
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: Annotated[
         float,
@@ -148,7 +153,7 @@ def produce(
             "--timeout",
             parser=options.seconds(0.1),
             metavar="SECONDS",
-            help="A record fails after so long.",
+            help="Delivery timeout for each record.",
         ),
     ] = 30.0,
 ) -> None:
@@ -194,13 +199,13 @@ def produce(
             partition=partition,
             partitioner=partitioner.value,
         )
-        producer.partition_count(topic)  # a topic that is not there is found out before the input
+        producer.partition_count(topic)  # report a missing topic before reading any input
         try:
             for path in sources:
                 _pump(sender, path, form, ending, separator, keep_partitions=keep_partitions)
         except (BadLineError, ClientError) as error:  # the lines before it are still counted
             stop = error
-        tally.reap(under_way_max=0)
+        tally.reap(in_flight_max=0)
     if form is Form.csv and sender.keyless:
         say(f"{sender.keyless} row(s) have no {key_separator!r}, and so no key")
     _conclude(topic, tally, stop, quiet=quiet)
@@ -212,26 +217,28 @@ def _check(
     """Refuse options that contradict each other.
 
     Raises:
-        typer.BadParameter: they do.
+        typer.BadParameter: two options conflict.
     """
     if not ending:
         raise typer.BadParameter("is empty; -i whole sends a file whole", param_hint="--delimiter")
     if separator == b"":
         raise typer.BadParameter("is empty", param_hint="--key-separator")
     if separator is not None and key is not None:
-        raise typer.BadParameter("stands alone, or --key-separator does", param_hint="--key")
+        raise typer.BadParameter("cannot be combined with --key-separator", param_hint="--key")
     if form is not Form.lines and ending != b"\n":
-        raise typer.BadParameter("is for -i lines", param_hint="--delimiter")
+        raise typer.BadParameter("requires -i lines", param_hint="--delimiter")
     if form in (Form.jsonl, Form.whole) and separator is not None:
-        raise typer.BadParameter("is for lines and CSV rows", param_hint="--key-separator")
+        raise typer.BadParameter("requires -i lines or -i csv", param_hint="--key-separator")
     if form is Form.jsonl and key is not None:
-        raise typer.BadParameter("is for anything but -i jsonl, which has keys", param_hint="--key")
+        raise typer.BadParameter(
+            "cannot be combined with -i jsonl, which has keys", param_hint="--key"
+        )
     if keep_partitions and form is not Form.jsonl:
-        raise typer.BadParameter("is for -i jsonl", param_hint="--keep-partitions")
+        raise typer.BadParameter("requires -i jsonl", param_hint="--keep-partitions")
 
 
 def _limit_bytes(brokers: str, topic: str, timeout_s: float) -> int:
-    """The largest batch that a topic takes."""
+    """The largest batch that a topic accepts."""
     with suppress(BrokerError), admin_of(brokers, timeout_s) as admin:
         return int(admin.describe_topic(topic).config["max_message_bytes"])
     return _DEFAULT_MESSAGE_BYTES_MAX  # the topic may be created by the first record
@@ -246,10 +253,10 @@ def _pump(
     *,
     keep_partitions: bool,
 ) -> None:
-    """Send what a file, or standard input, holds.
+    """Send the contents of a file or of stdin.
 
     Raises:
-        BadLineError, InputError: it is not in the form that was announced.
+        BadLineError, InputError: the input is not in the format given by ``--input``.
     """
     source = "" if path == STDIN else f"{path} "
     if path == STDIN and sys.stdin.isatty():
@@ -308,7 +315,7 @@ def _conclude(topic: str, tally: Tally, stop: Exception | None, *, quiet: bool) 
     """Report the outcome of the lines.
 
     Raises:
-        typer.Exit: not all were sent.
+        typer.Exit: some lines were not sent.
     """
     for said in tally.said:
         say(said)

@@ -1,4 +1,4 @@
-"""``streambus schema``: what records look like, as the cluster's registry keeps it."""
+"""``streambus schema``: manage the cluster's schema registry."""
 
 import sys
 from pathlib import Path
@@ -27,13 +27,13 @@ from streambus_client.inputs.text import read_text
 EXIT_CHECK_FAILED = 8
 _SCHEMA_BYTES_MAX = 16 * 1024 * 1024  # no request is larger; the registry has its own limit
 _HIDDEN = 40404, 40406
-"""The registry's codes for a subject and a version that are deleted already, but not for good."""
+"""The registry's error codes for a subject and a version that are already soft-deleted."""
 _NOT_SET = 40408, 40409
-"""Its codes for a subject without a rule, and without a mode, of its own."""
+"""The registry's error codes for a subject without its own compatibility rule or mode."""
 _KINDS = {".avsc": "AVRO", ".avro": "AVRO", ".json": "JSON", ".proto": "PROTOBUF"}
 
 app = typer.Typer(
-    help="Register schemas of records, check new ones, and show them.",
+    help="Register, check and show record schemas.",
     no_args_is_help=True,
     add_completion=False,
     rich_markup_mode=None,
@@ -47,19 +47,19 @@ File = Annotated[
     typer.Argument(
         parser=options.path,
         metavar="FILE",
-        help="The schema: .avsc, .json or .proto; - reads input.",
+        help="The schema: .avsc, .json or .proto; - is stdin.",
     ),
 ]
 Kind = Annotated[
     str | None,
-    typer.Option("--type", metavar="avro|json|protobuf", help="Where the file's name says none."),
+    typer.Option("--type", metavar="avro|json|protobuf", help="Schema type. [by file extension]"),
 ]
 References = Annotated[
     list[str] | None,
     typer.Option(
         *("--reference", "-r"),
         metavar="NAME=SUBJECT:VERSION",
-        help="Another schema that this one uses by a name; repeatable.",
+        help="A schema that this schema references by NAME; repeatable.",
     ),
 ]
 
@@ -67,9 +67,11 @@ References = Annotated[
 @app.command(name="list")
 def list_(
     prefix: Annotated[
-        str, typer.Argument(metavar="[PREFIX]", help="Only subjects that begin so.")
+        str, typer.Argument(metavar="[PREFIX]", help="List only subjects with this prefix.")
     ] = "",
-    deleted: Annotated[bool, typer.Option("--deleted", help="Deleted ones as well.")] = False,
+    deleted: Annotated[
+        bool, typer.Option("--deleted", help="Include soft-deleted subjects.")
+    ] = False,
     output: OutputOption = Output.table,
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: TimeoutS = 10.0,
@@ -92,13 +94,13 @@ def show(
         str, typer.Argument(metavar="SUBJECT|ID", help="A subject, or the id that records carry.")
     ],
     version: Annotated[
-        int | None, typer.Option(min=1, metavar="N", help="Which version. [the newest]")
+        int | None, typer.Option(min=1, metavar="N", help="Version to show. [latest]")
     ] = None,
     output: OutputOption = Output.table,
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: TimeoutS = 10.0,
 ) -> None:
-    """Print a schema as it was registered; with -o json all that is known of it."""
+    """Print a schema as it was registered; -o json adds its metadata."""
     by_id = subject.isdecimal() and version is None
     path = (
         f"/schemas/ids/{subject}" if by_id else f"{_path(subject)}/versions/{version or 'latest'}"
@@ -120,9 +122,9 @@ def register(
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: TimeoutS = 30.0,
 ) -> None:
-    """Add a version, and print the schema's id; the same schema has its id already.
+    """Register a version and print the schema id; a known schema keeps its id.
 
-    Ends with 8 where it does not fit the earlier versions.
+    Exits with code 8 if the schema is incompatible with earlier versions.
     """
     with admin_of(brokers, timeout_s) as admin:
         body = _read(file, kind, reference)
@@ -141,13 +143,13 @@ def check(
 ) -> None:
     """Report whether a schema could be registered; nothing changes.
 
-    Ends with 8 where it does not fit the earlier versions, and says why.
+    Exits with code 8 if the schema is incompatible with earlier versions, and says why.
     """
     with admin_of(brokers, timeout_s) as admin:
         path = f"/compatibility{_path(subject)}/versions?verbose=true"
         found = admin.schema_registry("POST", path, _read(file, kind, reference))
     if found["is_compatible"]:
-        say(f"{file} fits {subject}")
+        say(f"{file} is compatible with {subject}")
         return
     for each in found["messages"]:
         say(each)
@@ -161,19 +163,22 @@ def delete(
         int | None, typer.Option(min=1, metavar="N", help="Only this version. [all]")
     ] = None,
     permanent: Annotated[
-        bool, typer.Option("--permanent", help="For good: records with its id cannot be decoded.")
+        bool,
+        typer.Option(
+            "--permanent", help="Hard delete: the schema's records can no longer be decoded."
+        ),
     ] = False,
     yes: Yes = False,
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: TimeoutS = 30.0,
 ) -> None:
-    """Hide a subject or a version. Records are still decoded, until it is deleted --permanent."""
+    """Soft-delete a subject or a version. Records can be decoded until you use --permanent."""
     what = subject if version is None else f"version {version} of {subject}"
     path = _path(subject) + ("" if version is None else f"/versions/{version}")
     with admin_of(brokers, timeout_s) as admin:
         if permanent:
-            confirm(f"Delete {what} for good? Its records cannot be decoded then.", yes=yes)
-            _delete(admin, path, _HIDDEN)  # only that can be deleted for good
+            confirm(f"Permanently delete {what}? Its records can no longer be decoded.", yes=yes)
+            _delete(admin, path, _HIDDEN)  # a hard delete requires a soft delete first
             admin.schema_registry("DELETE", f"{path}?permanent=true")
         else:
             admin.schema_registry("DELETE", path)
@@ -191,7 +196,7 @@ def _delete(admin: Admin, path: str, done: tuple[int, int]) -> None:
 @app.command()
 def config(
     subject: Annotated[
-        str | None, typer.Argument(metavar="[SUBJECT]", help="Which one. [all without a rule]")
+        str | None, typer.Argument(metavar="[SUBJECT]", help="The subject. [the global default]")
     ] = None,
     compatibility: Annotated[
         str | None,
@@ -199,13 +204,15 @@ def config(
             *("--compatibility", "-c"),
             metavar="RULE",
             help="none, backward, forward, full; or one of the last three with _transitive, which"
-            " looks at all earlier versions.",
+            " checks all earlier versions.",
         ),
     ] = None,
     mode: Annotated[
         str | None, typer.Option(metavar="MODE", help="readwrite, readonly or import.")
     ] = None,
-    reset: Annotated[bool, typer.Option("--reset", help="Take both back.")] = False,
+    reset: Annotated[
+        bool, typer.Option("--reset", help="Reset the rule and the mode to their defaults.")
+    ] = False,
     output: OutputOption = Output.table,
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: TimeoutS = 10.0,
@@ -233,15 +240,18 @@ def _path(subject: str) -> str:
 
 
 def _read(file: Path, kind: str | None, references: list[str] | None) -> dict[str, Any]:
-    """Make the request that brings a schema.
+    """Build the request body for a schema file.
 
     Raises:
-        typer.BadParameter: the schema's kind cannot be detected, it is no text, or a reference is
+        typer.BadParameter: the schema's kind cannot be detected, the file is not text, or a
+        reference is
             invalid.
     """
     found = kind.upper() if kind else _KINDS.get(file.suffix.lower())
     if found is None:
-        raise typer.BadParameter(f"{file} has no name that says what it is", param_hint="--type")
+        raise typer.BadParameter(
+            f"cannot infer the schema type from the name {file}", param_hint="--type"
+        )
     with options.usage_errors("FILE"):
         text = read_text(file, _SCHEMA_BYTES_MAX)
     parsed = []

@@ -1,7 +1,7 @@
-"""``streambus top``: brokers, topics and groups, with what moves at the moment.
+"""``streambus top``: a live view of brokers, topics and groups.
 
-A look is a sample of the cluster's state at one moment (`take_look`). Rates are the difference of
-two looks (`compare`), which is pure. The screen is built from them.
+`take_sample` samples the cluster's state. The pure function `compare` computes the screen's rates
+from two samples.
 """
 
 from __future__ import annotations
@@ -34,20 +34,20 @@ if TYPE_CHECKING:
     from streambus_client import Admin, ClusterDescription
 
 TOPICS_MAX = 200
-"""Only this many topics are sampled: each costs two requests per look."""
+"""Only this many topics are sampled: each costs two requests per sample."""
 Row = dict[str, Any]
 
 
 @dataclass(frozen=True, slots=True)
-class Look:
+class Sample:
     """A sample of the cluster's state.
 
     Attributes:
-        time_s: When, on a clock that never jumps.
-        cluster: Members and troubles.
+        time_s: The monotonic time of the sample.
+        cluster: The members and the unhealthy partitions.
         ends: (topic, partition) → the offset that its next record gets.
-        leaders: (topic, partition) → who leads it.
-        groups: Group → members, and how many records it is behind.
+        leaders: (topic, partition) → the leader's node id.
+        groups: Group → member count and lag in records.
         topic_count: The number of all topics, sampled or not.
         problem_count: The number of problems that ``cluster health`` reports.
     """
@@ -71,11 +71,11 @@ class Screen:
     groups: list[Row] = field(default_factory=list)
 
 
-def take_look(admin: Admin, pattern: str) -> Look:
-    """Ask the cluster.
+def take_sample(admin: Admin, pattern: str) -> Sample:
+    """Sample the cluster's state, omitting topics and groups that are deleted meanwhile.
 
     Raises:
-        ClientError: It does not answer. A topic or group that has gone meanwhile is left out.
+        ClientError: The cluster does not respond.
     """
     time_s, cluster = time.monotonic(), admin.describe_cluster()
     hidden = "" if pattern.startswith("__") else "__"  # internal topics
@@ -93,11 +93,11 @@ def take_look(admin: Admin, pattern: str) -> Look:
         with suppress(ClientError):
             groups[listed.name] = listed.member_count, admin.describe_group(listed.name).lag
     problems = admin.cluster_health().problems
-    return Look(time_s, cluster, ends, leaders, groups, len(names), len(problems))
+    return Sample(time_s, cluster, ends, leaders, groups, len(names), len(problems))
 
 
-def compare(before: Look, now: Look) -> Screen:
-    """Turn two looks into a screen."""
+def compare(before: Sample, now: Sample) -> Screen:
+    """Compute a screen from two samples."""
     passed_s = max(now.time_s - before.time_s, 1e-3)
     by_broker: dict[int, float] = {}
     by_topic: dict[str, float] = {}
@@ -128,7 +128,7 @@ def compare(before: Look, now: Look) -> Screen:
     return Screen(_summary(now, sum(by_topic.values())), brokers, topics, groups)
 
 
-def _summary(now: Look, rate: float) -> str:
+def _summary(now: Sample, rate: float) -> str:
     state = "nothing needs you"
     if now.problem_count:
         state = f"{now.problem_count} problem(s) need you: streambus cluster health"
@@ -139,29 +139,32 @@ def _summary(now: Look, rate: float) -> str:
 
 def top(
     topic: Annotated[
-        str, typer.Option("--topic", "-t", metavar="PATTERN", help="Only these, as orders-*.")
+        str,
+        typer.Option(
+            "--topic", "-t", metavar="PATTERN", help="Show only matching topics, such as orders-*."
+        ),
     ] = "*",
     every_s: Annotated[
         float,
         typer.Option(
-            "--every", parser=options.seconds(0.2), metavar="SECONDS", help="Look so often."
+            "--every", parser=options.seconds(0.2), metavar="SECONDS", help="Refresh interval."
         ),
     ] = 2.0,
-    once: Annotated[bool, typer.Option("--once", help="Print two looks' difference, end.")] = False,
+    once: Annotated[bool, typer.Option("--once", help="Print one screen and exit.")] = False,
     output: OutputOption = Output.table,
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: TimeoutS = 10.0,
 ) -> None:
     """Watch brokers, topics and groups.
 
-    Shows the current write rates and the lag of groups. Ends with Ctrl-C.
+    Shows the current write rates and the lag of groups. Press Ctrl-C to exit.
     """
     from rich.console import Console
 
     with admin_of(brokers, timeout_s) as admin:
-        before = take_look(admin, topic)
+        before = take_sample(admin, topic)
         time.sleep(every_s)
-        now = take_look(admin, topic)
+        now = take_sample(admin, topic)
         console = Console()
         if output is not Output.table:
             screen = compare(before, now)
@@ -174,7 +177,7 @@ def top(
 
 
 def _follow(
-    admin: Admin, console: Any, topic: str, every_s: float, before: Look, now: Look
+    admin: Admin, console: Any, topic: str, every_s: float, before: Sample, now: Sample
 ) -> None:
     """Refresh the screen repeatedly; report an unreachable cluster, and retry."""
     from rich.live import Live
@@ -185,9 +188,9 @@ def _follow(
             live.update(render(compare(before, now), console.height), refresh=True)
             time.sleep(every_s)
             try:
-                before, now = now, take_look(admin, topic)
+                before, now = now, take_sample(admin, topic)
             except ClientError as error:
-                live.update(Text(f"no answer: {error}", "red"), refresh=True)
+                live.update(Text(f"no response: {error}", "red"), refresh=True)
 
 
 def render(screen: Screen, height: int | None) -> RenderableType:
@@ -195,7 +198,7 @@ def render(screen: Screen, height: int | None) -> RenderableType:
 
     Args:
         screen: The screen to show.
-        height: Lines of the terminal; of longer tables the first rows are shown. None for no limit.
+        height: The terminal's height; longer tables are truncated. None for no limit.
     """
     from rich.console import Group
     from rich.text import Text

@@ -48,17 +48,25 @@ def create(
     name: Name,
     partitions: Annotated[
         int,
-        typer.Option("--partitions", "-p", metavar="N", help="-1 is the cluster's default."),
+        typer.Option(
+            "--partitions",
+            "-p",
+            metavar="N",
+            help="Number of partitions; -1 is the cluster's default.",
+        ),
     ] = -1,
     replication_factor: Annotated[
         int,
         typer.Option(
-            "--replication-factor", "-r", metavar="N", help="-1 is the cluster's default."
+            "--replication-factor",
+            "-r",
+            metavar="N",
+            help="Replicas per partition; -1 is the cluster's default.",
         ),
     ] = -1,
     config: Settings = None,
     if_not_exists: Annotated[
-        bool, typer.Option("--if-not-exists", help="An existing topic is no error.")
+        bool, typer.Option("--if-not-exists", help="Succeed if the topic already exists.")
     ] = False,
     dry_run: DryRun = False,
     brokers: Brokers = DEFAULT_BROKERS,
@@ -109,7 +117,7 @@ def describe(
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: TimeoutS = 10.0,
 ) -> None:
-    """Show partitions, replicas, offsets and settings of a topic; replicas on their way, too."""
+    """Show a topic's partitions, replicas, reassignments, offsets and settings."""
     with admin_of(brokers, timeout_s) as admin:
         topic = admin.describe_topic(name)
         moving = {
@@ -152,7 +160,7 @@ def describe(
         )
         return
     for row in partitions:
-        del row["leader_epoch"]  # says nothing to people, and 60 columns are enough without it
+        del row["leader_epoch"]  # omitted so that the table fits in 60 columns
     write_rows(partitions, output)
     typer.echo()
     if copies:
@@ -188,33 +196,33 @@ def alter(
     name: Name,
     partitions: Annotated[
         int | None,
-        typer.Option("--partitions", "-p", metavar="N", help="How many it shall have; only more."),
+        typer.Option(
+            "--partitions", "-p", metavar="N", help="New partition count; can only increase."
+        ),
     ] = None,
     config: Settings = None,
     unset: Annotated[
         list[str] | None,
-        typer.Option("--unset", metavar="NAME", help="Back to the default; repeatable."),
+        typer.Option("--unset", metavar="NAME", help="Reset a setting to its default; repeatable."),
     ] = None,
     replication_factor: Annotated[
         int | None,
-        typer.Option(
-            "--replication-factor", "-r", metavar="N", help="Replicas of every partition."
-        ),
+        typer.Option("--replication-factor", "-r", metavar="N", help="Replicas per partition."),
     ] = None,
     assignment: Annotated[
         list[str] | None,
         typer.Option(
             metavar="N:NODE,...",
-            help="Move partition N to these brokers; N:cancel calls it off; repeatable.",
+            help="Move partition N to these brokers; N:cancel cancels the move; repeatable.",
         ),
     ] = None,
     dry_run: DryRun = False,
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: TimeoutS = 10.0,
 ) -> None:
-    """Change partitions or settings of a topic, all or nothing; or move its replicas.
+    """Change a topic's partition count and settings atomically, or reassign its replicas.
 
-    Replicas are copied in the background; `streambus topic describe` shows how far they are.
+    Replicas are copied in the background; `streambus topic describe` shows the progress.
     """
     if replication_factor is not None or assignment:
         if (
@@ -224,18 +232,20 @@ def alter(
             or dry_run
             or (replication_factor is not None and assignment)
         ):
-            raise typer.BadParameter("--replication-factor and --assignment stand alone")
+            raise typer.BadParameter(
+                "--replication-factor and --assignment must each be used alone"
+            )
         with admin_of(brokers, timeout_s) as admin:
             if replication_factor is not None:
                 admin.set_replication_factor(name, replication_factor)
             else:
                 admin.reassign(dict(_move(name, text) for text in assignment or []))
-        say(f"replicas of topic {name} are being moved; `streambus topic describe {name}` tells")
+        say(f"replicas of topic {name} are being moved; see `streambus topic describe {name}`")
         return
     changes: dict[str, object | None] = {**parse_settings(config), **dict.fromkeys(unset or [])}
     if partitions is None and not changes:
         raise typer.BadParameter(
-            "nothing to change; give --partitions, --config, --unset, --replication-factor or"
+            "nothing to change; pass --partitions, --config, --unset, --replication-factor or"
             " --assignment"
         )
     with admin_of(brokers, timeout_s) as admin:
@@ -253,7 +263,7 @@ Names = Annotated[
 def delete(
     names: Names,
     if_exists: Annotated[
-        bool, typer.Option("--if-exists", help="A topic that is not there is no error.")
+        bool, typer.Option("--if-exists", help="Succeed if a topic does not exist.")
     ] = False,
     yes: Yes = False,
     dry_run: DryRun = False,
@@ -289,7 +299,7 @@ def purge(
     """Delete all records of topics, and keep the topics.
 
     A topic is re-created with its partitions, replicas and settings; its offsets begin at 0 again.
-    A link that copies it stops. A link's own copies are refused.
+    A link that mirrors the topic stops. A link's read-only copies cannot be purged.
     """
     with admin_of(brokers, timeout_s) as admin:
         found = resolve(names, admin)
@@ -305,7 +315,7 @@ app.command(name="truncate", hidden=True)(purge)
 
 
 def _refuse_copies(admin: Admin, names: list[str]) -> None:
-    """Refuse a link's read-only copies: re-created, they would be topics that it cannot fill."""
+    """Reject a link's read-only copies: the link could not write to the re-created topics."""
     with suppress(NotAllowedError):  # the caller may manage topics, but not see links
         for link in admin.list_links():
             for each in link.topics:
@@ -316,7 +326,7 @@ def _refuse_copies(admin: Admin, names: list[str]) -> None:
 
 
 def _leaving(admin: Admin, name: str) -> dict[int, int]:
-    """For each partition, how many of its listed replicas a move takes away."""
+    """Count the replicas that a reassignment is removing from each partition."""
     with suppress(NotAllowedError):  # the caller may manage topics, but not see the cluster
         troubles = admin.describe_cluster().troubles
         return {each.partition: len(each.removing) for each in troubles if each.topic == name}
@@ -340,7 +350,7 @@ def _purger(admin: Admin) -> Callable[[str], None]:
                 validate_only=validate_only,
             )
 
-        make(f"{name[:200]}-{uuid.uuid4().hex}", validate_only=True)  # else it would stay deleted
+        make(f"{name[:200]}-{uuid.uuid4().hex}", validate_only=True)  # validate before deleting
         admin.delete_topic(name)
         try:
             make(name, validate_only=False)
@@ -359,10 +369,10 @@ def _each(names: list[str], outcome: str, change: Callable[[str], None] | bool) 
     Args:
         names: the topics' names.
         outcome: the word to print for a topic that was changed.
-        change: carries it out; True changes nothing.
+        change: applies the change; True changes nothing.
 
     Raises:
-        typer.Exit: not all could be changed.
+        typer.Exit: some topics could not be changed.
     """
     failures: list[ClientError] = []
     for name in names:
@@ -389,7 +399,9 @@ def offsets(
     at: Annotated[
         str | None,
         typer.Option(
-            "--at", metavar="TIME", help="Also the offsets at this time: -5m, 14:30, 2026-12-17."
+            "--at",
+            metavar="TIME",
+            help="Also show the offsets at this time: -5m, 14:30, 2026-12-17.",
         ),
     ] = None,
     output: OutputOption = Output.table,

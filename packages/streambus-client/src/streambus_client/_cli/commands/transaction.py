@@ -27,7 +27,7 @@ app = typer.Typer(
     rich_markup_mode=None,
 )
 
-Number = Annotated[int, typer.Argument(metavar="TRANSACTION", help="Its number.", min=0)]
+Number = Annotated[int, typer.Argument(metavar="TRANSACTION", help="Transaction id.", min=0)]
 
 
 @app.command(name="list")
@@ -36,7 +36,7 @@ def list_(
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: TimeoutS = 10.0,
 ) -> None:
-    """List the open transactions; their partitions' readers wait for them."""
+    """List open transactions, which block read-committed consumers of their partitions."""
     with admin_of(brokers, timeout_s) as admin:
         found = admin.list_transactions()
     write_rows([_row(each, output) for each in found], output)
@@ -63,7 +63,7 @@ def abort(
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: TimeoutS = 10.0,
 ) -> None:
-    """Abort a transaction whose program does not end it: its records are never read."""
+    """Abort a hanging transaction, discarding its records."""
     with admin_of(brokers, timeout_s) as admin:
         found = admin.describe_transaction(number)
         if found.state != "open":

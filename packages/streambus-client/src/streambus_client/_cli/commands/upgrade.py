@@ -1,4 +1,4 @@
-"""The part of ``streambus cluster`` for new releases: restart every broker, and end an upgrade."""
+"""``streambus cluster restart`` and ``upgrade``: rolling restarts and upgrade finalization."""
 
 import shlex
 import subprocess
@@ -23,21 +23,21 @@ from streambus_client._cli._running import ExitCode, say
 from streambus_client.errors import ClientError
 from streambus_client.inputs import options
 
-_LOOK_S = 0.2
+_POLL_INTERVAL_S = 0.2
 _GOOD = ("alive", "maintenance")
 
 
 def restart(
     nodes: Annotated[
         list[int] | None,
-        typer.Argument(metavar="[NODE...]", help="Only these; by default all live brokers."),
+        typer.Argument(metavar="[NODE...]", help="Brokers to restart. [all live brokers]"),
     ] = None,
     run: Annotated[
         str | None,
         typer.Option(
             "--run",
             metavar="COMMAND",
-            help="Restart each by this command, in which {node}, {host} and {port} stand for it.",
+            help="Command that restarts a broker; {node}, {host} and {port} are substituted.",
         ),
     ] = None,
     brokers: Brokers = DEFAULT_BROKERS,
@@ -47,37 +47,37 @@ def restart(
             "--timeout",
             parser=options.seconds(1),
             metavar="SECONDS",
-            help="Wait so long for each broker.",
+            help="Maximum time to wait for each broker.",
         ),
     ] = 600.0,
 ) -> None:
-    """Restart brokers, one after the other.
+    """Perform a rolling restart.
 
-    Waits after each until every broker lives and every replica is in sync, so that no send fails.
-    The controller comes last. A broker restarts itself, as the release that is installed by then;
-    --run restarts it in another way: --run 'ssh {host} systemctl restart streambus'.
+    After each restart, waits until all brokers are alive and all replicas are in sync, so that no
+    send fails. The controller restarts last. By default a broker restarts itself with the currently
+    installed release. To use a command instead: --run 'ssh {host} systemctl restart streambus'.
     """
     with admin_of(brokers, min(timeout_s, 10.0)) as admin:
-        cluster = _when_calm(admin, timeout_s)
+        cluster = _wait_until_healthy(admin, timeout_s)
         known = {each.node_id: each for each in cluster.members}
         for node in nodes or ():
             if node not in known:
                 raise typer.BadParameter(f"there is no broker {node} in this cluster")
         chosen = sorted(nodes or known, key=lambda node: (node == cluster.controller, node))
         for done, node in enumerate(chosen, 1):
-            # Its epoch of now: it may have registered again since the command began.
+            # Use the broker's current epoch: it may have re-registered since the command began.
             member = next((each for each in cluster.members if each.node_id == node), known[node])
             say(f"restarting broker {node} ({done} of {len(chosen)})")
             if run is None:
                 admin.alter_member(node, "restart")
             else:
                 _run(run, member)
-            cluster = _when_calm(admin, timeout_s, member)
+            cluster = _wait_until_healthy(admin, timeout_s, member)
     say(f"{len(chosen)} broker(s) restarted; all replicas are in sync")
 
 
 def _run(template: str, member: ClusterMember) -> None:
-    """Restart a broker by a command of the operator's."""
+    """Restart a broker with the command given by ``--run``."""
     facts = {"node": member.node_id, "host": member.host, "port": member.port}
     try:
         command = [part.format(**facts) for part in shlex.split(template)]
@@ -92,14 +92,14 @@ def _run(template: str, member: ClusterMember) -> None:
     except OSError as error:
         raise typer.BadParameter(f"--run: {error}") from error
     if done.returncode:
-        say(f"{shlex.join(command)} ended with {done.returncode}; nothing more is restarted")
+        say(f"{shlex.join(command)} exited with code {done.returncode}; nothing more is restarted")
         raise typer.Exit(int(ExitCode.FAILED))
 
 
-def _when_calm(
+def _wait_until_healthy(
     admin: Admin, timeout_s: float, restarted: ClusterMember | None = None
 ) -> ClusterDescription:
-    """Wait until nothing needs attention, and a broker has registered again."""
+    """Wait until the cluster is healthy and the restarted broker has registered again."""
     ends_s, told, told_s = time.monotonic() + timeout_s, "", time.monotonic()
     while True:
         try:
@@ -114,9 +114,9 @@ def _when_calm(
             say(f"waiting: {problem}")
             told, told_s = problem, now_s
         if now_s > ends_s:
-            say(f"not within {timeout_s:g} s: {problem}; nothing more is restarted")
+            say(f"timed out after {timeout_s:g} s: {problem}; nothing more is restarted")
             raise typer.Exit(int(ExitCode.CHECK_FAILED))
-        time.sleep(_LOOK_S)
+        time.sleep(_POLL_INTERVAL_S)
 
 
 def _problem(cluster: ClusterDescription, restarted: ClusterMember | None) -> str | None:
@@ -134,18 +134,18 @@ def _problem(cluster: ClusterDescription, restarted: ClusterMember | None) -> st
 
 def upgrade(
     finalize: Annotated[
-        bool, typer.Option("--finalize", help="End it: no broker can go back after that.")
+        bool, typer.Option("--finalize", help="Finalize the upgrade; this rules out a downgrade.")
     ] = False,
     yes: Yes = False,
     output: OutputOption = Output.table,
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: TimeoutS = 10.0,
 ) -> None:
-    """Show how far an upgrade is; end it.
+    """Show or finalize an upgrade.
 
-    Every broker gets the new release first, one after the other, and may go back. The release's new
-    features are used once the upgrade is final: by --finalize, or by itself a day later.
-    --finalize ends with 8 if a broker's release holds the upgrade up.
+    First install the new release on one broker at a time; a downgrade is still possible. New
+    features are enabled when the upgrade is finalized, by --finalize or automatically after a day.
+    --finalize exits with code 8 if a broker's release blocks the upgrade.
     """
     with admin_of(brokers, timeout_s) as admin:
         cluster = admin.describe_cluster()
@@ -178,7 +178,7 @@ def upgrade(
 
 
 def _verdict(cluster: ClusterDescription) -> str:
-    """How far the upgrade is, in a sentence."""
+    """Describe the state of the upgrade in one sentence."""
     if cluster.level < 1:
         return "the controller runs a release that knows no levels: upgrade it, too"
     newest = max(each.level_max for each in cluster.members)

@@ -1,4 +1,4 @@
-"""``streambus user``: who may log in with a password."""
+"""``streambus user``: manage users and their passwords."""
 
 import getpass
 import os
@@ -30,12 +30,14 @@ _TIMEOUT_S = 30.0
 
 app = typer.Typer(no_args_is_help=True, help="Manage users and their passwords.")
 
-Name = Annotated[str, typer.Argument(metavar="USER", help="Of a-z A-Z 0-9 . _ -")]
+Name = Annotated[
+    str, typer.Argument(metavar="USER", help="User name; may contain a-z A-Z 0-9 . _ -")
+]
 PasswordFile = Annotated[
     str,
-    typer.Option(metavar="FILE", help="Read the password there; - is standard input."),
+    typer.Option(metavar="FILE", help="Read the password from this file; - is stdin."),
 ]
-Ask = Annotated[bool, typer.Option("--ask", help="Ask for the password.")]
+Ask = Annotated[bool, typer.Option("--ask", help="Prompt for the password.")]
 Folder = Annotated[
     str,
     typer.Option(
@@ -54,13 +56,13 @@ def add(
 ) -> None:
     """Add a user; by default a password is generated, and printed once.
 
-    A new user may do nothing yet: see `streambus grant`.
+    A new user has no permissions: see `streambus grant`.
     """
     password = _password(user, password_file, ask)
     folder = _folder(user, to)
     with admin_of(brokers, _TIMEOUT_S) as admin:
         admin.add_user(user, password)
-    _hand_over(user, password, folder, made=not (password_file or ask))
+    _deliver_credentials(user, password, folder, made=not (password_file or ask))
 
 
 @app.command()
@@ -76,7 +78,7 @@ def password(
     folder = _folder(user, to)
     with admin_of(brokers, _TIMEOUT_S) as admin:
         admin.change_password(user, secret)
-    _hand_over(user, secret, folder, made=not (password_file or ask))
+    _deliver_credentials(user, secret, folder, made=not (password_file or ask))
 
 
 @app.command(name="list")
@@ -96,22 +98,22 @@ def list_(output: OutputOption = Output.table, brokers: Brokers = DEFAULT_BROKER
 
 @app.command()
 def remove(user: Name, yes: Yes = False, brokers: Brokers = DEFAULT_BROKERS) -> None:
-    """Remove a user with password and grants; all connections of the user end at once."""
-    confirm(f"Remove {user}, and end everything that runs under this name?", yes=yes)
+    """Remove a user's password and grants, and close the user's connections immediately."""
+    confirm(f"Remove {user}, and close all of this user's connections?", yes=yes)
     with admin_of(brokers, _TIMEOUT_S) as admin:
         admin.remove_user(user)
 
 
 def _password(user: str, file: str, ask: bool) -> str:
-    """Find the password where the user says it is, or make one."""
+    """Read the password from a file or a prompt, or generate one."""
     if file and ask:
-        raise typer.BadParameter("does not go together with --ask", param_hint="--password-file")
+        raise typer.BadParameter("cannot be combined with --ask", param_hint="--password-file")
     if ask:
         if not sys.stdin.isatty():
-            raise typer.BadParameter("nobody is here to be asked", param_hint="--ask")
+            raise typer.BadParameter("cannot prompt: stdin is not a terminal", param_hint="--ask")
         found = getpass.getpass(f"Password of {user}: ")
         if found != getpass.getpass("Repeat the password: "):
-            raise typer.BadParameter("the two are not the same", param_hint="--ask")
+            raise typer.BadParameter("the passwords do not match", param_hint="--ask")
     elif file:
         with options.usage_errors("--password-file"):
             return read_secret(file)
@@ -123,7 +125,7 @@ def _password(user: str, file: str, ask: bool) -> str:
 
 
 def _folder(user: str, name: str) -> Path | None:
-    """Find the folder of a profile; another user's is not written over."""
+    """Resolve a profile's folder, refusing to overwrite another user's profile."""
     if not name:
         return None
     folder = Security.folder_of(name)
@@ -132,8 +134,8 @@ def _folder(user: str, name: str) -> Path | None:
     return folder
 
 
-def _hand_over(user: str, password: str, folder: Path | None, *, made: bool) -> None:
-    """Give the user what a client needs."""
+def _deliver_credentials(user: str, password: str, folder: Path | None, *, made: bool) -> None:
+    """Write a client profile, or print the generated password."""
     if folder is None:
         if made:
             typer.echo(f"password of {user}, shown this once:", err=True)
