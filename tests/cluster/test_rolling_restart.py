@@ -54,7 +54,7 @@ def test_the_commands_of_an_upgrade_fail_no_send(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("options", "code", "problem"),
     [
-        (("--run", "false {node}"), 1, "false 1 ended with 1; nothing more is restarted"),
+        (("--run", "false {node}"), 1, "false 1 exited with code 1; nothing more is restarted"),
         (("--run", "ssh {hots}"), 2, "'hots'; {node}, {host} and {port} stand for the broker"),
         (("--run", "no-such-program"), 2, "No such file or directory"),
         (("7",), 2, "there is no broker 7 in this cluster"),

@@ -34,7 +34,7 @@ def address() -> Iterator[str]:
 def test_an_incomplete_change_is_refused(address: str, words: tuple[str, ...]) -> None:
     done = streambus(*words, address=address)
     assert done.returncode == 2, done.stderr
-    assert b"needs a name and a right" in done.stderr
+    assert b"needs a name and a permission" in done.stderr
 
 
 def test_a_missing_grant_of_a_role_points_to_the_list_of_roles(address: str) -> None:

@@ -191,7 +191,7 @@ def test_verify_finds_what_was_done_to_the_files(audited: Audited, tmp_path: Pat
     for damaged, found in (
         (lines[:4] + lines[5:], "entries 5 to 5 are missing"),
         ([*lines[:4], lines[4].replace(b"admin", b"nobdy"), *lines[5:]], "entry 5 was changed"),
-        ([*lines[:4], lines[5], lines[4], *lines[6:]], "entry 5 stands behind entry 6"),
+        ([*lines[:4], lines[5], lines[4], *lines[6:]], "entry 5 is out of order after entry 6"),
         (lines[:-2], "the cluster knows of them"),
     ):
         file.write_bytes(b"".join(damaged))

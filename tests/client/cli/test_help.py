@@ -54,15 +54,15 @@ def test_every_option_says_in_plain_words_what_it_takes(name: str) -> None:
     ("line", "said"),
     [
         ("topic create t --partitons 3", "unknown option --partitons, did you mean --partitions?"),
-        ("consume t --max-messages 3", "unknown option --max-messages, here it is --count"),
+        ("consume t --max-messages 3", "unknown option --max-messages, use --count"),
         (
             "produce --bootstrap-server h:1",
-            "unknown option --bootstrap-server, here it is --brokers",
+            "unknown option --bootstrap-server, use --brokers",
         ),
         ("consme t", "unknown command consme, did you mean consume?"),
         ("--verson", "unknown option --verson, did you mean --version?"),
         ("topic list -o yaml", "--output: 'yaml' is not one of"),
-        ("topic create t -p many", "--partitions: it is no whole number"),
+        ("topic create t -p many", "--partitions: expected an integer"),
         ("serve --datadir z", "unknown option --datadir, did you mean --data-dir?"),
         ("topic create", "missing argument 'TOPIC'"),
         ("topic creat t", "create"),
