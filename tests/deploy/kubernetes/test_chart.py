@@ -27,7 +27,7 @@ def test_the_chart_runs_a_cluster(plane: ControlPlane, nodes: Nodes, tmp_path: P
         plane.call("POST", f"{CORE}/pods/{pod}/eviction", eviction)
 
     plane.run(commands("kubernetes", "Certificates")[0], tmp_path)
-    install = commands("kubernetes", "Begin")[1].strip()
+    install = commands("kubernetes", "Install")[1].strip()
     plane.run(f"{install} --set securitySecret=streambus-authority; {ROLLED_OUT}")
     (inside,) = commands("kubernetes", "Commands and backups")
     assert nodes.containers["streambus-0"].execute(inside.split(" -- ")[1].split()).wait() == 0
