@@ -64,7 +64,7 @@ class SmallDisk:
             os.close(descriptor)
         rest = self._directory / "filler.rest"
         try:
-            with rest.open("wb", buffering=0) as file:
+            with rest.open("ab", buffering=0) as file:
                 while file.write(b"x" * 4096):
                     pass
         except OSError:

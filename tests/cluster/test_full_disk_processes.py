@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 PATIENCE_S = 60.0
 DISK_BYTES = 64 << 20
 FULL = 2
-NOWHERE = {TopicPartition("t", 1_000_000 + number): (9,) for number in range(20_000)}
+NOWHERE = {TopicPartition("x" * 249, number): (9,) for number in range(800)}
 """A reassignment that is refused, and stands in the metadata log nevertheless: 200 KB of it."""
 
 
@@ -50,10 +50,10 @@ def test_a_process_with_a_full_disk_resumes_without_a_restart(tmp_path: Path) ->
                 return members[FULL].state
             return "unknown"
 
-        disk.fill()
-        # Room for a little metadata is set aside; that is used up first.
-        ends_s = time.monotonic() + PATIENCE_S
-        while "stands still" not in log.read_text() and time.monotonic() < ends_s:
+        for _ in range(200):
+            if "stands still" in log.read_text():
+                break
+            disk.fill()  # repeated, to take the reserve once the broker has released it
             with suppress(ClientError):
                 admin.reassign(NOWHERE)
         wait_until(lambda: state() == "fenced", "others go on without it", PATIENCE_S)
