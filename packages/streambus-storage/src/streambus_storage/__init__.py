@@ -1,13 +1,13 @@
 """An embedded, ordered, crash-safe LSM key-value store in pure Python.
 
-Start here: this root is the whole public API (`errors` and `testing` excepted). `LSMTree` in
-`_tree` is the class around which everything revolves, and its module says how the others play
-together. `_options` explains every knob, `_filesystem` and `_scheduler` are the doors to the
-world.
+Start here: this module exports the whole public API, apart from `errors`, `plyvel` and `testing`.
+`LSMTree` is the main class, and its module `_api.tree` gives an overview of the engine. `Options`
+documents every setting. All disk access goes through `FileSystem`, and all background work through
+`Scheduler`.
 
-A tree and its parts offer the same reads: `_reading` is common to `LSMTree`, `Snapshot`,
-`Transaction` and `TreeView`. Above the tree, and made of nothing but its public calls, are
-`Expiring` and `AsyncLSMTree`. `repair` and `destroy` work on a closed tree's directory.
+`LSMTree`, `Snapshot`, `Transaction` and `TreeView` share the read methods of `_read.interface`.
+`Expiring` and `AsyncLSMTree` are built on the tree's public methods. `repair` and `destroy` operate
+on the directory of a closed tree.
 """
 
 from importlib import import_module

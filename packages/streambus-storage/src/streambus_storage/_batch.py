@@ -1,4 +1,4 @@
-"""`WriteBatch`: operations that take effect together or not at all."""
+"""`WriteBatch`: a group of operations that are applied atomically."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ if TYPE_CHECKING:
 class WriteBatch(Divisible["WriteBatch"]):
     """Collects puts, deletes and range deletes; hand it to `LSMTree.write`.
 
-    The operations take effect in the order in which they were added. Adding checks types and
-    lengths, so a batch that exists can be written. Not thread-safe; may be written more than
-    once. Views of it (`prefixed`, `named`) add to the same operations.
+    Operations are applied in insertion order. Types and lengths are validated when an operation is
+    added. A batch is not thread-safe, and may be written more than once. Its views (`prefixed`,
+    `named`) add to the same batch.
 
     Attributes:
         keys: Keys of puts and deletes, in order.
-        values: Beside the keys; None deletes.
+        values: One per key; None deletes.
         ranges: Range deletes, with their position among all operations.
     """
 
@@ -55,8 +55,8 @@ class WriteBatch(Divisible["WriteBatch"]):
         """Add a put.
 
         Raises:
-            InvalidTypeError: Key or value are not bytes-like.
-            InvalidArgumentError: One of them is too long.
+            InvalidTypeError: The key or value is not bytes-like.
+            InvalidArgumentError: The key or the value is too long.
         """
         if type(key) is not bytes or len(key) > KEY_BYTES_MAX:
             key = as_key(key)
@@ -66,11 +66,11 @@ class WriteBatch(Divisible["WriteBatch"]):
         self.values.append(value)
 
     def put_many(self, keys: list[bytes], values: list[bytes]) -> None:
-        """Add many puts at once: columns of equal length.
+        """Add many puts, given as two lists of equal length.
 
         Raises:
             InvalidTypeError: A key or a value is not bytes-like.
-            InvalidArgumentError: One is too long, or the columns differ in length.
+            InvalidArgumentError: A key or value is too long, or the columns differ in length.
         """
         checked_keys, checked_values = list(keys), list(values)
         if self._prefix or not _are_bytes(checked_keys, KEY_BYTES_MAX):
@@ -87,7 +87,7 @@ class WriteBatch(Divisible["WriteBatch"]):
 
         Raises:
             InvalidTypeError: The key is not bytes-like.
-            InvalidArgumentError: It is too long.
+            InvalidArgumentError: The argument is too long.
         """
         self.keys.append(prefixed_key(self._prefix, key))
         self.values.append(None)
@@ -108,7 +108,7 @@ class WriteBatch(Divisible["WriteBatch"]):
         """Append all operations of another batch to this batch.
 
         Raises:
-            InvalidTypeError: It is no `WriteBatch`.
+            InvalidTypeError: ``other`` is not a `WriteBatch`.
         """
         if not isinstance(other, WriteBatch):
             raise InvalidTypeError(f"a batch must be a WriteBatch, not {type(other).__name__}")
@@ -123,7 +123,7 @@ class WriteBatch(Divisible["WriteBatch"]):
         self.ranges += ranges
 
     def clear(self) -> None:
-        """Take all operations out."""
+        """Remove all operations."""
         self.keys.clear()
         self.values.clear()
         self.ranges.clear()

@@ -1,10 +1,9 @@
 """The command line: ``python -m streambus_storage verify|dump|stats|repair DIRECTORY``.
 
-Needs nothing but the standard library. Where ``streambus`` is installed, the same is
-``streambus storage …``. But for `repair`, the tree is opened read-only: a running program is not
-disturbed.
-Data goes to stdout, messages to stderr. Exit codes: 0 ok, 1 failed, 2 usage, 5 not a tree,
-8 damage was found, 130 interrupted.
+Needs nothing but the standard library. If ``streambus`` is installed, ``streambus storage …`` runs
+the same commands. All commands except `repair` open the tree read-only, so they are safe while it
+is in use. Data goes to stdout, messages to stderr. Exit codes: 0 ok, 1 failed, 2 usage, 5 not a
+tree, 8 damage was found, 130 interrupted.
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ class _Parser(argparse.ArgumentParser):
 
 
 def build_parser(program: str = ALONE) -> argparse.ArgumentParser:
-    """Return the parser of the command line; ``program`` is what the user typed for it."""
+    """Build the argument parser; ``program`` is the command name shown in the help."""
     parser = _Parser(
         prog=program, description="Look into a tree, without changing it, or repair it."
     )
@@ -103,7 +102,7 @@ def _run(action: str, directory: str, output: str, **options: object) -> int:
                 code = _dump(tree, output, **options)  # type: ignore[arg-type]  # by the parser
             else:
                 code = _stats(tree, output)
-        sys.stdout.flush()  # here, where a reader that has gone is expected
+        sys.stdout.flush()  # flush here, so that a broken pipe is handled below
     except NotATreeError as exc:
         print(f"error: {exc}", file=sys.stderr)
         return NOT_FOUND
@@ -113,7 +112,7 @@ def _run(action: str, directory: str, output: str, **options: object) -> int:
     except StorageError as exc:
         print(f"error: {exc}", file=sys.stderr)
         return FAILED
-    except BrokenPipeError:  # the reader of our output has seen enough
+    except BrokenPipeError:  # the reader closed the pipe
         sys.stderr.close()
         return OK
     except KeyboardInterrupt:

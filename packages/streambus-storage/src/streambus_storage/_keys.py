@@ -1,6 +1,6 @@
-"""Keys: their limits, and the arithmetic of their order.
+"""Validation of keys and values, and computation of key ranges.
 
-Keys are bytes, ordered as bytes. The empty key is allowed, and is the first of all.
+Keys are bytes, ordered as bytes. The empty key is allowed, and sorts first.
 Ranges are half-open, ``start <= key < stop``, everywhere in this package.
 """
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from streambus_storage._env.filesystem import Buffer
 
 END_OF_KEYS = b"\xff" * (KEY_BYTES_MAX + 1)
-"""Greater than every allowed key: the stop of a range without end."""
+"""Greater than every valid key; the upper bound of an unbounded range."""
 
 UNCHECKED_BYTES_MAX = VALUE_BYTES_MAX - 1
 """Puts leave longer values to `as_value`. CPython compares faster with numbers below 2 ** 30."""
@@ -25,8 +25,8 @@ def as_key(key: Buffer) -> bytes:
     """Return ``key`` as bytes.
 
     Raises:
-        InvalidTypeError: It is not bytes-like.
-        InvalidArgumentError: It is longer than `KEY_BYTES_MAX`.
+        InvalidTypeError: The argument is not bytes-like.
+        InvalidArgumentError: The argument is longer than `KEY_BYTES_MAX`.
     """
     if type(key) is not bytes:
         if not isinstance(key, bytes | bytearray | memoryview):
@@ -38,11 +38,11 @@ def as_key(key: Buffer) -> bytes:
 
 
 def as_value(value: Buffer) -> bytes:
-    """Return ``value`` as bytes (a copy only where it can change).
+    """Return ``value`` as bytes (copied only if it is mutable).
 
     Raises:
-        InvalidTypeError: It is not bytes-like.
-        InvalidArgumentError: It is longer than `VALUE_BYTES_MAX`.
+        InvalidTypeError: The argument is not bytes-like.
+        InvalidArgumentError: The argument is longer than `VALUE_BYTES_MAX`.
     """
     if type(value) is not bytes:
         if not isinstance(value, bytes | bytearray | memoryview):
@@ -58,11 +58,11 @@ def as_value(value: Buffer) -> bytes:
 def as_bound(bound: Buffer) -> bytes:
     """Return the bound of a range as bytes.
 
-    A bound may be longer than a key: all of it that matters is whether it is greater than the key
-    with which it begins.
+    A bound may exceed the maximum key length. Such a bound is shortened to one that compares the
+    same way with every valid key.
 
     Raises:
-        InvalidTypeError: It is not bytes-like.
+        InvalidTypeError: The argument is not bytes-like.
     """
     if type(bound) is not bytes:
         if not isinstance(bound, bytes | bytearray | memoryview):
@@ -74,7 +74,7 @@ def as_bound(bound: Buffer) -> bytes:
 
 
 def as_range(start: Buffer | None, stop: Buffer | None) -> tuple[bytes, bytes]:
-    """Return a half-open range as bytes; a bound that is None lets it open.
+    """Return a half-open range as bytes; a None bound means unbounded.
 
     Raises:
         InvalidTypeError: A bound is not bytes-like.
@@ -88,7 +88,7 @@ def as_range(start: Buffer | None, stop: Buffer | None) -> tuple[bytes, bytes]:
 
 
 def prefix_stop(prefix: bytes) -> bytes:
-    """Return the least key greater than every key that starts with ``prefix``."""
+    """Return the smallest key greater than every key that starts with ``prefix``."""
     stripped = prefix.rstrip(b"\xff")
     if not stripped:
         return END_OF_KEYS
@@ -99,7 +99,7 @@ def prefix_bounds(prefix: Buffer) -> tuple[bytes, bytes]:
     """Return the half-open range of the keys that begin with ``prefix``.
 
     Raises:
-        InvalidTypeError: It is not bytes-like.
+        InvalidTypeError: The argument is not bytes-like.
     """
     low = as_bound(prefix)
     return low, prefix_stop(low) if len(low) <= KEY_BYTES_MAX else low
@@ -120,5 +120,5 @@ def bounds(start: Buffer | None, stop: Buffer | None, prefix: Buffer | None) -> 
 
 
 def successor(key: bytes) -> bytes:
-    """Return the least key after ``key``: turns an inclusive upper bound into an exclusive one."""
+    """Return the smallest key after ``key``, to make an inclusive upper bound exclusive."""
     return key + b"\x00"

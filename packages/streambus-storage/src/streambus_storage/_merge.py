@@ -1,6 +1,6 @@
 """Merging sorted sources, a slice at a time.
 
-A slice is ``(keys, values)``: two lists, ascending, beside each other. A source yields slices in
+A slice is ``(keys, values)``: two parallel lists in ascending key order. A source yields slices in
 ascending order, or (for a reverse scan) in descending order of slices, each slice ascending within.
 
 Merging works on whole slices. All keys are known up to the smallest of the sources' last keys. A
@@ -26,12 +26,12 @@ class PlainSlice(tuple[list[bytes], list[Any]]):
 
 
 class Source(NamedTuple):
-    """A sorted source that is not begun before the merge reaches it.
+    """A sorted source that is opened only when the merge reaches it.
 
     Attributes:
-        lower: No key of it is less.
-        upper: No key of it is greater or equal.
-        begin: Starts it.
+        lower: Inclusive lower bound of the keys.
+        upper: Exclusive upper bound of the keys.
+        begin: Opens the source.
     """
 
     lower: bytes
@@ -40,7 +40,7 @@ class Source(NamedTuple):
 
 
 class _Head:
-    """A begun source: its present slice, of which [low, high) is not used up."""
+    """An open source and its current slice, of which [low, high) is unconsumed."""
 
     __slots__ = ("high", "keys", "low", "rank", "slices", "values")
 
@@ -50,7 +50,7 @@ class _Head:
         self.low = self.high = 0
 
     def fill(self) -> bool:
-        """Fetch the next slice if the present one is used up; False: there is none."""
+        """Fetch the next slice if the current one is exhausted; False if there is none."""
         while self.low >= self.high:
             following = next(self.slices, None)
             if following is None:
@@ -60,7 +60,7 @@ class _Head:
         return True
 
     def take(self, low: int, high: int) -> Slice:
-        """Return a part of the slice; the whole without a copy."""
+        """Return part of the slice, avoiding a copy if the whole slice is requested."""
         if low == 0 and high == len(self.keys):
             return self.keys, self.values
         return self.keys[low:high], self.values[low:high]
@@ -69,7 +69,7 @@ class _Head:
 def merge(sources: Sequence[Source], *, reverse: bool = False) -> Iterator[Slice]:
     """Yield the merged slices of ``sources``, which are given newest first.
 
-    Where sources hold the same key, the newest's value is yielded, deletes (None) included.
+    If several sources hold a key, the newest value is yielded, deletes (None) included.
     """
     if len(sources) == 1:
         yield from sources[0].begin()
@@ -111,7 +111,7 @@ def _upper(ranked: tuple[int, Source]) -> bytes:
 
 
 def _edge(heads: list[_Head], *, reverse: bool) -> bytes | None:
-    """Return up to where all slices at hand are known: the least of their last keys.
+    """Return the key up to which the current slices can be merged: their smallest last key.
 
     In reverse, the greatest of their first keys. None: there are no heads.
     """

@@ -1,4 +1,4 @@
-"""`Options`: every knob of a tree, with unit, range and reason for its default."""
+"""`Options`: the settings of a tree, with their units, ranges and defaults."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ if TYPE_CHECKING:
     from streambus_storage._env.scheduler import Scheduler
 
 KEY_BYTES_MAX = 65_535
-"""Longest key. Keys are held in memory by indexes and filters; a limit on everything."""
+"""Maximum key length, limited because indexes and filters are held in memory."""
 
 VALUE_BYTES_MAX = 1 << 30
-"""Longest value, and longest encoded batch: record lengths are 32 bits wide, with room."""
+"""Maximum size of a value or an encoded batch, safely within the 32-bit record length."""
 
 LEVELS = 6
 """Level 0 (flushed, may overlap) and levels 1 to 5 (sorted, disjoint)."""
@@ -35,7 +35,7 @@ CompactionFilter = Callable[[bytes, bytes], FilterVerdict]
 """``filter(key, value)``, called in the background for the newest stored version of a key."""
 
 KeyPartitioner = Callable[[bytes], bytes]
-"""Maps a key to the prefix that names its partition. Must not fall as keys rise."""
+"""Maps a key to its partition's prefix. Results must not decrease as keys increase."""
 
 MIB = 1 << 20
 
@@ -60,45 +60,47 @@ _LEAST = {
     "slice_seconds": 0,
     "stall_seconds_max": 0,
 }
-"""The least value of each option that is a number."""
+"""The minimum of each numeric option."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
-    """How a tree behaves. Immutable; any of it may differ from one opening to the next.
+    """The settings of a tree. Immutable; any setting may change between opens.
 
     Attributes:
         memtable_bytes: Size at which the memtable is frozen and flushed, ≥ 1 KiB. Keys and values
             count, plus Python's overhead for each entry.
         memtables_max: Frozen memtables that may wait for their flush before writers stall, ≥ 1.
         block_bytes: Target size of a table's block, ≥ 64. Larger blocks scan faster and make a
-            cold point read dearer.
-        raw_value_bytes: Values at least this long, ≥ 64, lie raw and contiguous in the table,
-            outside of blocks, so that `LSMTree.locate` can name their place.
-        raw_values_in_log: Raw values are not copied into a table. They stay in the segment of the
-            log that they were written to, if they are at least half of it. So large values are
-            written once. The price: a segment stays until its last table is gone. Compaction
-            empties segments that are less than half used. So deleting a partition that shares
-            segments frees space late, or partly. Half of `memtable_bytes` is kept back on the disk
-            for that, see `reserve_bytes`.
+            cold point read slower.
+        raw_value_bytes: Values at least this long, ≥ 64, are stored uncompressed and contiguously
+            in the table, outside of blocks, so that `LSMTree.locate` can return their location.
+        raw_values_in_log: Use the WAL as a value log, so large values are written only once. Raw
+            values stay in their WAL segment if they make up at least half of it. The segment is
+            then kept until its last table is deleted. Compaction empties segments that are less
+            than half used. So deleting a partition that shares segments frees space late, or
+            partly. Half of `memtable_bytes` is reserved on disk for this compaction; see
+            `reserve_bytes`.
         table_bytes: Target size of a table file, ≥ 1 KiB.
-        partition_bytes: A partition's entries get table files of their own, when a file would
-            hold at least this many bytes of it, ≥ 1. Below it, neighbours share files.
+        partition_bytes: Minimum size at which a partition gets its own table files, ≥ 1. Smaller
+            adjacent partitions share files.
         level0_trigger: Overlap depth of level 0 at which it is merged, ≥ 1. Depth, not
             number of files: disjoint files cost a reader nothing.
         level0_slow: Overlap depth at which writers are throttled: 64 MiB/s at first, and less with
-            each further table, so that compaction keeps up. See `_pressure`.
+            each further table, so that compaction keeps up. See `Pressure`.
         level0_stop: Overlap depth at which writes wait.
         level1_bytes: Target size of level 1; each level below holds `level_multiplier` times
             as much.
-        level_multiplier: See `level1_bytes`, ≥ 2.
+        level_multiplier: Size ratio between adjacent levels, ≥ 2.
         holes_max: Holes that range deletes may leave in one table before it is rewritten, ≥ 1.
-        filter_bits_per_key: Size of the bloom filters, 0 (none) to 32; 10 lets about 2 % through.
+        filter_bits_per_key: Size of the bloom filters, 0 (none) to 32; 10 gives about 2 % false
+            positives.
         cache_bytes: Limit of the block cache, ≥ 0. Blocks count as stored, and decoded ones with
             Python's overhead for each entry.
         open_files_max: Table files open at once, ≥ 1; a closed file is reopened when it is read.
         compression: None, ``"lz4"`` or ``"zstd"`` for blocks (never for raw values); needs the
-            extra ``streambus-storage[compression]``. Tables written otherwise stay readable.
+            extra ``streambus-storage[compression]``. Tables written with other settings stay
+            readable.
         compaction_filter: Decides which entries compaction removes. It must be deterministic.
             Removed entries may disappear from reads at any time, but only in views that are opened
             later.
@@ -107,21 +109,22 @@ class Options:
         compaction_bytes_per_second: Limit for reads and writes of compaction; None: no limit.
         slice_seconds: Background work holds the interpreter for about this long at a time,
             before it lets other threads run.
-        reserve_bytes: Room kept back on the disk at least, ≥ 0, 0 for none. When the disk is full
-            it lets range deletes through, and the tables under them go; see docs/design/storage.md.
+        reserve_bytes: Minimum disk space to reserve, ≥ 0; 0 disables the reserve. On a full disk,
+            the reserve lets range deletes succeed and free the tables they cover; see
+            docs/design/storage.md.
         reserve_for_all_writes: Let every write use the reserve on a full disk. For a small tree
             whose writes must go on while something else fills the disk.
         helper_processes: Run large flushes and merges in two helper processes, which frees the
             tree's interpreter. The helpers start on demand, and exit when idle. Worker threads do
             the work if this is off, or if a helper cannot. A helper needs the real file system and
             scheduler, a picklable key partitioner, and for merges no compaction filter.
-        stall_seconds_max: A stalled write fails with `WriteStallError` after so long. 0: no write
-            ever waits; a write that would have to, even for its turn at a lower rate, is refused.
-        automatic_compaction: Off: only `LSMTree.compact` compacts.
-        file_system: The door to the disk.
-        randomness: The door to randomness: salts that keep the records of one log segment from
-            being taken for those of another. Seed it where runs must repeat.
-        scheduler: The door to threads and clock; None: one of its own for each tree.
+        stall_seconds_max: A stalled write fails with `WriteStallError` after this time. With 0, any
+            write that would be stalled or throttled fails immediately.
+        automatic_compaction: If False, only `LSMTree.compact` compacts.
+        file_system: The file system used for all disk access.
+        randomness: The RNG for the salts that tie WAL records to their segment. Seed it for
+            reproducible runs.
+        scheduler: Provides threads and the clock. If None, each tree gets a `ThreadScheduler`.
     """
 
     memtable_bytes: int = 64 * MIB

@@ -1,11 +1,11 @@
-"""Segments of the log that stay, because values of tables lie in them.
+"""The value log: WAL segments that are retained because tables refer to values in them.
 
 With `Options.raw_values_in_log` a flush copies small entries into tables, and leaves large values
 where they were written first. Rules:
 
 - A table has values in one segment at most: the segment of the memtable which it was flushed from.
-  A merge writes its values into the new tables, so a segment goes when its tables were merged or
-  dropped.
+  A merge writes its values into the new tables, so a segment is deleted once its tables were merged
+  or dropped.
 - The segment is durable before a table refers to it, and nothing is appended to it any more.
 - A segment is reference-counted, as tables are. Its handle closes when its last table releases it.
   The file is then removed, unless a table of the current version refers to it.
@@ -33,8 +33,8 @@ class LogPart(NamedTuple):
 
     Attributes:
         segment: Number of the segment.
-        length: The segment's length, in bytes: tells how much of it is in use. After a loss of
-            power its end may be missing, behind the last value: a mark that nobody had synced.
+        length: The segment's length, in bytes, used to compute its live fraction. Power loss may
+            remove an unsynced durability mark after the last value.
         bytes: The size of the table's values in the segment.
     """
 
@@ -44,12 +44,12 @@ class LogPart(NamedTuple):
 
 
 class InLog:
-    """A value on its way into a table, which is not copied there.
+    """A value that a new table refers to in the log instead of copying it.
 
     Attributes:
         data: The value.
         offset: Where it begins in the segment.
-        part: Which segment that is; its `bytes` do not count here.
+        part: Identifies the segment; its `bytes` field is ignored.
     """
 
     __slots__ = ("data", "offset", "part")
@@ -81,7 +81,7 @@ class KeptSegment:
         self._open_files = open_files
         self._lock = threading.Lock()
         self._file: ReadFile | None = None
-        self._held = False  # True: the handle stays, the name may go
+        self._held = False  # True: keep the handle, because the file may be unlinked
         self._given_up = False
 
     def renew_in_child(self, open_files: OpenFiles) -> None:
@@ -90,7 +90,7 @@ class KeptSegment:
         self._lock = threading.Lock()
 
     def give_up(self) -> None:
-        """Let the file be removed as soon as no table that somebody reads refers to it."""
+        """Mark the file for deletion once no table in use refers to it."""
         self._given_up = True
 
     def __del__(self) -> None:
@@ -101,7 +101,7 @@ class KeptSegment:
             self._unwanted.append(self.path)
 
     def hold(self) -> None:
-        """Open the file now: it can be read then after its name is gone. Raises as `file`."""
+        """Open the file now, so that it stays readable after being unlinked. Raises as `file`."""
         self._held = True
         self.file()
 
@@ -119,8 +119,8 @@ class KeptSegment:
         """Return the file, open.
 
         Raises:
-            CorruptionError: It is missing.
-            StorageIOError: It cannot be opened.
+            CorruptionError: The file is missing.
+            StorageIOError: The file cannot be opened.
         """
         file = self._file
         if file is not None:

@@ -1,8 +1,7 @@
-"""Every error that this package raises on purpose, under one root.
+"""The exceptions of this package, all derived from `StorageError`.
 
-`StorageError` is the root. Facts (path, offset, ...) are attributes; messages are built from
-them. Errors of the operating system never escape bare: they arrive as `StorageIOError` or
-`DiskFullError`, raised ``from`` the `OSError`.
+Details such as path and offset are available as attributes. An `OSError` is always wrapped in a
+`StorageIOError` or `DiskFullError`, and set as its ``__cause__``.
 """
 
 from __future__ import annotations
@@ -33,9 +32,9 @@ __all__ = [
 
 
 class StorageError(Exception):
-    """The root: catch it to catch everything that this package raises on purpose.
+    """The base class of all storage errors.
 
-    All of them can be pickled: they cross from one process to another whole.
+    Every storage error can be pickled with its attributes, and so passed between processes.
     """
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -43,14 +42,14 @@ class StorageError(Exception):
 
 
 def _again(kind: type[StorageError], arguments: tuple[Any, ...]) -> StorageError:
-    """Make an error from its message; its facts follow."""
+    """Recreate an error from its message; pickle restores the attributes afterwards."""
     error = kind.__new__(kind)
     error.args = arguments
     return error
 
 
 class InvalidArgumentError(StorageError, ValueError):
-    """An argument has the right type and an impossible value, such as an inverted range.
+    """An argument has the right type but an invalid value, such as an inverted range.
 
     Nothing was changed. Correct the call.
     """
@@ -76,25 +75,28 @@ class TreeExistsError(StorageError):
 
 
 class NotFoundError(StorageError, KeyError):
-    """``tree[key]`` has no such key, or a cursor is at no entry. `get` returns None instead."""
+    """The key in ``tree[key]`` does not exist, or a cursor is not on an entry.
+
+    `get` returns None instead of raising this error.
+    """
 
 
 class ClosedError(StorageError):
-    """The tree, the snapshot or the scan was closed (or belongs to the parent of this fork).
+    """The tree, snapshot or scan is closed, or was inherited through a fork.
 
     Open it again.
     """
 
 
 class ConflictError(StorageError):
-    """A key that the transaction read was written since it began; it has written nothing.
+    """A key that the transaction read was modified concurrently. Nothing was written.
 
     Retry the whole transaction, as `LSMTree.transact` does.
 
     Attributes:
-        key: A key that was written meanwhile, or the first of a range that was deleted. None if the
-            conflict cannot be checked, because the transaction lasted too long or overlapped a bulk
-            load.
+        key: A key that was written concurrently, or the first of a range that was deleted. None if
+            the conflict cannot be checked, because the transaction lasted too long or overlapped a
+            bulk load.
     """
 
     def __init__(self, key: bytes | None) -> None:
@@ -104,18 +106,18 @@ class ConflictError(StorageError):
 
 
 class BackgroundError(StorageError):
-    """Flush or compaction met an error that is none of storage's: a key partitioner raised, say.
+    """A flush or compaction raised an unexpected exception, for example from a key partitioner.
 
-    Nothing is lost, and the work is tried again; ``__cause__`` is the original error.
+    Nothing is lost, and the work is retried; ``__cause__`` is the original error.
     """
 
 
 class ReadOnlyError(StorageError):
-    """A write was asked of a tree that was opened with ``read_only=True``."""
+    """A write was attempted on a tree opened with ``read_only=True``."""
 
 
 class LockedError(StorageError):
-    """Another process, or this one, has the tree open for writing.
+    """The tree is already open for writing, in this process or another.
 
     Attributes:
         path: The lock file. The kernel holds the lock, and releases it when the process ends. A
@@ -128,7 +130,7 @@ class LockedError(StorageError):
 
 
 class NotATreeError(StorageError):
-    """The directory holds no tree and was not to become one.
+    """The directory contains no tree, and creating one was not requested or not possible.
 
     Attributes:
         path: The directory.
@@ -143,15 +145,15 @@ class NotATreeError(StorageError):
 
 
 class CorruptionError(StorageError):
-    """Stored bytes differ from the written bytes, at a place that had been made durable.
+    """Data that had been made durable is corrupt or missing.
 
     The engine never skips such bytes. Restore the file from a checkpoint, or salvage what
     ``python -m streambus_storage dump`` can still read.
 
     Attributes:
-        path: The damaged file.
-        offset: Where in it, in bytes; 0 where the file as a whole is wrong or missing.
-        reason: A description of the damage.
+        path: The corrupt file.
+        offset: The byte offset, or 0 if the whole file is invalid or missing.
+        reason: A description of the corruption.
     """
 
     def __init__(self, path: str, offset: int, reason: str) -> None:
@@ -162,7 +164,7 @@ class CorruptionError(StorageError):
 
 
 class FormatVersionError(StorageError):
-    """A file was written in a format that this version does not know; nothing was touched.
+    """A file has an unsupported format version. Nothing was modified.
 
     Attributes:
         path: The file.
@@ -198,21 +200,21 @@ class StorageIOError(StorageError):
 
 
 class DiskFullError(StorageIOError):
-    """There is no room (or no quota) left. The write did not happen, reads continue.
+    """The disk or quota is full. The write was not applied; reads still work.
 
-    Writes succeed again as soon as there is room; nothing needs to be reopened.
+    Writes succeed again once space is available, without reopening the tree.
     """
 
 
 class TreeFailedError(StorageError):
-    """The tree refuses writes for good, because it can no longer promise durability.
+    """The tree rejects all further writes, because it can no longer guarantee durability.
 
     Raised after a failed sync of the write-ahead log or of the manifest. A failed sync is final:
     the system may have dropped the unwritten pages, so a second attempt that succeeds proves
     nothing. Reads continue. Close and reopen: recovery finds the surviving writes.
 
     Attributes:
-        cause: The error that ended it.
+        cause: The error that caused the failure.
     """
 
     def __init__(self, cause: BaseException) -> None:
@@ -221,10 +223,10 @@ class TreeFailedError(StorageError):
 
 
 class WriteStallError(StorageError):
-    """A write waited its full time for flush and compaction to catch up; it did not happen.
+    """A write timed out waiting for flush and compaction to catch up, and was not applied.
 
     Attributes:
-        waited_seconds: How long it waited.
+        waited_seconds: How long the write waited.
         reason: Why the write had to wait.
     """
 
@@ -235,8 +237,8 @@ class WriteStallError(StorageError):
 
 
 class WaitTimeoutError(StorageError, TimeoutError):
-    """A wait ran out of its time.
+    """A wait timed out.
 
-    After `wait_durable`: the write stays, and may become durable later. After an opening with
+    After `wait_durable`: the write stays, and may become durable later. After opening with
     ``read_only=True``: the writer changed the tree during each attempt; try again.
     """

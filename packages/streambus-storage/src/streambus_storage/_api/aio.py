@@ -1,8 +1,8 @@
-"""`AsyncLSMTree`: a tree for programs with an event loop, which it never blocks.
+"""`AsyncLSMTree`: a non-blocking wrapper of `LSMTree` for asyncio and trio.
 
-A write goes into memory and into the system's page cache, which takes microseconds: it is done at
-once, in the loop. Where it would have to wait, the task waits, and not the loop. Calls that may
-read from disk or take long run in a worker thread.
+A write goes to memory and the page cache in microseconds, so it runs directly on the event loop. A
+stalled write suspends only its own task. Calls that may read from disk or take a long time run in a
+worker thread.
 """
 
 from __future__ import annotations
@@ -30,10 +30,10 @@ if TYPE_CHECKING:
     T = TypeVar("T")
 
 ENTRIES_AT_ONCE = 256
-"""Entries that one visit to a worker thread brings from a scan."""
+"""Number of scan entries fetched per call to a worker thread."""
 
 WRITES_AT_ONCE = 100
-"""After so many writes other tasks get their turn: about every third of a millisecond."""
+"""Number of writes between yields to other tasks: about a third of a millisecond."""
 
 PAUSE_SECONDS, PAUSE_SECONDS_MAX = 0.001, 0.05
 
@@ -41,11 +41,11 @@ PAUSE_SECONDS, PAUSE_SECONDS_MAX = 0.001, 0.05
 class AsyncLSMTree:
     """A tree on asyncio or trio. Open it with ``await AsyncLSMTree.open(path)``.
 
-    It has the common methods; `run` calls any other. A task that is cancelled while it writes may
-    have written, as after a KeyboardInterrupt.
+    The common methods have async versions; call any other through `run`. If a task is cancelled
+    during a write, the write may or may not have been applied.
 
     Attributes:
-        tree: The tree itself. Its calls block.
+        tree: The underlying `LSMTree`, whose methods block.
     """
 
     def __init__(self, tree: LSMTree, stall_seconds_max: float) -> None:
@@ -85,15 +85,14 @@ class AsyncLSMTree:
         await self.close()
 
     async def close(self) -> None:
-        """Close the tree, also in a cancelled task; see `LSMTree.close`."""
+        """Close the tree, even if the task is cancelled; see `LSMTree.close`."""
         await in_thread_shielded(self.tree.close)
 
     async def run(self, work: Callable[[LSMTree], T]) -> T:
         """Call ``work(tree)`` in a worker thread, and return its result.
 
-        ``await tree.run(LSMTree.compact)``, or with a function of your own, for example a function
-        that calls `LSMTree.transact`. A write in it that would have to wait raises
-        `WriteStallError`.
+        For example, ``await tree.run(LSMTree.compact)``, or pass a function that calls
+        `LSMTree.transact`. A write inside ``work`` raises `WriteStallError` instead of stalling.
         """
         return await in_thread(lambda: work(self.tree))
 
@@ -104,7 +103,7 @@ class AsyncLSMTree:
         return await self._write(lambda: self.tree.put(key, value), sync=sync)
 
     async def delete(self, key: Buffer, *, sync: bool = False) -> int:
-        """Remove ``key``, whether it is there or not; see `LSMTree.delete`."""
+        """Remove ``key`` if it exists; see `LSMTree.delete`."""
         return await self._write(lambda: self.tree.delete(key), sync=sync)
 
     async def delete_range(
@@ -119,7 +118,7 @@ class AsyncLSMTree:
 
     @contextlib.asynccontextmanager
     async def batch(self, *, sync: bool = False) -> AsyncIterator[WriteBatch]:
-        """Collect operations, and write them at the end of the block; not if it raises."""
+        """Yield a batch and write it when the block exits, unless the block raises."""
         collected = WriteBatch()
         yield collected
         await self.write(collected, sync=sync)
@@ -146,7 +145,7 @@ class AsyncLSMTree:
         return sequence
 
     async def wait_durable(self, sequence: int) -> None:
-        """Return when everything up to ``sequence`` is durable; see `LSMTree.wait_durable`."""
+        """Wait until everything up to ``sequence`` is durable; see `LSMTree.wait_durable`."""
         bell = Bell()
         outcome: list[StorageError | None] = []
 
@@ -166,7 +165,7 @@ class AsyncLSMTree:
         return await in_thread(lambda: self.tree.get(key, default))
 
     async def multi_get(self, keys: Iterable[Buffer]) -> list[bytes | None]:
-        """Return the values of many keys at one moment, None where there is none."""
+        """Return the values of ``keys`` from one snapshot, with None for each missing key."""
         return await in_thread(lambda: self.tree.multi_get(keys))
 
     def scan(
@@ -178,7 +177,7 @@ class AsyncLSMTree:
         reverse: bool = False,
         limit: int | None = None,
     ) -> AsyncIterator[Pair]:
-        """Iterate over the entries of a range, as they are at this call; see `LSMTree.scan`."""
+        """Iterate over a snapshot of a range, taken at this call; see `LSMTree.scan`."""
         scan = self.tree.scan(start, stop, prefix=prefix, reverse=reverse)
         return _entries(scan, as_limit(limit))
 
@@ -191,7 +190,7 @@ class AsyncLSMTree:
         reverse: bool = False,
         limit: int | None = None,
     ) -> AsyncIterator[bytes]:
-        """Iterate over keys alone; see `LSMTree.keys`."""
+        """Iterate over keys only; see `LSMTree.keys`."""
         scan = self.tree.keys(start, stop, prefix=prefix, reverse=reverse)
         return _entries(scan, as_limit(limit))
 
@@ -199,7 +198,7 @@ class AsyncLSMTree:
 async def _entries(scan: Scan[Entry], limit: int | None) -> AsyncIterator[Entry]:
     """Yield up to ``limit`` entries of a scan, fetched in a worker thread.
 
-    The scan must have no limit of its own: a short scan reads when it is made, within the loop.
+    The scan itself must have no limit: a short scan reads eagerly, which would block the loop.
     """
     with scan:
         wanted = islice(scan, limit)
@@ -209,13 +208,13 @@ async def _entries(scan: Scan[Entry], limit: int | None) -> AsyncIterator[Entry]
 
 
 def _trio() -> Any:
-    """Return the trio module, if it runs the present task."""
+    """Return the trio module if the current task runs on trio, otherwise None."""
     trio = sys.modules.get("trio")  # a program that runs trio has imported it
     return trio if trio is not None and trio.lowlevel.in_trio_run() else None
 
 
 def _asyncio() -> Any:
-    """Return the asyncio module. To import it takes as long as to import this package."""
+    """Return asyncio without importing it, which would double this package's import time."""
     return sys.modules["asyncio"]  # a program that runs it has imported it
 
 
@@ -249,7 +248,7 @@ async def sleep(seconds: float) -> None:
 
 
 class Bell:
-    """Wakes one task from any thread. Make it in the task that will wait."""
+    """An event that any thread can signal. Create it in the task that will wait."""
 
     def __init__(self) -> None:
         trio = _trio()
@@ -261,12 +260,12 @@ class Bell:
         )
 
     def ring(self) -> None:
-        """End the wait. Does nothing if the loop has ended."""
+        """Wake the waiting task. Does nothing if the event loop has stopped."""
         try:
             self._soon(self._event.set)
-        except RuntimeError:  # asyncio: the loop is closed; trio's RunFinishedError is one, too
+        except RuntimeError:  # the loop has stopped; includes trio's RunFinishedError
             return
 
     async def wait(self) -> None:
-        """Return when it was rung."""
+        """Wait until `ring` is called."""
         await self._event.wait()

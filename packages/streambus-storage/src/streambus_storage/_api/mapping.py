@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 class Mapping(Readable):
-    """Reads, and the three statements with which a dict is changed."""
+    """Adds dict-style assignment and deletion to the read interface."""
 
     __slots__ = ()
 
@@ -27,7 +27,7 @@ class Mapping(Readable):
         self._set(key, value)
 
     def __delitem__(self, key: Buffer) -> None:
-        """Remove ``key``, and raise `NotFoundError` if it is not there: `delete` does not look."""
+        """Remove ``key``. Unlike `delete`, raise `NotFoundError` if the key does not exist."""
         if key not in self:
             raise NotFoundError(bytes(key))
         self._set(key, None)

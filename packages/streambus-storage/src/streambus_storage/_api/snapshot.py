@@ -1,4 +1,4 @@
-"""`Snapshot`: the tree as it was at one moment."""
+"""`Snapshot`: a consistent point-in-time view of a tree."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ if TYPE_CHECKING:
 
 
 class Snapshot(Readable, Divisible["Snapshot"]):
-    """Reads as of one sequence number; close it, or use it as a context manager.
+    """A read-only view as of one sequence number. Close it, or use it as a context manager.
 
-    A snapshot keeps the memtables and the table files of its moment: memory and disk space are
-    given back when it is closed. Thread-safe.
+    A snapshot pins its memtables and table files, so their memory and disk space are not reclaimed
+    until it is closed. Thread-safe.
 
     Attributes:
-        sequence: Sequence number of the last write that it shows.
+        sequence: Sequence number of the last visible write.
     """
 
     __slots__ = ("_check", "_prefix", "_release", "_store", "_view", "sequence")
@@ -60,7 +60,7 @@ class Snapshot(Readable, Divisible["Snapshot"]):
         self._store.remains.drop()
 
     def prefixed(self, prefix: Buffer) -> Snapshot:
-        """Return the keys that begin with ``prefix``, without it: a snapshot of its own."""
+        """Return an independent snapshot of the keys under ``prefix``, with the prefix removed."""
         view = self._open_view()
         release = self._store.retain(self.sequence)
         whole = prefixed_key(self._prefix, prefix)
@@ -80,6 +80,6 @@ class Snapshot(Readable, Divisible["Snapshot"]):
 
     def _find(self, key: bytes) -> Any:
         found = self._open_view().find(key)
-        if self._view is None:  # closed meanwhile: what it kept may have been overwritten
+        if self._view is None:  # closed concurrently, so the version may have been overwritten
             raise ClosedError("the snapshot is closed")
         return found

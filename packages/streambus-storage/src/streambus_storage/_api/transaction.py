@@ -1,8 +1,8 @@
-"""`Transaction`: reads and writes that take effect as if nobody else had written meanwhile.
+"""`Transaction`: serializable transactions with optimistic concurrency control.
 
-Optimistic: nothing is locked. A transaction reads one moment of the tree, with its own changes
-above it, and remembers what it has read. When it is committed, its changes are written as one
-batch, unless something that it has read was written since: that is a `ConflictError`.
+A transaction takes no locks. It reads from a snapshot overlaid with its own changes, and records
+its read set. Commit writes the changes as one batch, or raises `ConflictError` if anything in the
+read set has been modified since the snapshot.
 """
 
 from __future__ import annotations
@@ -30,10 +30,10 @@ if TYPE_CHECKING:
 
 
 class Changes:
-    """The newest value of each key that was changed, above the ranges that were deleted.
+    """A transaction's uncommitted puts, deletes and range deletes.
 
     Attributes:
-        values: By key; None: it was deleted.
+        values: The newest value of each changed key, or None if the key was deleted.
         deleted: Ranges, sorted and disjoint. Keys of `values` in these ranges were written later.
     """
 
@@ -77,12 +77,12 @@ class Changes:
 
 
 class Overlay:
-    """A view with changes above it, as they are at this moment."""
+    """A view overlaid with a transaction's changes so far."""
 
     __slots__ = ("_base", "_deleted", "_keys", "_values")
 
     def __init__(self, base: Sources, changes: Changes, low: bytes, high: bytes) -> None:
-        """Take what there is in [low, high)."""
+        """Capture the changes in [low, high)."""
         self._base = base
         self._deleted = changes.deleted
         self._keys, self._values = changes.between(low, high)
@@ -99,15 +99,15 @@ class Overlay:
         return found
 
     def estimate(self, low: bytes, high: bytes) -> Estimate:
-        """Return about how large [low, high) is, without the changes."""
+        """Estimate the size of [low, high), ignoring uncommitted changes."""
         return self._base.estimate(low, high)
 
 
 class Work:
-    """The state that a transaction and the views of its parts share.
+    """The state shared by a transaction and its prefixed views.
 
     Attributes:
-        changes: Not written yet.
+        changes: The uncommitted writes.
         keys: The keys of point reads, including missing keys.
         ranges: The ranges that were scanned, as far as each scan got.
         ended: Committed or aborted.
@@ -116,7 +116,7 @@ class Work:
     def __init__(self, store: Store, check: Callable[[], None]) -> None:
         self.store = store
         self.check = check
-        with store.write_lock:  # before the view: nothing that is written after it may be missed
+        with store.write_lock:  # start tracking before taking the view, so no write is missed
             self.watch = store.history.begin(store.last_sequence)
         self.view, self.release = store.view()
         self.changes = Changes()
@@ -140,11 +140,12 @@ class Work:
 
 
 class Transaction(Mapping, Divisible["Transaction"]):
-    """Begin one with `LSMTree.transaction`. For one thread at a time.
+    """An optimistic transaction, created by `LSMTree.transaction`. Not thread-safe.
 
-    As a context manager it commits at the end of the block, and aborts if the block raises. Keys
-    that are only written never conflict. A scan counts as having read what it went over: give it a
-    ``limit``. Long transactions keep memory, and meet more conflicts.
+    As a context manager, the transaction commits when the block exits and aborts if the block
+    raises. Keys that are written but not read never conflict. A scan adds the whole range it
+    covered to the read set, so pass a ``limit``. Long transactions hold memory and conflict more
+    often.
     """
 
     __slots__ = ("_prefix", "_sync", "_work", "_writer")
@@ -167,21 +168,20 @@ class Transaction(Mapping, Divisible["Transaction"]):
             self.abort()
 
     def prefixed(self, prefix: Buffer) -> Transaction:
-        """Return a view of the keys that begin with ``prefix``: the same transaction."""
+        """Return a view of this transaction, restricted to the keys under ``prefix``."""
         whole = prefixed_key(self._prefix, prefix)
         return Transaction(self._work, self._writer, whole, self._sync)
 
     def commit(self) -> int:
-        """Write the changes, atomically; return the sequence number of the last.
+        """Write the changes atomically and return the last sequence number.
 
-        A transaction that has changed nothing has seen one moment, and always succeeds.
+        A read-only transaction always commits. The transaction ends even if the commit fails.
 
         Raises:
-            ConflictError: Something that it has read was written since. Nothing was written: do it
-                all again, or let `LSMTree.transact` do that.
-            ClosedError: It has ended, or the tree is closed.
-            StorageError: As for `LSMTree.write`.
-            In each case the transaction has ended.
+            ConflictError: Data that the transaction read has been modified. Nothing was written.
+                Retry the transaction, or use `LSMTree.transact`.
+            ClosedError: The transaction has already ended, or the tree is closed.
+            StorageError: See `LSMTree.write`.
         """
         work = self._open_work()
         batch = WriteBatch()
@@ -197,25 +197,25 @@ class Transaction(Mapping, Divisible["Transaction"]):
         return sequence
 
     def abort(self) -> None:
-        """End the transaction, and write nothing. Where it has ended, nothing is done."""
+        """Discard the changes. Does nothing if the transaction has already ended."""
         self._work.end()
 
     def put(self, key: Buffer, value: Buffer) -> None:
         """Store ``value`` under ``key`` when the transaction is committed.
 
         Raises:
-            InvalidTypeError: Key or value are not bytes-like.
+            InvalidTypeError: The key or value is not bytes-like.
             InvalidArgumentError: The key or the value is too long.
             ClosedError: The transaction has ended.
         """
         self._open_work().changes.put(prefixed_key(self._prefix, key), as_value(value))
 
     def delete(self, key: Buffer) -> None:
-        """Remove ``key``, whether it is there or not; else as `put`."""
+        """Remove ``key`` if it exists; otherwise like `put`."""
         self._open_work().changes.put(prefixed_key(self._prefix, key), None)
 
     def delete_range(self, start: Buffer | None, stop: Buffer | None) -> None:
-        """Remove all keys with start <= key < stop, None being an open end; else as `put`."""
+        """Remove keys with start <= key < stop; a None bound is unbounded. Raises as `put`."""
         self._open_work().changes.delete_range(*prefixed_bounds(self._prefix, start, stop, None))
 
     def _set(self, key: Buffer, value: Buffer | None) -> None:
@@ -233,7 +233,7 @@ class Transaction(Mapping, Divisible["Transaction"]):
         return work
 
     def _validate(self) -> None:
-        """Raise `ConflictError` if something was written that was read. Under the write lock."""
+        """Raise `ConflictError` if the read set was modified. Requires the write lock."""
         work, store = self._work, self._work.store
         memtables, begun = store.present().memtables, work.view.sequence
         store.history.check(memtables, begun, work.keys, work.ranges)

@@ -1,12 +1,12 @@
-"""`LSMTree`, the class around which this package revolves.
+"""`LSMTree`, the main class of this package, and its prefixed views.
 
-Theory of operation: a write goes to the log (`_wal_writer`), then to the memtable (`_memtable`),
-and is visible (`_writing`). A full memtable is frozen and flushed to table files (`_flush`,
-`_table_builder`, `_sstable_writer`); compaction (`_compaction_choice`, `_compaction_worker`) keeps
-them in shape. The manifest (`_manifest`) says which files make up the tree; `_store` holds the
-shared state. A read takes the present `TreeState` (`_view`) and asks memtables, then tables, newest
-first. `_engine` has the parts that run; opening is `_recovery`, or `_following` for a reader beside
-a writer.
+A write is appended to the WAL (`_wal`), inserted into the memtable (`_memtable`), and then becomes
+visible (`_engine.write_path`). A full memtable is frozen and flushed to table files
+(`_engine.flush`, `_sstable`), which compaction later merges (`_compaction`). The manifest
+(`_manifest`) lists the files of the tree, and `_engine.store` holds the shared state.
+
+A read takes the current `TreeState` (`_read.view`) and searches memtables, then tables, newest
+first. `_engine.recovery` opens a tree for writing, and `_engine.secondary` opens it read-only.
 """
 
 from __future__ import annotations
@@ -65,8 +65,8 @@ class LSMTree(Mapping, Divisible["TreeView"], Durable, TreeAliases):
 
     Thread-safe: all methods may be called from any thread. After a fork, the child's copy is
     closed; the parent's stays open. Durability: a write has reached the operating system when it
-    returns, so the death of the process loses nothing. Only with ``sync=True``, or after
-    `wait_durable`, does it also survive the loss of power.
+    returns, so it survives a process crash. To survive power loss as well, pass ``sync=True`` or
+    call `wait_durable`.
 
     Attributes:
         path: The directory.
@@ -84,7 +84,7 @@ class LSMTree(Mapping, Divisible["TreeView"], Durable, TreeAliases):
         self._compactor = engine.compactor
         if engine.has_threads:
             self._end = weakref.finalize(self, finalizers.drop, engine)
-            self._end.atexit = False  # `_lives` closes open trees at exit
+            self._end.atexit = False  # `_env.finalizers` closes open trees at exit
 
     @classmethod
     def open(
@@ -100,22 +100,24 @@ class LSMTree(Mapping, Divisible["TreeView"], Durable, TreeAliases):
 
         Args:
             path: The directory.
-            options: How it behaves; all defaults if None.
-            create: Create directory and tree if there is none.
+            options: The tree's settings, or None for the defaults.
+            create: Create the directory and the tree if they do not exist.
             error_if_exists: Create the tree, and fail if it exists.
-            read_only: Take no lock and change nothing: any number of readers beside a writer. A
-                reader sees the state at its opening, until it calls `catch_up`.
+            read_only: Take no lock and modify no files. Any number of readers can run alongside one
+                writer. A reader sees the state at the time it was opened, until it calls
+                `catch_up`.
 
         Raises:
-            InvalidTypeError: The path is no path, or the options are no `Options`.
-            InvalidArgumentError: The path is empty, or has a NUL in it.
-            NotATreeError: There is no tree, and create is False or other files are there.
+            InvalidTypeError: ``path`` or ``options`` has the wrong type.
+            InvalidArgumentError: The path is empty, or contains a NUL character.
+            NotATreeError: There is no tree, and create is False or the directory contains other
+                files.
             TreeExistsError: There is a tree, and error_if_exists is set.
-            LockedError: It is open for writing, in this process or another.
-            CorruptionError: A file is damaged or missing.
-            FormatVersionError: It was written by a later version.
+            LockedError: The tree is open for writing, in this process or another.
+            CorruptionError: A file is corrupt or missing.
+            FormatVersionError: The tree was written in a newer format.
             UnsupportedPlatformError: The operating system is not a POSIX system.
-            StorageIOError: The system refused; DiskFullError: there is no room.
+            StorageIOError: A file operation failed; `DiskFullError` if the disk is full.
         """
         directory = as_path(path)
         if options is None:
@@ -135,7 +137,7 @@ class LSMTree(Mapping, Divisible["TreeView"], Durable, TreeAliases):
             engine = Engine(opened)
             tree = cls(directory, opened.report, engine)
             engine.start()
-        except BaseException:  # a signal's handler raised: the lock must not stay
+        except BaseException:  # release the lock even if a signal handler raised
             if engine is None:
                 release_files(opened.store, opened.lock)
             else:
@@ -166,19 +168,18 @@ class LSMTree(Mapping, Divisible["TreeView"], Durable, TreeAliases):
         Args:
             key: Up to `KEY_BYTES_MAX` bytes; the empty key is allowed.
             value: Up to `VALUE_BYTES_MAX` bytes.
-            sync: Return only when the write is durable (and all before it).
+            sync: Wait until this write and all earlier writes are durable.
 
         Raises:
-            InvalidTypeError: Key or value are not bytes-like.
+            InvalidTypeError: The key or value is not bytes-like.
             InvalidArgumentError: The key or the value is too long.
             ClosedError, ReadOnlyError: The tree is not open for writing; nothing was written.
-            DiskFullError: There is no room; nothing was written.
+            DiskFullError: The disk is full; nothing was written.
             WriteStallError: Flush and compaction are too far behind; nothing was written.
             TreeFailedError: Nothing was written; or, with sync, the write is in the log, but may
                 not survive.
 
-        After a failure of another kind than these (a KeyboardInterrupt, say) the write may have
-        been done or not.
+        After any other exception, such as KeyboardInterrupt, the write may or may not be applied.
         """
         if type(key) is not bytes or len(key) > KEY_BYTES_MAX:
             key = as_key(key)
@@ -196,20 +197,20 @@ class LSMTree(Mapping, Divisible["TreeView"], Durable, TreeAliases):
             self.put(key, value)
 
     def delete(self, key: Buffer, *, sync: bool = False) -> int:
-        """Remove ``key``, whether it is there or not; else as `put`."""
+        """Remove ``key`` if it exists; otherwise like `put`."""
         sequence = self._writer.put(as_key(key), None)
         if sync:
             self._store.commit.wait(sequence)
         return sequence
 
     def delete_range(self, start: Buffer | None, stop: Buffer | None, *, sync: bool = False) -> int:
-        """Remove all keys with start <= key < stop; else as `put`.
+        """Remove all keys with start <= key < stop; otherwise like `put`.
 
         None leaves the range open at that end: ``delete_range(None, None)`` empties the tree.
 
-        Cost: independent of the number of keys. Tables that lie wholly in the range are
-        removed unread, in the background, about a second later. That needs no room on the
-        disk but for `Options.reserve_bytes`.
+        Cost: independent of the number of keys. Tables entirely within the range are deleted
+        without being read, in the background, about a second later. This needs no disk space beyond
+        `Options.reserve_bytes`.
 
         Raises:
             InvalidArgumentError: start is after stop.
@@ -219,11 +220,14 @@ class LSMTree(Mapping, Divisible["TreeView"], Durable, TreeAliases):
         return self.write(batch, sync=sync)
 
     def write(self, batch: WriteBatch, *, sync: bool = False) -> int:
-        """Write a batch atomically; return the sequence number of its last operation.
+        """Write a batch atomically and return the sequence number of its last operation.
 
-        An empty batch writes nothing, and returns the last sequence number there is.
-        Raises as `put`; InvalidTypeError: it is no `WriteBatch`. InvalidArgumentError: an exception
-        has left one of its operations half added.
+        An empty batch writes nothing and returns the tree's last sequence number.
+
+        Raises:
+            InvalidTypeError: ``batch`` is not a `WriteBatch`.
+            InvalidArgumentError: An exception left an operation partly added to the batch.
+            StorageError: See `put`.
         """
         if not isinstance(batch, WriteBatch):
             raise InvalidTypeError(f"a batch must be a WriteBatch, not {type(batch).__name__}")
@@ -234,13 +238,13 @@ class LSMTree(Mapping, Divisible["TreeView"], Durable, TreeAliases):
 
     @contextlib.contextmanager
     def batch(self, *, sync: bool = False) -> Iterator[WriteBatch]:
-        """Collect operations, and write them at the end of the block; not if it raises."""
+        """Yield a batch and write it when the block exits, unless the block raises."""
         collected = WriteBatch()
         yield collected
         self.write(collected, sync=sync)
 
     def transaction(self, *, sync: bool = False) -> Transaction:
-        """Begin a transaction: it reads its own writes, and commits as if nobody else had written.
+        """Begin a serializable transaction that reads its own writes.
 
         ``with tree.transaction() as transaction:`` commits at the end of the block, and aborts if
         the block raises. Nothing is locked; see `Transaction.commit` for conflicts.
@@ -253,14 +257,14 @@ class LSMTree(Mapping, Divisible["TreeView"], Durable, TreeAliases):
     def transact(
         self, work: Callable[[Transaction], T], *, sync: bool = False, attempts_max: int = 100
     ) -> T:
-        """Call ``work`` with a transaction and commit it; after a conflict, do it all again.
+        """Call ``work`` with a transaction and commit it, retrying on conflict.
 
         Returns:
             The result of the last call of ``work``.
 
         Raises:
-            ConflictError: There was one in each of ``attempts_max`` attempts.
-            Whatever ``work`` raises: Nothing was written then.
+            ConflictError: All ``attempts_max`` attempts conflicted.
+            Whatever ``work`` raises: Nothing was written.
         """
         while True:
             attempts_max -= 1
@@ -274,9 +278,9 @@ class LSMTree(Mapping, Divisible["TreeView"], Durable, TreeAliases):
                 return result
 
     def ingest(self, items: Iterable[tuple[Buffer, Buffer]]) -> int:
-        """Load many entries, in strictly ascending order of keys, straight into tables.
+        """Bulk-load entries directly into tables. Keys must be strictly ascending.
 
-        Atomic: all are there, durable, or none. Newer than everything written before. Writers
+        The load is atomic and durable, and takes precedence over all earlier writes. Writers
         wait while the memtables are flushed, so this is for bulk loads. After a KeyboardInterrupt
         during the last step, the tree refuses writes until it is opened again.
 
@@ -293,11 +297,11 @@ class LSMTree(Mapping, Divisible["TreeView"], Durable, TreeAliases):
 
     @property
     def pressure(self) -> Pressure:
-        """How far flush and compaction are behind: what the next write has to expect.
+        """The write stall state, which shows how far flush and compaction lag behind.
 
-        `Pressure.SLOW`: writers are held to a rate, and a write may be delayed by up to a second;
-        `Pressure.STOP`: it waits. An event loop, which must do neither, opens the tree with
-        ``stall_seconds_max=0``: such a write is refused at once, and tried again a little later.
+        At `Pressure.SLOW`, writes are throttled and may be delayed by up to a second. At
+        `Pressure.STOP`, writes block. To avoid blocking an event loop, open the tree with
+        ``stall_seconds_max=0``: such writes then fail immediately, and the caller can retry later.
         """
         return self._store.pressure
 
@@ -305,7 +309,7 @@ class LSMTree(Mapping, Divisible["TreeView"], Durable, TreeAliases):
     def background_error(self) -> StorageError | None:
         """The latest error of a flush or compaction; None if that work has succeeded since.
 
-        The failed work is retried. A retry does not heal damage. The damaged table stays
+        The failed work is retried. A retry does not repair corruption. The corrupt table stays
         unreadable, and blocks merges that overlap it.
         """
         return self._store.background_error
@@ -313,7 +317,7 @@ class LSMTree(Mapping, Divisible["TreeView"], Durable, TreeAliases):
     def missing_file(self) -> str | None:
         """Return the path of a file in use that was deleted or replaced; None if there is none.
 
-        The system lets a process go on using such a file, but the next open lacks it.
+        The process can keep using such a file, but the file will be missing at the next open.
 
         Cost:
             One listing of the directory.
@@ -331,10 +335,10 @@ class LSMTree(Mapping, Divisible["TreeView"], Durable, TreeAliases):
 
         Raises:
             InvalidTypeError: The key is not bytes-like.
-            InvalidArgumentError: It is too long.
+            InvalidArgumentError: The argument is too long.
             ClosedError: The tree is closed.
-            CorruptionError: The file that holds the key or its value is damaged.
-            StorageIOError: It cannot be read.
+            CorruptionError: The file that holds the key or its value is corrupt.
+            StorageIOError: The file cannot be read.
         """
         if type(key) is not bytes or len(key) > KEY_BYTES_MAX:
             key = as_key(key)
@@ -374,7 +378,7 @@ class LSMTree(Mapping, Divisible["TreeView"], Durable, TreeAliases):
         return Pending(table, found)  # type: ignore[arg-type]  # it is no bytes
 
     def get_view(self, key: Buffer) -> memoryview | None:
-        """Return the value of ``key`` as a memoryview, or None; no copy is made of it.
+        """Return the value of ``key`` as a memoryview without copying it, or None.
 
         Raises as `get`.
         """
@@ -382,13 +386,13 @@ class LSMTree(Mapping, Divisible["TreeView"], Durable, TreeAliases):
         return None if value is None else memoryview(value)
 
     def locate(self, key: Buffer) -> ValueLocation | None:
-        """Return where the value lies raw in a file, for sendfile or a reader of its own.
+        """Return the file location of a raw value, for example for sendfile.
 
-        Only values of at least `Options.raw_value_bytes` that were flushed have such a place;
-        None for all others: use `get` then. The file stays at least until the value is
-        overwritten or deleted, or its table compacted; hold a snapshot to be sure.
+        Only flushed values of at least `Options.raw_value_bytes` have a location. For all others
+        the result is None; use `get` instead. The file exists until the value is overwritten or
+        deleted, or its table is compacted. Hold a snapshot to pin the file.
 
-        Raises as `get`. The bytes there are not checked: `get` does that.
+        Raises as `get`. Unlike `get`, this method does not verify the value's checksum.
         """
         table, found = self._locate(as_key(key))
         if table is None or found is None or type(found) is bytes:
@@ -396,21 +400,21 @@ class LSMTree(Mapping, Divisible["TreeView"], Durable, TreeAliases):
         return table.place(found)  # type: ignore[arg-type]  # no bytes: a table has it
 
     def multi_get(self, keys: Iterable[Buffer]) -> list[bytes | None]:
-        """Return the values of many keys at one moment, None where there is none."""
+        """Return the values of ``keys`` from one snapshot, with None for each missing key."""
         with self.snapshot() as moment:
             return moment.multi_get(keys)
 
     def prefixed(self, prefix: Buffer) -> TreeView:
-        """Return the keys that begin with ``prefix``, without it, as a tree of their own.
+        """Return a view of the keys under ``prefix``, with the prefix removed.
 
         Raises:
-            InvalidTypeError: It is not bytes-like.
-            InvalidArgumentError: It is too long.
+            InvalidTypeError: The prefix is not bytes-like.
+            InvalidArgumentError: The argument is too long.
         """
         return TreeView(self, as_key(prefix))
 
     def snapshot(self) -> Snapshot:
-        """Return a view of this moment that later writes do not change; close it when done."""
+        """Return a snapshot that later writes do not affect. Close it when done."""
         view, release = self._store.view()
         return Snapshot(view, release, self._store, self._check_open)
 
@@ -424,7 +428,7 @@ class LSMTree(Mapping, Divisible["TreeView"], Durable, TreeAliases):
         if limit is not None and 0 < limit <= FEW_ENTRIES_MAX and low < high:
             try:
                 found = few_entries(self._store, low, high, limit, reverse=reverse, values=values)
-            except (Undecided, StorageError):  # the scan raises it where it comes to it
+            except (Undecided, StorageError):  # the full scan raises only at the corrupt block
                 pass
             else:
                 return ShortScan(found, shape, self._check_open)
@@ -448,12 +452,11 @@ class LSMTree(Mapping, Divisible["TreeView"], Durable, TreeAliases):
     def catch_up(self) -> int:
         """Load another process's newer writes; return the last write's sequence number.
 
-        Use it on a tree that is open with ``read_only=True`` beside its running writer. Scans and
-        snapshots that exist keep their moment. Cost: reading the new writes, and a look at the
-        manifest.
+        Use this on a tree opened with ``read_only=True`` while its writer is running. Existing
+        scans and snapshots are unaffected. Cost: reads the new writes and the manifest.
 
         Raises:
-            ClosedError: The tree is closed, or another tree has taken its place.
+            ClosedError: The tree is closed, or was replaced by another tree.
             StorageError: As for `open`; readers still see the previous state.
         """
         self._check_open()
@@ -461,22 +464,22 @@ class LSMTree(Mapping, Divisible["TreeView"], Durable, TreeAliases):
             self._engine.follower.catch_up()
         return self._store.last_sequence
 
-    # -- care ------------------------------------------------------------------------------
+    # -- maintenance -----------------------------------------------------------------------
 
     def flush(self) -> None:
-        """Write all memtables to tables, and return when that is done.
+        """Flush all memtables to tables and wait for completion.
 
         Raises:
-            ClosedError, ReadOnlyError, TreeFailedError: No write is possible.
-            StorageError: The flush failed; nothing is lost, and it is tried again.
+            ClosedError, ReadOnlyError, TreeFailedError: The tree does not accept writes.
+            StorageError: The flush failed; nothing is lost, and it is retried.
         """
         self._engine.flush()
 
     def compact(self, start: Buffer | None = None, stop: Buffer | None = None) -> None:
-        """Flush, then bring the tables of a range into one level, and return when done.
+        """Flush, then compact a key range into one level and wait for completion.
 
         Raises as `flush`, and:
-            CorruptionError: An input is damaged; all inputs are kept.
+            CorruptionError: An input is corrupt; all inputs are kept.
             CompactionFilterError: The filter raised; all inputs are kept.
         """
         first, end = as_range(start, stop)
@@ -484,12 +487,12 @@ class LSMTree(Mapping, Divisible["TreeView"], Durable, TreeAliases):
         self._compactor.compact(first, end)
 
     def pause_compaction(self) -> None:
-        """Begin no further compaction until `resume_compaction`. A running one ends."""
+        """Start no new compaction until `resume_compaction`. A running compaction completes."""
         self._store.check_writable()
         self._compactor.paused = True
 
     def resume_compaction(self) -> None:
-        """Take compaction up again."""
+        """Resume compaction after `pause_compaction`."""
         self._store.check_writable()
         self._compactor.paused = False
         self._compactor.worker.wake()
@@ -497,14 +500,14 @@ class LSMTree(Mapping, Divisible["TreeView"], Durable, TreeAliases):
     def checkpoint(self, directory: str | os.PathLike[str]) -> None:
         """Write an independent copy of the tree into a new directory, by hard links.
 
-        It holds everything written before the call, durable. On another file system the files
-        are copied.
+        The checkpoint is durable and contains all writes made before the call. If the directory is
+        on another file system, the files are copied.
 
         Raises:
-            InvalidTypeError: It is no path.
-            InvalidArgumentError: The directory exists, or no directory can have this name. Or
-                other files are in ``<directory>.tmp``, where the checkpoint is built.
-            StorageError: It failed; the partial checkpoint is removed.
+            InvalidTypeError: ``directory`` is not a path.
+            InvalidArgumentError: The directory exists, its name is invalid, or unrelated files are
+                in ``<directory>.tmp``, where the checkpoint is built.
+            StorageError: Writing failed; the partial checkpoint is removed.
         """
         from streambus_storage._maintenance.checkpoint import write_checkpoint
 
@@ -517,51 +520,51 @@ class LSMTree(Mapping, Divisible["TreeView"], Durable, TreeAliases):
         return verify_store(self._store)
 
     def scrub(self) -> Iterator[Scrubbed]:
-        """Read all tables from the disk, a block with each step, as slowly as the caller steps.
+        """Verify all tables on disk, one block per iteration, at the caller's pace.
 
-        Data under range deletes is skipped. Writes that were not flushed yet are in no table:
-        `flush` before. See `Damage` for how to repair damage.
+        Data under range deletes is skipped. Call `flush` first to include recent writes. See
+        `Damage` for how to repair damage.
 
         Raises:
-            ClosedError: The tree was closed meanwhile.
+            ClosedError: The tree was closed concurrently.
             StorageIOError: A file cannot be read.
         """
         return scrub_store(self._store)
 
     def locate_damage(self, error: CorruptionError) -> Damage | None:
-        """Find which keys are unreadable after an error; None where that is none of a table's.
+        """Return the key range that ``error`` makes unreadable, or None if no table is affected.
 
-        Cost: reads the table up to the place of the error.
+        Cost: reads the table up to the error's offset.
         """
         return locate_damage(self._store, error)
 
     def stats(self) -> TreeStats:
-        """Return counters and sizes of this moment."""
+        """Return the current counters and sizes."""
         from streambus_storage._maintenance.stats import collect
 
         return collect(self._store)
 
     def close(self) -> None:
-        """Make everything durable, stop the background, and give lock and files back.
+        """Make all writes durable, stop background work, and release the lock and files.
 
         The memtables are flushed first if replaying their log would take long. Closing twice does
         nothing.
 
         Raises:
-            TreeFailedError: The last sync failed. The tree is closed all the same.
-            StorageIOError: The manifest could not be written at the end; closed all the same.
+            TreeFailedError: The last sync failed. The tree is still closed.
+            StorageIOError: The manifest could not be written. The tree is still closed.
         """
         self._engine.close()
 
 
 class TreeView(Mapping, Divisible["TreeView"]):
-    """The keys of a tree under one prefix, without it. Made by `LSMTree.prefixed` and `named`.
+    """The keys under a prefix, with the prefix removed. See `LSMTree.prefixed` and `named`.
 
-    It holds nothing of its own, and need not be closed. Batches, transactions and snapshots over
-    several views are those of the tree, whose parts have the same names.
+    A view holds no resources and need not be closed. To span several views, create a batch,
+    transaction or snapshot on the tree and call its `prefixed` or `named` method.
 
     Attributes:
-        tree: The whole.
+        tree: The underlying tree.
     """
 
     __slots__ = ("_prefix", "tree")
@@ -575,7 +578,7 @@ class TreeView(Mapping, Divisible["TreeView"]):
         return f"<TreeView {self._prefix!r} of {self.tree!r}>"
 
     def prefixed(self, prefix: Buffer) -> TreeView:
-        """Return a view of a part of this view."""
+        """Return a nested view of the keys under ``prefix``."""
         return TreeView(self.tree, prefixed_key(self._prefix, prefix))
 
     def put(self, key: Buffer, value: Buffer, *, sync: bool = False) -> int:
@@ -583,7 +586,7 @@ class TreeView(Mapping, Divisible["TreeView"]):
         return self.tree.put(prefixed_key(self._prefix, key), value, sync=sync)
 
     def delete(self, key: Buffer, *, sync: bool = False) -> int:
-        """Remove ``key``, whether it is there or not; see `LSMTree.delete`."""
+        """Remove ``key`` if it exists; see `LSMTree.delete`."""
         return self.tree.delete(prefixed_key(self._prefix, key), sync=sync)
 
     def delete_range(self, start: Buffer | None, stop: Buffer | None, *, sync: bool = False) -> int:
@@ -599,18 +602,18 @@ class TreeView(Mapping, Divisible["TreeView"]):
             yield batch.prefixed(self._prefix)
 
     def snapshot(self) -> Snapshot:
-        """Return this part as it is now; see `LSMTree.snapshot`."""
+        """Return a snapshot of this view; see `LSMTree.snapshot`."""
         with self.tree.snapshot() as whole:
             return whole.prefixed(self._prefix)
 
     def transaction(self, *, sync: bool = False) -> Transaction:
-        """Begin a transaction on this part; see `LSMTree.transaction`."""
+        """Begin a transaction on this view; see `LSMTree.transaction`."""
         return self.tree.transaction(sync=sync).prefixed(self._prefix)
 
     def transact(
         self, work: Callable[[Transaction], T], *, sync: bool = False, attempts_max: int = 100
     ) -> T:
-        """Call ``work`` with a transaction on this part, and commit; see `LSMTree.transact`."""
+        """Call ``work`` with a transaction on this view, and commit; see `LSMTree.transact`."""
         return self.tree.transact(
             lambda whole: work(whole.prefixed(self._prefix)), sync=sync, attempts_max=attempts_max
         )

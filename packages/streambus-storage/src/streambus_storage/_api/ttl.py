@@ -1,6 +1,6 @@
-"""`Expiring`: entries with a time to live, in a part of a tree.
+"""`Expiring`: entries with a time to live (TTL).
 
-A value is stored behind its deadline, so that nobody sees an expired one. A separate index orders
+Each value is prefixed with its deadline, so reads can hide expired entries. A separate index orders
 the keys by deadline. Each write removes some expired entries, and `Expiring.sweep` removes all.
 """
 
@@ -35,10 +35,10 @@ if TYPE_CHECKING:
 ENTRIES, DEADLINES = b"e", b"t"
 
 _DEADLINE = struct.Struct(">Q")
-"""Milliseconds since the epoch, in order as bytes; 0: the entry stays."""
+"""Milliseconds since the epoch, big-endian so that deadlines sort as bytes; 0 means no expiry."""
 
 SWEPT_BY_A_WRITE = 10
-"""Expired entries that a write removes, if there are any: more than it adds."""
+"""Maximum number of expired entries that one write removes, so removal outpaces insertion."""
 
 SWEPT_AT_ONCE = 1_000
 
@@ -47,14 +47,15 @@ TTL_SECONDS_MAX = 1e15
 
 
 class Expiring:
-    """A map whose entries may expire. Give it a part of a tree that nothing else writes to.
+    """A map whose entries can expire. Pass a tree or view that nothing else writes to.
 
     ``sessions = Expiring(tree.named("sessions"))``. Thread-safe. Entries expire by the system's
-    clock, also while the tree is closed. A key may be ten bytes shorter than elsewhere.
+    clock, even while the tree is closed. The maximum key length is ten bytes less than
+    `KEY_BYTES_MAX`.
     """
 
     def __init__(self, view: TreeView | LSMTree, *, clock: Callable[[], float] = time.time) -> None:
-        """Take a part of a tree; ``clock`` returns seconds since the epoch."""
+        """Wrap a tree or view; ``clock`` returns seconds since the epoch."""
         self._view = view
         self._entries = view.prefixed(ENTRIES)
         self._clock = clock
@@ -69,12 +70,12 @@ class Expiring:
         ttl_seconds: float | None = None,
         sync: bool = False,
     ) -> None:
-        """Store ``value`` under ``key``, for ever or for a while; raises as `LSMTree.put`.
+        """Store ``value`` under ``key``, with an optional TTL; raises as `LSMTree.put`.
 
         Args:
             key: Up to ten bytes less than `KEY_BYTES_MAX`.
             value: Any bytes.
-            ttl_seconds: How long it can be read, > 0; None: until it is overwritten or deleted.
+            ttl_seconds: The time to live, > 0; None for no expiry.
             sync: Return only when the write is durable.
         """
         name, content = as_key(key), as_value(value)
@@ -101,9 +102,9 @@ class Expiring:
         return self.get(key) is not None
 
     def ttl_seconds(self, key: Buffer) -> float | None:
-        """Return for how long ``key`` can still be read; None: for ever.
+        """Return the remaining TTL of ``key``, or None if the key never expires.
 
-        Raises as `get`, and NotFoundError: It is not there, or has expired.
+        Raises as `get`, and `NotFoundError` if the key does not exist or has expired.
         """
         stored, now = self._entries.get(key), self._now()
         if not self._lives(stored, now):
@@ -112,7 +113,7 @@ class Expiring:
         return (deadline - now) / 1000 if deadline else None
 
     def delete(self, key: Buffer, *, sync: bool = False) -> None:
-        """Remove ``key``, whether it is there or not; raises as `LSMTree.delete`."""
+        """Remove ``key`` if it exists; raises as `LSMTree.delete`."""
         self._entries.delete(key, sync=sync)
 
     def scan(
@@ -123,12 +124,12 @@ class Expiring:
         prefix: Buffer | None = None,
         reverse: bool = False,
     ) -> Iterator[Pair]:
-        """Yield the entries that live at this moment; see `LSMTree.scan`."""
+        """Yield the entries that have not expired; see `LSMTree.scan`."""
         scan, now = self._entries.scan(start, stop, prefix=prefix, reverse=reverse), self._now()
         return ((key, stored[_DEADLINE.size :]) for key, stored in scan if self._lives(stored, now))
 
     def sweep(self) -> int:
-        """Remove all that has expired; return how many entries. Writes do it little by little."""
+        """Remove all expired entries and return their count. Each write also removes a few."""
         removed = 0
         while True:
             count, more = self._sweep_some(self._now(), SWEPT_AT_ONCE)
@@ -158,7 +159,7 @@ class Expiring:
             if ripe:
                 removed = self._remove(ripe[-1] + b"\0")
             following = deadlines[len(ripe)] if len(ripe) < len(due) else math.inf
-        except ConflictError:  # one of them was overwritten: a later write comes back
+        except ConflictError:  # an entry was overwritten; a later write retries the sweep
             removed = 0
         finally:
             with self._lock:
@@ -166,10 +167,11 @@ class Expiring:
         return removed, following <= now
 
     def _remove(self, stop: bytes) -> int:
-        """Remove what the list has up to ``stop``; return how many entries were still there.
+        """Remove the entries indexed before ``stop``; return how many still existed.
 
         Raises:
-            ConflictError: An entry was overwritten meanwhile, or the list has another one there.
+            ConflictError: An entry was overwritten concurrently, or a deadline was added in that
+                range.
         """
         removed, place = 0, len(DEADLINES)
         with self._view.transaction() as own:

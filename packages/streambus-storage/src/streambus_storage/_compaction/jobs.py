@@ -1,8 +1,8 @@
 """Background jobs that write tables: the flush of a memtable, and the merge of tables.
 
-The same code runs in a worker thread of the tree, or a helper process (`_worker_process`). A helper
-gets a job by value and reads its input from the files. A frozen memtable need not be sent: its log
-segment holds the same writes.
+The same code runs in a worker thread of the tree, or a helper process (`_engine.worker_process`). A
+helper gets a job by value and reads its input from the files. A frozen memtable need not be sent:
+its log segment holds the same writes.
 """
 
 from __future__ import annotations
@@ -59,8 +59,8 @@ def write_memtable(
     """Hand a frozen memtable to a builder: the newest version of each key, deletes included.
 
     Args:
-        memtable: The memtable to write. Readers of an older moment hold it, not the new tables.
-        moment: The key order's moment, taken after the memtable was frozen.
+        memtable: The memtable to write. Older snapshots keep reading the memtable.
+        moment: A snapshot of the key order, taken after the memtable was frozen.
         builder: Gets the entries.
         tick: Called between slices.
         deleted: The ranges that were durably deleted since; their keys are left out.
@@ -92,7 +92,7 @@ def write_memtable(
 def single_table(
     file_system: FileSystem, directory: str, meta: TableMeta, cache: BlockCache, files: OpenFiles
 ) -> Table:
-    """Return a table for somebody who reads it apart from its tree, and removes no file."""
+    """Open a standalone table reader, which never deletes files."""
     unwanted: deque[str] = deque()
     kept = None
     if meta.log is not None:
@@ -103,7 +103,7 @@ def single_table(
 
 
 class Merging:
-    """Carries out one merge.
+    """Runs one merge.
 
     Attributes:
         filtered: Entries that the compaction filter removed.
@@ -130,7 +130,7 @@ class Merging:
                 builder.add(*kept)
 
     def _inputs(self) -> list[Source]:
-        """Return the inputs as sources, newest first; disjoint ones of a level as one."""
+        """Return the inputs as sources, newest first; disjoint tables of a level form one."""
         chains: list[list[TableMeta]] = []
         level_of_last = 0
         for level, table in self._plan.inputs:
@@ -148,7 +148,7 @@ class Merging:
         ]
 
     def _keep(self, keys: list[bytes], values: list[Any]) -> Slice:
-        """Apply the filter, and leave out deletes under which nothing older lies."""
+        """Apply the compaction filter, and drop tombstones that hide no older data."""
         kinds = set(map(type, values))
         if Pending in kinds:
             values = [resolve(value) for value in values]
@@ -214,7 +214,7 @@ class FlushJob:
         """Read the segment back and hand its writes to a builder.
 
         Raises:
-            CorruptionError: The segment does not hold what it should.
+            CorruptionError: The segment does not contain the expected writes.
             OSError: Reading or writing failed.
         """
         if self.is_plain:
@@ -251,7 +251,7 @@ class FlushJob:
 
     @property
     def clean(self) -> int:
-        """Range deletes up to this sequence number are carried out in the new tables."""
+        """Range deletes up to this sequence number are applied in the new tables."""
         return self.last_sequence
 
 
@@ -273,7 +273,7 @@ class MergeJob:
 
     @classmethod
     def of(cls, directory: str, options: Options, plan: Merge, version: Version) -> MergeJob:
-        """Make a job of a plan. A tree may have thousands of tables: only some of them are sent."""
+        """Build a job that includes only the tables the plan needs; a tree may have thousands."""
         levels: list[list[TableMeta]] = [[] for _ in range(LEVELS)]
         for level, table in plan.inputs:
             levels[level].append(table)
@@ -294,7 +294,7 @@ class MergeJob:
 
     @property
     def clean(self) -> int:
-        """Range deletes up to this sequence number are carried out in the new tables."""
+        """Range deletes up to this sequence number are applied in the new tables."""
         return self.version.sequence
 
 

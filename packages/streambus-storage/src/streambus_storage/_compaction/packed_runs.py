@@ -1,12 +1,12 @@
-"""Sorts the writes of a log segment for a flush, with little of them decoded at a time.
+"""Sorts the writes of a WAL segment for a flush, keeping few entries decoded at a time.
 
 Theory of operation: this is an external merge sort, with the processor's cache as its memory.
 Every `RUN_KEYS` writes are sorted and packed again, in chunks. The merge then decodes each chunk
 when it reaches it. A whole memtable of decoded entries takes twice the memory, and sorting it
 misses the cache several times for each entry.
 
-Range deletes and large values are left to `MemTable`; tests/storage/compaction/test_packed_runs.py holds both
-to one result.
+Range deletes and large values are left to `MemTable`; tests/storage/compaction/test_packed_runs.py
+checks that both produce the same result.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ CHUNK_KEYS = 64
 """Entries that are packed together. The merge has about one decoded chunk of each run."""
 
 SLICE_CHUNKS = 16
-"""A merged slice has about as many entries as so many chunks."""
+"""Approximate size of a merged slice, in chunks."""
 
 
 class _Run:
@@ -55,7 +55,7 @@ class _Run:
 
 
 class PackedRuns:
-    """Takes writes in their order, and gives the newest version of each key, once."""
+    """Accepts writes in order and yields the newest version of each key. Single use."""
 
     def __init__(self) -> None:
         self._newest: dict[bytes, bytes | None] = {}
@@ -64,7 +64,7 @@ class PackedRuns:
         self._pack = msgpack.Packer().pack
 
     def add(self, keys: list[bytes], values: list[bytes | None]) -> None:
-        """Take writes that are newer than all before; a None value is a delete."""
+        """Add writes that are newer than all previous writes; a None value is a delete."""
         self._newest.update(zip(keys, values, strict=True))
         if len(self._newest) >= RUN_KEYS:
             self._seal()

@@ -1,22 +1,22 @@
-"""The choice of the next compaction: a pure function from a version to a plan.
+"""Compaction picking: a pure function from a version to a plan.
 
-Theory of operation. In order of preference:
+In order of preference:
 
-1. Drop: tables that lie wholly under range deletes go, unread.
-2. Level 0 is compacted when more than `level0_trigger` of its tables overlap at one place. The
-   tables around the deepest place, with everything that overlaps them, go to the base level. Tables
-   of level 0 that overlap nothing are never merged: they cost a reader nothing.
-3. A level that is over its target: the table with the least overlap below it goes one level down.
-   If nothing overlaps there, it is moved without being read.
-4. Tables of level 0 that overlap nothing anywhere, once there are many, go to the deepest level
-   unread. (They came to level 0 because a merge was running around them.)
-5. A table with more than `holes_max` holes is rewritten in place.
-6. Where less than half of a segment of the log is still used by tables, they are merged, one after
-   the other. A merge writes values into the new tables, so that the segment can go.
+1. Tables fully covered by range tombstones are dropped without being read.
+2. Level 0 is compacted when `level0_trigger` of its tables overlap at one key. The tables at the
+   deepest overlap, and all tables that overlap them, are merged into the base level. Level 0 tables
+   that overlap nothing are never merged, because they do not slow reads.
+3. If a level exceeds its target size, the table with the least overlap in the next level goes down
+   one level. With no overlap this is a trivial move, which reads nothing.
+4. If level 0 has many tables, those that overlap no other table are moved to the deepest level.
+   (They were placed in level 0 because a merge was running over their range.)
+5. A table with more than `holes_max` deleted ranges is rewritten within its level.
+6. If less than half of a value log segment is live, its tables are merged one at a time. A merge
+   copies values into the new tables, so the segment can then be deleted.
 
-The base level and the targets follow the data (as in RocksDB's dynamic levels). The deepest level
-has no target, and each level above it has a `level_multiplier`-th of the one below. The base is the
-first whose target is worth having. So a small tree has one level below 0 only.
+The base level and target sizes adapt to the data, like RocksDB's dynamic levels. The deepest level
+has no target. Each level above is `level_multiplier` times smaller, up to the first that fits in
+`level1_bytes`, which is the base level. A small tree therefore has only one level below level 0.
 """
 
 from __future__ import annotations
@@ -34,28 +34,30 @@ if TYPE_CHECKING:
 DEEPEST = LEVELS - 1
 
 WASTED = "a log segment is wasted"
-"""The reason of a merge that gives more room back than it takes, in the end."""
+"""The reason given to value log garbage collection, which frees more space than it uses."""
 
 USED_SHARE = 0.45
-"""The share of a log segment that must be in use for the segment to stay. Less than `KEPT_SHARE` of
-a flush, so that no new one is wasted."""
+"""A value log segment is rewritten when its live fraction falls below this value.
+
+The value is below `KEPT_SHARE`, so that a newly flushed segment never qualifies.
+"""
 
 
 class Drop(NamedTuple):
-    """Remove these tables, unread.
+    """Delete tables without reading them.
 
     Attributes:
-        tables: All of their entries are deleted.
+        tables: Tables fully covered by range tombstones.
     """
 
     tables: tuple[TableMeta, ...]
 
 
 class Move(NamedTuple):
-    """Give tables another level, unread.
+    """A trivial move: change the level of tables without reading them.
 
     Attributes:
-        tables: Nothing overlaps them on the way.
+        tables: Tables that overlap nothing down to the new level.
         level: Their new level.
     """
 
@@ -69,7 +71,7 @@ class Merge(NamedTuple):
     Attributes:
         inputs: (level, table), newest first.
         level: Level of the output.
-        lower: Least key of the inputs.
+        lower: Smallest key of the inputs.
         upper: End of their range, exclusive.
         reason: The reason for the merge, for statistics and logs.
     """
@@ -112,7 +114,7 @@ def targets(version: Version, options: Options) -> Targets:
 
 
 def depth(tables: Sequence[TableMeta]) -> tuple[int, bytes]:
-    """Return how many tables overlap where most do, and the first key of that place."""
+    """Return the maximum overlap depth of the tables, and the first key at that depth."""
     edges = sorted(
         [(table.lower, 1) for table in tables] + [(table.upper, 0) for table in tables]
     )  # at one key, ends come before beginnings: bounds are half-open
@@ -130,7 +132,7 @@ def place(version: Version, table: TableMeta, busy: tuple[bytes, bytes] | None) 
     Args:
         version: The current version.
         table: The flushed table.
-        busy: The key range of the compaction that is running: its outputs may come to lie
+        busy: The key range of the compaction that is running: its outputs may be placed
             anywhere in it.
     """
     if busy is not None and table.overlaps(*busy):
@@ -169,7 +171,7 @@ def choose(version: Version, options: Options) -> Plan | None:
 
 
 def _from_wasted_segment(version: Version, base: int) -> Plan | None:
-    """Take a table off a segment of the log that is wasted for the most part."""
+    """Pick a table that refers to a mostly obsolete value log segment."""
     used: dict[int, int] = {}
     rows = [(level, table, table.log) for level, table in version.tables() if table.log is not None]
     for _, _, log in rows:
@@ -177,8 +179,7 @@ def _from_wasted_segment(version: Version, base: int) -> Plan | None:
     wasted = [row for row in rows if used[row[2].segment] < row[2].length * USED_SHARE]
     if not wasted:
         return None
-    # Take the segment that needs the least room first: on a full disk there may be just enough for
-    # it.
+    # Start with the segment that has the least live data, in case the disk is nearly full.
     level, table, _ = min(wasted, key=lambda row: (used[row[2].segment], row[2].segment))
     if level == 0:
         return _from_level0(version, base, table.lower)
@@ -203,7 +204,7 @@ def isolated(version: Version) -> list[TableMeta]:
 
 
 def _from_level0(version: Version, base: int, where: bytes) -> Plan:
-    """Merge the tables of level 0 around a place into the base level."""
+    """Merge the level 0 tables that overlap at key ``where`` into the base level."""
     lower, upper = where, where + b"\x00"
     inputs = closure(version, lower, upper, range(1))
     lower, upper = _hull(inputs)
@@ -231,7 +232,7 @@ def _from_level(version: Version, level: int) -> Plan:
 def closure(
     version: Version, lower: bytes, upper: bytes, levels: Collection[int]
 ) -> list[tuple[int, TableMeta]]:
-    """Return all tables of ``levels`` that overlap [lower, upper), or each other, and so on.
+    """Return all tables of ``levels`` that overlap [lower, upper), directly or transitively.
 
     Newest first. The tables that stay in these levels then share no key with the chosen ones.
     """

@@ -1,8 +1,8 @@
-"""The helper process: carries out jobs of a tree in another interpreter; see `_worker_process`.
+"""Entry point of the helper process for flush and compaction; see `_engine.worker_process`.
 
 The helper talks to its tree over standard input and output. It exits when the input ends, because
-the tree was closed or killed. It asks for the number of each new table, so that nothing but the
-tree gives out names.
+the tree was closed or killed. It asks for the number of each new table, so that only the tree
+allocates file names.
 """
 
 from __future__ import annotations
@@ -29,18 +29,18 @@ _HEAD = struct.Struct("<4sI")
 _MAGIC = b"SBW1"
 
 NICENESS = 5
-"""Where the cores do not suffice for both, the tree's own process comes first: a third for us."""
+"""If cores are scarce, the tree's process has priority; the helper gets a third as much CPU."""
 
 SLICE_SECONDS = 0.000_5
-"""A process that waits for this core gets it after this time, give or take a system call.
+"""How often the helper yields the CPU to other processes.
 
-The scheduler takes a core away at its tick only: every 4 ms where there are 250 of them a second.
-So long did an event loop wait for the core on which a helper was at work.
+The kernel preempts only on a scheduler tick, every 4 ms at 250 Hz. Without yielding, an event loop
+that shares the helper's core would wait that long.
 """
 
 
 class GivesWay(ThreadScheduler):
-    """Pauses for the sake of others end at once if nobody waits for the core.
+    """A scheduler whose short pauses yield the CPU, and return immediately if it is not contended.
 
     Its clock is processor time: a helper that was kept from running has nothing to yield.
     """
@@ -61,7 +61,7 @@ def send(fd: int, data: bytes) -> None:
     """Write one message, which is pickled already.
 
     Raises:
-        OSError: The other side has gone.
+        OSError: The peer closed the pipe.
     """
     rest = memoryview(_HEAD.pack(_MAGIC, len(data)) + data)
     while rest:
@@ -72,7 +72,7 @@ def receive(fd: int) -> bytes:
     """Read one message, and leave it pickled.
 
     Raises:
-        EOFError: The other side has gone, or the bytes are not a message: a stray print, say.
+        EOFError: The peer closed the pipe, or the bytes are not a message, such as a stray print.
     """
     magic, length = _HEAD.unpack(_exactly(fd, _HEAD.size))
     if magic != _MAGIC:
@@ -91,11 +91,11 @@ def _exactly(fd: int, size: int) -> bytes:
 
 
 def carry_out(job: Job, requests: int, answers: int) -> list[TableMeta]:
-    """Do one job; return the tables, whose content is durable and whose names are not.
+    """Run one job and return its tables. The files are synced, but the directory is not.
 
     Raises:
-        EOFError: The tree has gone.
-        OSError, StorageError: It failed; the tree removes the partial files.
+        EOFError: The tree closed the pipe.
+        OSError, StorageError: The job failed; the tree removes the partial files.
     """
     rate = job.options.compaction_bytes_per_second if hasattr(job, "plan") else None
     pacer = Pacer(GivesWay(), SLICE_SECONDS, rate, lambda: False, lambda: False)
@@ -111,9 +111,9 @@ def carry_out(job: Job, requests: int, answers: int) -> list[TableMeta]:
 
 
 def take_over() -> tuple[int, int]:  # pragma: no cover - in a process of its own
-    """Return requests and answers, apart from standard input and output.
+    """Move the request and response pipes off stdin and stdout, and return their descriptors.
 
-    Those lead nowhere from now on: the user's modules, which a job may import, may print.
+    Stdin and stdout are redirected to /dev/null, because user modules imported by a job may print.
     """
     requests, answers = os.dup(0), os.dup(1)
     nowhere = os.open(os.devnull, os.O_RDWR)
@@ -124,7 +124,7 @@ def take_over() -> tuple[int, int]:  # pragma: no cover - in a process of its ow
 
 
 def main(requests: int, answers: int) -> None:
-    """Carry out one job after the other, until there are no more requests."""
+    """Run jobs sequentially until the request pipe is closed."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     os.nice(NICENESS)
     gc.disable()  # a job creates no reference cycles
@@ -135,7 +135,7 @@ def main(requests: int, answers: int) -> None:
             return
         try:
             job: Job = pickle.loads(request)  # noqa: S301 - from our own parent
-        except Exception as exc:  # noqa: BLE001 - told to the tree, whatever it is
+        except Exception as exc:  # noqa: BLE001 - every error is reported to the tree
             answer: tuple[str, Any] = ("unable", repr(exc))
         else:
             try:
@@ -144,7 +144,7 @@ def main(requests: int, answers: int) -> None:
                 return
             except OSError as exc:
                 answer = ("refused", (exc.errno, exc.strerror, exc.filename))
-            except Exception as exc:  # noqa: BLE001 - told to the tree, whatever it is
+            except Exception as exc:  # noqa: BLE001 - every error is reported to the tree
                 answer = ("failed", repr(exc))
         try:
             send(answers, pickle.dumps(answer))

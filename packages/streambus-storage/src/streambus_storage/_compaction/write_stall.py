@@ -1,13 +1,12 @@
-"""How far flush and compaction are behind the writers, and how fast writers may be meanwhile.
+"""Write stalls: throttling of writers while flush and compaction lag behind.
 
-Theory of operation. Level 0 is the buffer between writers and compaction: each flush makes it
-deeper, each merge shallower again. From `level0_slow` on writers are held to a rate, which halves
-`HALVINGS` times on the way to `level0_stop`. So a load at full speed settles at the depth at which
-it is as fast as compaction. Writers slow down but do not stop, and none waits long. If even that is
-not enough, writes stall at `level0_stop`.
+Level 0 is the buffer between writers and compaction: flushes increase its overlap depth, and merges
+reduce it. At `level0_slow`, writes are rate-limited. The limit halves `HALVINGS` times between that
+depth and `level0_stop`, so a sustained load settles at the speed of compaction without long pauses.
+If throttling is not enough, writes stop at `level0_stop`.
 
-A write pays for the one before it: it waits until that would be through at the rate. Waits shorter
-than `LUMP_SECONDS` are put off until they have added up.
+Each write waits for the delay incurred by the previous write. Delays shorter than `LUMP_SECONDS`
+accumulate until they are worth a sleep.
 """
 
 from __future__ import annotations
@@ -23,19 +22,19 @@ if TYPE_CHECKING:
     from streambus_storage._read.view import TreeState
 
 BYTES_PER_SECOND_MAX = 64 << 20
-"""The rate at `level0_slow`: about what one writer can do, so that slowing down has no step."""
+"""The limit at `level0_slow`: about one writer's top speed, so throttling starts smoothly."""
 
 HALVINGS = 10
-"""At `level0_stop` writers have a 1024th of it, 64 KiB a second."""
+"""The limit falls to 1/1024 of the maximum, or 64 KiB/s, at `level0_stop`."""
 
 LUMP_SECONDS = 0.001
-"""No writer sleeps for less: a sleep costs some 60 µs more than was asked for."""
+"""The minimum sleep; each sleep overshoots by about 60 µs."""
 
 WAIT_SECONDS_MAX = 1.0
-"""No write waits longer than this for its turn, however large the one before it was."""
+"""The maximum delay of a throttled write, regardless of the previous write's size."""
 
 WRITE_BYTES = 64
-"""A write's overhead beside its key and value: an entry in a block, an index, a filter."""
+"""Per-write overhead in the block, index and filter, in addition to the key and value."""
 
 
 class Pressure(IntEnum):
@@ -50,8 +49,8 @@ class Pace(NamedTuple):
     """The limit that currently applies to writers.
 
     Attributes:
-        pressure: Whether they are held back.
-        bytes_per_second: The rate that all writers together have; infinite unless `SLOW`.
+        pressure: Whether writes are throttled or stopped.
+        bytes_per_second: The combined rate limit of all writers; infinite unless `SLOW`.
     """
 
     pressure: Pressure
@@ -63,17 +62,17 @@ STANDING = Pace(Pressure.STOP, math.inf)
 
 
 def is_overfull(state: TreeState | None, options: Options) -> bool:
-    """Report whether the memtable has twice its size: the next segment is not ready in time."""
+    """Whether the memtable has reached twice its limit because the next segment is not ready."""
     return state is not None and state.active.bytes >= 2 * options.memtable_bytes
 
 
 def measure(state: TreeState | None, options: Options, *, prepared: bool) -> Pace:
-    """Compute how far the background is behind.
+    """Compute the write limit from the flush and compaction backlog.
 
     Args:
-        state: The tree's current state; None: the tree is closed.
+        state: The tree's current state; None if the tree is closed.
         options: The tree's options.
-        prepared: The next log segment is there.
+        prepared: Whether the next WAL segment is ready.
     """
     if state is None:
         return FREE
@@ -94,12 +93,12 @@ def measure(state: TreeState | None, options: Options, *, prepared: bool) -> Pac
 
 
 class Dues:
-    """The delay that recent writes still owe. Pure; of concurrent writers, one may go uncharged."""
+    """Tracks the delay owed by recent writes. Lock-free, so a concurrent write may go uncounted."""
 
     __slots__ = ("_paid",)
 
     def __init__(self) -> None:
-        self._paid = 0.0  # the time at which all of it is through
+        self._paid = 0.0  # when the accumulated delay ends
 
     def seconds(self, now: float) -> float:
         """Return how long the next write has to wait; 0: it may proceed."""

@@ -1,4 +1,4 @@
-"""Carries out compaction plans; `_compaction_choice` chooses them."""
+"""The worker that executes the plans chosen by `_compaction.picker`."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ class Compactor:
         self.worker = store.scheduler.worker("streambus-storage-compaction", self._step)
 
     def stop(self) -> None:
-        """Return when the worker does not run any more."""
+        """Stop the worker and wait for it to finish."""
         self.worker.stop()
         self._helper.stop()
 
@@ -56,10 +56,10 @@ class Compactor:
         self._helper.abandon()
 
     def compact(self, start: bytes, stop: bytes) -> None:
-        """Bring a range into one level, and return when that is done.
+        """Compact a range into one level and wait for completion.
 
         Raises:
-            StorageError: It failed; the tree is as it was.
+            StorageError: The compaction failed; the tree is unchanged.
         """
         store = self._store
         outcome: list[StorageError | None] = []
@@ -118,7 +118,7 @@ class Compactor:
         return worked and error is None
 
     def _guarded(self, plan: Plan, tables: Tables | None) -> None:
-        """Carry a plan out; an error that is none of storage's must not end the worker."""
+        """Execute a plan, wrapping unexpected exceptions so that the worker survives them."""
         try:
             self._carry_out(plan, tables)
         except (StorageError, Cancelled):
@@ -127,7 +127,7 @@ class Compactor:
             raise BackgroundError(f"compaction failed: {exc!r}") from exc
 
     def _plan(self, asked: tuple[bytes, bytes, Any] | None) -> tuple[Plan | None, Tables | None]:
-        """Choose, and reserve the inputs of a merge."""
+        """Pick a plan and, for a merge, reserve its input tables."""
         store = self._store
         with store.manifest_lock:
             tables = store.present().tables

@@ -1,7 +1,7 @@
 """Conflict detection: has any key that a transaction read been written since it began?
 
-Memtables know the sequence number of each write; tables do not. So a memtable that is flushed while
-transactions live is kept for them, a few of them at most.
+Memtables record the sequence number of each write; tables do not. A few flushed memtables are
+therefore retained while transactions are open.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ FLUSHED_MAX = 4
 """The most memtables kept for transactions. A transaction that outlasts them must retry."""
 
 FIRST_KEYS = 16
-"""Most transactions go over a few keys only."""
+"""Size of the first slice of a range check; most transactions scan only a few keys."""
 
 
 class History:
@@ -32,8 +32,8 @@ class History:
     """
 
     def __init__(self) -> None:
-        self._begun: list[int] = []  # sequence numbers at which living transactions began
-        self._ended: deque[int] = deque()  # those of some that have ended since
+        self._begun: list[int] = []  # sequence numbers at which open transactions began
+        self._ended: deque[int] = deque()  # start sequences of ended transactions
         self._flushed: list[MemTable] = []
         self._forgotten = -1  # writes up to this sequence number are no longer tracked
 
@@ -42,10 +42,10 @@ class History:
         self._forget_ended()
         self._begun.append(sequence)
         ended = self._ended
-        return Release(lambda: ended.append(sequence))  # anywhere: it must not take a lock
+        return Release(lambda: ended.append(sequence))  # may run in a destructor, so takes no lock
 
     def keep(self, memtable: MemTable) -> None:
-        """Take a memtable that is in tables now."""
+        """Retain a flushed memtable if open transactions need it."""
         self._forget_ended()
         if self._begun:
             self._flushed.append(memtable)
@@ -59,21 +59,21 @@ class History:
             self._begun.remove(self._ended.popleft())
 
     def forget(self, sequence: int) -> None:
-        """Note that something was written past the memtables: a bulk load."""
+        """Record a bulk load, which bypasses the memtables."""
         self._forgotten = sequence
 
     def check(
         self, memtables: Iterable[MemTable], begun: int, keys: set[bytes], ranges: list[Range]
     ) -> None:
-        """Raise `ConflictError` if any of this was written after sequence number ``begun``.
+        """Raise `ConflictError` if the read set was modified after sequence number ``begun``.
 
         Args:
             memtables: The memtables that are not flushed yet.
-            begun: Where the transaction began.
+            begun: The sequence number of the transaction's snapshot.
             keys: The keys that the transaction has read, found or not.
             ranges: The ranges that it has scanned.
         """
-        if not (keys or ranges):  # it has only written: nothing can have changed under it
+        if not (keys or ranges):  # a write-only transaction cannot conflict
             return
         if begun < self._forgotten:
             raise ConflictError(None)

@@ -1,4 +1,4 @@
-"""Which writes of a tree survive a loss of power, and how to wait for that."""
+"""Durability: tracking and waiting for the writes that survive power loss."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class Durable:
 
     @property
     def durable_sequence(self) -> int:
-        """Everything up to this sequence number survives the loss of power."""
+        """Everything up to this sequence number survives power loss."""
         return self._store.commit.durable
 
     def sync(self) -> None:
@@ -33,13 +33,13 @@ class Durable:
 
         Raises:
             ClosedError: The tree is closed.
-            TreeFailedError: It failed, which is final for writes.
+            TreeFailedError: The sync failed; the tree rejects all further writes.
         """
         self._store.check_open()
         self._store.commit.wait(self._store.last_sequence)
 
     def wait_durable(self, sequence: int, timeout: float | None = None) -> None:
-        """Return when everything up to ``sequence`` is durable, syncing if nobody else does.
+        """Wait until all writes up to ``sequence`` are durable, syncing if necessary.
 
         Args:
             sequence: The sequence number that a write returned.
@@ -47,7 +47,7 @@ class Durable:
                 limit.
 
         Raises:
-            InvalidTypeError, InvalidArgumentError: No write has returned this yet.
+            InvalidTypeError, InvalidArgumentError: ``sequence`` is not an assigned sequence number.
             ClosedError, TreeFailedError: As `sync`.
             WaitTimeoutError: The timeout passed.
         """
@@ -57,8 +57,9 @@ class Durable:
     def on_durable(self, sequence: int, callback: Callable[[StorageError | None], object]) -> None:
         """Ask for a sync, and call ``callback(error)`` once when ``sequence`` is durable.
 
-        ``error`` is None then, else why it will not be. The callback runs in the sync thread;
-        from an event loop, give it ``loop.call_soon_threadsafe``. Many callers share one sync.
+        ``error`` is None on success, or the error that prevented the sync. The callback runs in the
+        sync thread; from an event loop, give it ``loop.call_soon_threadsafe``. Many callers share
+        one sync.
 
         Raises:
             InvalidTypeError, InvalidArgumentError: No write has returned this sequence number yet,

@@ -1,7 +1,8 @@
-"""`Engine`: the running parts of an open tree, which end together.
+"""`Engine`: starts and shuts down the components of an open tree.
 
-`LSMTree` is the front door. The workers' threads hold parts, and no part holds the door: a tree
-that its program drops is noticed, and its engine closed; see `_lives`.
+Worker threads refer to the components, but no component refers to the public `LSMTree`. An
+unreferenced tree can therefore be garbage-collected, which closes its engine; see
+`_env.finalizers`.
 """
 
 from __future__ import annotations
@@ -30,24 +31,24 @@ class Engine:
 
     Attributes:
         directory: The tree's directory.
-        has_threads: Its workers are threads; False: a simulated scheduler runs them.
-        ended: Set when everything is closed, and the lock is given back.
+        has_threads: True if workers are threads, False if a simulated scheduler runs them.
+        ended: Set when everything is closed, and the lock is released.
         store: The state that the parts share.
         writer: Puts writes into log and memtable.
         flusher: Puts memtables into tables.
         compactor: Merges tables.
-        follower: Follows another process's writes; None: the tree is open for writing.
+        follower: Follows another process's writes; None if the tree is open for writing.
     """
 
     def __init__(self, opened: Opened) -> None:
-        """Make the parts of a tree that was opened."""
+        """Create the components of an opened tree."""
         self.store = store = opened.store
         self.directory = store.directory
         self.has_threads = store.options.scheduler is None
         self.ended = threading.Event()
         self.follower = opened.follower
         self._lock = opened.lock
-        self._closes = False  # a thread is closing the tree; guarded by the rotation's lock
+        self._closes = False  # a thread is closing the tree; guarded by the rotation lock
         self.compactor = Compactor(store)
         self.flusher = Flusher(store, self.compactor.worker.wake)
         self._housekeeper = Housekeeper(store, self.compactor.worker.wake)
@@ -55,7 +56,7 @@ class Engine:
         finalizers.watch(self)
 
     def start(self) -> None:
-        """Begin the work in the background: a recovered log may be long, and levels may be full."""
+        """Start background work; recovery may have left memtables to flush or levels to compact."""
         store = self.store
         if self._lock is not None:
             store.refresh_gate()
@@ -73,9 +74,9 @@ class Engine:
         store.remove_unwanted()
 
     def close(self) -> None:
-        """See `LSMTree.close`. While another thread closes the tree, nothing is done.
+        """See `LSMTree.close`. Does nothing if another thread is closing the tree.
 
-        If a signal's handler raises meanwhile, the next call continues.
+        If a signal handler interrupts the close, the next call resumes it.
         """
         if self.ended.is_set():
             return
@@ -100,7 +101,7 @@ class Engine:
             if mine:
                 try:
                     self._release()
-                finally:  # here, because a handler may raise before the first line there
+                finally:  # not in `_release`, which a signal may interrupt before its first line
                     self._closes = False
 
     def _release(self) -> None:
@@ -126,9 +127,9 @@ class Engine:
 
 
 def seal(store: Store) -> None:
-    """Sync the log, and note in the manifest how long it is: nothing may be missing later.
+    """Sync the WAL and record its length in the manifest, so recovery can detect truncation.
 
-    Nothing is done for a tree that has failed: what its files hold, the next opening finds out.
+    A failed tree is skipped; the next recovery determines what its files contain.
 
     Raises:
         TreeFailedError: The sync failed.
@@ -163,7 +164,7 @@ def release_files(store: Store, lock: FileLock | None) -> None:
         store.unsynced, store.segment, store.prepared = [], None, None
     for writer in writers:
         if writer is not None:
-            with contextlib.suppress(OSError):  # the room goes with the segment, then
+            with contextlib.suppress(OSError):  # deleting the segment frees the space later
                 writer.file.reserve(0)
             writer.file.close()
     if store.manifest is not None:

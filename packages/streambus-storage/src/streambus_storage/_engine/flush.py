@@ -1,7 +1,7 @@
 """Flushing: frozen memtables become tables, oldest first.
 
-One worker flushes, one memtable at a time, so the flush mark only ever rises. No log segment goes
-before everything in it, and everything older, is in tables.
+One worker flushes one memtable at a time, so the flushed sequence number only increases. A WAL
+segment is deleted only after its writes and all older writes are in tables.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ class Flusher:
         self.worker.wake()
 
     def expect(self, memtable: MemTable) -> None:
-        """Get the helper ready for the memtable that a bulk load is filling, once for each.
+        """Start the helper early, once per memtable, while large batches are filling it.
 
         A short log is not flushed when the tree is closed, so its helper might never get a job.
         """
@@ -74,7 +74,7 @@ class Flusher:
             self.worker.wake()
 
     def stop(self) -> None:
-        """Return when the worker does not run any more."""
+        """Stop the worker and wait for it to finish."""
         self.worker.stop()
         self._helper.stop()
 
@@ -112,12 +112,12 @@ class Flusher:
         return True
 
     def _free_remains(self) -> None:
-        """Free flushed memtables: while the helper works, before a flush here, or when idle."""
+        """Free flushed memtables. Runs when idle, during a helper's job, or before a flush."""
         with contextlib.suppress(Cancelled):  # the rest is freed with the tree
             self._store.remains.clear(self._pacer().tick)
 
     def _flush_oldest(self) -> bool:
-        """Flush the oldest frozen memtable; False: there is none."""
+        """Flush the oldest frozen memtable; False if there is none."""
         frozen = self._store.present().frozen
         if frozen:
             try:
@@ -130,11 +130,11 @@ class Flusher:
         return bool(frozen)
 
     def wait(self, memtable: MemTable) -> None:
-        """Return when a frozen memtable is in tables.
+        """Wait until a frozen memtable has been flushed.
 
         Raises:
-            StorageError: Its flush failed; it stays frozen, and the flush is tried again.
-            ClosedError: The tree was closed meanwhile.
+            StorageError: Its flush failed; it stays frozen, and the flush is retried.
+            ClosedError: The tree was closed concurrently.
         """
         store = self._store
         failures = self._failures
@@ -153,14 +153,14 @@ class Flusher:
         store.scheduler.wait(is_settled)
         store.check_writable()
         if memtable in store.present().frozen:
-            assert self._error is not None  # else it would not have settled, or be closed
+            assert self._error is not None  # otherwise the wait would not have ended
             raise again(self._error)
 
     def _flush(self, memtable: MemTable) -> None:
         """Write one memtable to tables and install them.
 
         Raises:
-            StorageError: It failed; no table is left, the memtable stays.
+            StorageError: The flush failed; its tables are removed and the memtable is kept.
             Cancelled: The tree is closing.
         """
         store = self._store
@@ -191,7 +191,7 @@ class Flusher:
     def _begin_next(self) -> None:
         """Let the helper read the next frozen memtable while the oldest one is installed.
 
-        Not where range deletes or values in the log would change its job: those need a sync first.
+        Skipped if range tombstones or value log entries affect the job, as both need a sync first.
         """
         state = self._store.present()
         if len(state.frozen) < 2 or any(m.intervals or m.places for m in state.memtables):
@@ -200,7 +200,7 @@ class Flusher:
             self._helper.begin(job)
 
     def _staying_part(self, memtable: MemTable) -> LogPart | None:
-        """Return the memtable's segment, durable, if large values shall stay in it; else None.
+        """Sync and return the memtable's segment if it should become a value log, else None.
 
         Raises:
             StorageError: The log could not be synced.
@@ -220,10 +220,10 @@ class Flusher:
         return LogPart(memtable.segment, length, 0)
 
     def _deleted_since(self, memtable: MemTable) -> tuple[Range, ...]:
-        """Return what newer memtables delete by range, once that is durable.
+        """Return the ranges deleted by newer memtables, after making those deletes durable.
 
-        It need not be written. On a full disk there may be no room for it, and the log segments
-        that hold it would stay for ever.
+        The flush skips keys in these ranges. Otherwise a full disk might have no space for them,
+        and their WAL segments could never be deleted.
 
         Raises:
             StorageError: The log could not be synced.
@@ -236,7 +236,7 @@ class Flusher:
                 deleted = union(deleted, flatten(intervals))
                 newest = max(newest, *intervals.sequences)
         if newest:
-            self._store.commit.wait(newest)  # a delete that a loss of power undoes deletes nothing
+            self._store.commit.wait(newest)  # power loss must not undo a delete we rely on
         return tuple(deleted)
 
     def _pacer(self) -> Pacer:
@@ -245,7 +245,7 @@ class Flusher:
         return Pacer(store.scheduler, slice_seconds, None, lambda: store.closing, store.is_urgent)
 
     def _job(self, memtable: MemTable, deleted: tuple[Range, ...] = ()) -> FlushJob | None:
-        """Return the flush as a job for the helper; None: it is too small, or there is none."""
+        """Return the flush as a helper job, or None if it is too small or there is no helper."""
         store = self._store
         if not self._helper.takes(len(memtable.entries)):
             return None

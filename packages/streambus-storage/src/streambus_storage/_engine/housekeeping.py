@@ -1,11 +1,10 @@
-"""Small work that must not wait behind a flush or a merge.
+"""Short background tasks that must not queue behind a flush or a merge.
 
-- The next log segment is prepared: that takes several syncs, and a writer must not wait for them.
-- The reserve is set aside (`_reserve`).
-- A tree that its block cache can hold is read ahead by the system when it is opened.
-- Tables that lie wholly under range deletes go, without a flush. The deletes are in the log, which
-  is synced first, and an edit of the manifest is all it takes. So space comes back in a tree that
-  nobody writes to, and on a disk that is full.
+- Prepare the next WAL segment, which takes several syncs that writers must not wait for.
+- Allocate the disk space reserve (`_engine.reserve`).
+- Prefetch the tables at open if the whole tree fits in the block cache.
+- Sweep: drop tables fully covered by range tombstones, without a flush. This needs only a WAL sync
+  and a manifest edit, so it reclaims space even in an idle tree or on a full disk.
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ SWEEP_SECONDS = 1.0
 
 
 class Housekeeper:
-    """One worker of a tree; see the module."""
+    """The housekeeping worker of a tree."""
 
     def __init__(self, store: Store, after: Callable[[], None]) -> None:
         """``after`` is called when a sweep has dropped tables."""
@@ -50,11 +49,11 @@ class Housekeeper:
         self.worker.wake()
 
     def sweep_soon(self) -> None:
-        """Ask for a sweep: a range was deleted. At once if the disk was full."""
+        """Schedule a sweep after a range delete; immediately if the disk was full."""
         self.worker.wake(0.0 if self._store.reserve.spent else SWEEP_SECONDS)
 
     def stop(self) -> None:
-        """Return when the worker does not run any more."""
+        """Stop the worker and wait for it to finish."""
         self.worker.stop()
 
     def _step(self) -> bool:
@@ -83,10 +82,10 @@ class Housekeeper:
         """Create the next log segment, unless there is one.
 
         Raises:
-            StorageError: It could not be created.
+            StorageError: The segment could not be created.
         """
         store = self._store
-        # Under the rotation's lock: segments must be used in the order of their numbers.
+        # Under the rotation lock: segments must be used in the order of their numbers.
         with store.rotate_lock:
             if store.prepared is None and not store.closing:
                 store.prepared = store.create_segment()
@@ -94,7 +93,7 @@ class Housekeeper:
     def _read_ahead(self) -> None:
         """Read a small tree into memory in long runs, instead of block by block on demand.
 
-        A table that is larger than the block cache is left to its readers. A point read wants
+        A tree larger than the block cache is not prefetched. A point read needs
         single blocks, and for a scan the system reads ahead by itself.
         """
         store = self._store
@@ -113,7 +112,7 @@ class Housekeeper:
     # -- the sweep -------------------------------------------------------------------------
 
     def _sweep(self) -> None:
-        """Drop the tables under the range deletes that are in memtables only.
+        """Drop the tables covered by range tombstones that have not been flushed yet.
 
         Raises:
             StorageError: The log could not be synced, or the manifest not be written.
@@ -123,7 +122,7 @@ class Housekeeper:
         if newest <= self._swept:
             return
         if self._covered(store.present().tables.version, newest):
-            store.commit.wait(newest)  # a delete that a loss of power undoes must not cost a table
+            store.commit.wait(newest)  # the delete must be durable before tables are dropped
             try:
                 store.install(lambda version: self._edit(version, newest))
             except DiskFullError:
@@ -142,10 +141,10 @@ class Housekeeper:
         return found
 
     def _covered(self, version: Version, newest: int) -> list[TableMeta]:
-        """Return the tables that lie wholly under range deletes, those of memtables included.
+        """Return the tables that are fully covered by range deletes, those of memtables included.
 
         Every table is older than every memtable, so a range delete in a memtable hides all of it.
-        Under the manifest lock; without it the answer is a guess.
+        The result is exact only under the manifest lock.
         """
         deleted: list[Range] = []
         for memtable in self._store.present().memtables:
@@ -161,7 +160,7 @@ class Housekeeper:
         return list(dict.fromkeys(found))
 
     def _edit(self, version: Version, newest: int) -> VersionEdit:
-        """Return the edit that drops them; under the manifest lock."""
+        """Return the edit that drops the covered tables; under the manifest lock."""
         store = self._store
         inputs = store.compacting.inputs if store.compacting is not None else frozenset()
         gone = [t.number for t in self._covered(version, newest) if t.number not in inputs]

@@ -1,4 +1,4 @@
-"""New tables for the tree: made here or by a helper, durable, and gone again after a failure."""
+"""Builds durable tables, in-process or in a helper, and removes them on failure."""
 
 from __future__ import annotations
 
@@ -30,19 +30,19 @@ def new_tables(
     helper: Helper,
     job: Job | None,
 ) -> Iterator[list[TableMeta]]:
-    """Make tables and yield them; within the block they are installed.
+    """Build tables and yield them; the caller installs them within the block.
 
     Args:
         store: The tree's shared state.
-        operation: For an error: flush or compaction.
+        operation: "flush" or "compaction", for error messages.
         pacer: Throttles the work, and may cancel it.
         clean: The value of `TableMeta.clean` for the new tables.
-        write: Hands the entries to a builder, here.
-        helper: Is asked first, if there is a job for it.
-        job: The same work for the helper; None: it is done here.
+        write: Feeds the entries to a builder in this process.
+        helper: The helper process, tried first if ``job`` is given.
+        job: The same work for the helper, or None to build in this process.
 
     Raises:
-        StorageError: It failed. No table is left, unless the manifest may name them.
+        StorageError: The build failed. The tables are removed unless the manifest may list them.
         Cancelled: The pacer cancelled the work; no table is left.
     """
     tables: list[TableMeta] = []

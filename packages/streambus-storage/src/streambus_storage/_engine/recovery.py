@@ -1,17 +1,17 @@
-"""Opening a directory: from its files to a `Store`, or a typed error.
+"""Crash recovery: loads the manifest and replays the WAL to build a `Store`.
 
-Order of an opening for writing:
+Steps when opening for writing:
 
-1. Lock. Read CURRENT and the manifest; read the log back (`_wal_reader`).
+1. Lock. Read CURRENT and the manifest; replay the WAL (`_wal.reader`).
 2. Sync every segment that holds writes and was not sealed, before anything read from it is served:
    a reader may act on what it saw (KAFKA-10101).
 3. Create a new segment; write a new manifest that seals the old segments at their valid ends
    and leaves out the empty and the torn ones. One sync of the directory makes both names durable.
    Switch to the new manifest.
-4. Remove the files that belong to nothing.
+4. Remove unreferenced files.
 
 A crash at any step leaves the old manifest or the new one valid, and both describe the same
-data. Opening read-only is `_following`.
+data. For read-only opening, see `_engine.secondary`.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ class Opened(NamedTuple):
         store: Its state.
         report: The recovery's findings.
         lock: Held until the tree is closed; None: read-only.
-        follower: Follows another process's writes; None: the tree is open for writing.
+        follower: Follows another process's writes; None if the tree is open for writing.
     """
 
     store: Store
@@ -74,12 +74,12 @@ def open_store(
     """Open the tree in a directory.
 
     Raises:
-        TreeExistsError: There is one, and ``error_if_exists``.
-        NotATreeError: There is none, and it is not to be created or something else is there.
-        LockedError: It is open for writing already.
-        CorruptionError: A file is damaged or missing.
-        FormatVersionError: A file is of a later format.
-        StorageIOError, DiskFullError: The system refused.
+        TreeExistsError: A tree exists and ``error_if_exists`` is set.
+        NotATreeError: No tree exists, and ``create`` is False or unrelated files are present.
+        LockedError: The tree is open for writing already.
+        CorruptionError: A file is corrupt or missing.
+        FormatVersionError: A file has a newer format version.
+        StorageIOError, DiskFullError: A file operation failed.
     """
     fs = options.file_system
     if read_only:
@@ -119,8 +119,8 @@ def open_store(
 def _check_fresh(fs: FileSystem, path: str, listing: Listing, *, create: bool) -> None:
     """Decide whether a directory without CURRENT may become a tree.
 
-    Leftovers of an interrupted creation are fine. Tables or log records without CURRENT are a
-    damaged tree, and other files somebody else's.
+    Leftovers of an interrupted creation are allowed. Tables or WAL records without CURRENT indicate
+    corruption, and unrelated files mean that the directory is used for something else.
     """
     if listing.foreign:
         reason = f"it holds other files, such as {listing.foreign[0]!r}"
@@ -202,7 +202,7 @@ def _open_locked(
 def _check_unknown_segments(
     fs: FileSystem, path: str, listing: Listing, state: ManifestState
 ) -> None:
-    """A segment that the manifest never heard of holds no records: else edits were lost."""
+    """Check that segments unknown to the manifest are empty; records there mean lost edits."""
     for number in listing.segments:
         if number >= state.next_segment and _has_records(fs, path, number):
             raise CorruptionError(

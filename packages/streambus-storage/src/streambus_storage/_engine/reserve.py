@@ -1,9 +1,9 @@
-"""Room kept back for the day on which the disk is full.
+"""Disk space reserved for recovering from a full disk.
 
-To give space back, a tree needs a little: a log record for the delete, and an edit of the manifest
-that drops the tables. RESERVE is an empty file for which room is set aside on the disk. It is
-removed when a range delete, or an opening, finds the disk full. From then on puts are refused, and
-range deletes go through, until the room could be set aside again.
+Freeing space takes some space: a WAL record for the delete, and a manifest edit that drops the
+tables. RESERVE is an empty file with preallocated space, and is deleted when a range delete or an
+open finds the disk full. Until the reserve is allocated again, puts are rejected and range deletes
+are accepted.
 """
 
 from __future__ import annotations
@@ -20,23 +20,23 @@ if TYPE_CHECKING:
 
 
 def reserve_bytes_of(options: Options) -> int:
-    """Return how much room a tree keeps back.
+    """Return the size of the reserve.
 
-    Where values stay in the log, half a segment may have to be copied before the other half, which
-    is deleted, gives its room back.
+    With a value log, the live half of a segment may have to be copied before the deleted half can
+    be reclaimed.
     """
     size = options.reserve_bytes
     return max(size, options.memtable_bytes // 2) if size and options.raw_values_in_log else size
 
 
 class Reserve:
-    """The reserve of a tree. Guarded by its own lock in `Housekeeper`, or by the opening.
+    """The disk space reserve. Guarded by the store's reserve lock once the tree is open.
 
     Attributes:
         path: The path of the reserve file.
-        bytes: How much is set aside; 0: the tree has none.
-        held: It is there.
-        spent: It was there, and was given up because the disk was full.
+        bytes: The reserve's size, or 0 if disabled.
+        held: Whether the reserve is allocated.
+        spent: Whether the reserve was released because the disk was full.
     """
 
     def __init__(self, file_system: FileSystem, directory: str, size: int, *, held: bool) -> None:
@@ -47,9 +47,9 @@ class Reserve:
         self._file_system = file_system
 
     def take(self) -> bool:
-        """Set the room aside, unless that was done; return whether it is.
+        """Allocate the reserve if necessary; return whether it is now allocated.
 
-        Nothing of it is synced: after a loss of power the next open reserves the space again.
+        The file is not synced: after power loss the next open reserves the space again.
         """
         if self.held or not self.bytes:
             return True
@@ -70,7 +70,7 @@ class Reserve:
         return True
 
     def spend(self) -> bool:
-        """Give the room up; return whether there was any."""
+        """Release the reserve; return whether it was allocated."""
         if not self.held:
             return False
         self.held, self.spent = False, bool(self.bytes)

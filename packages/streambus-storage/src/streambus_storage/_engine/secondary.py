@@ -1,13 +1,13 @@
-"""Reading a tree beside its running writer: one moment of it, and the moments after that.
+"""A secondary instance: read-only access to a tree while another process writes to it.
 
 Rules:
 
-- All files of a moment are opened before any of them is read: a file that the writer removes
+- All files of a version are opened before any of them is read: a file that the writer removes
   meanwhile can still be read. If a file is gone already, the manifest has changed, and is read
   again.
 - A failure counts as damage only if the writer has changed nothing since the last attempt.
 - `Follower.catch_up` reads the records appended to the log since, into memtables of its own, and
-  takes over the tables that are new. Each record becomes visible whole, in the log's order.
+  opens the new tables. Each record becomes visible atomically, in the log's order.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 Result = TypeVar("Result")
 
 ATTEMPT_SECONDS_MAX = 10.0
-"""An attempt takes a few system calls for each file: a writer disturbs some of them in a row."""
+"""How long to retry; a busy writer can invalidate several attempts in a row."""
 
 PAUSE_SECONDS = 0.001
 
@@ -55,7 +55,7 @@ class Moment(NamedTuple):
     """A fingerprint of the writer's files; it is unchanged if nothing was written.
 
     Attributes:
-        manifest: Its number, and where its edits end.
+        manifest: The manifest's number and the end offset of its edits.
         log: The lengths of the live segments, newest first.
     """
 
@@ -65,7 +65,7 @@ class Moment(NamedTuple):
 
 @dataclass(slots=True)
 class Tail:
-    """How far a segment of the log was read.
+    """How far a WAL segment was read.
 
     Attributes:
         seed: The seed of its records' checksums: tells it from another segment of the same number.
@@ -80,7 +80,7 @@ class Tail:
 
 
 class Follower:
-    """Shows a tree as its writer leaves it. The store's rotation lock guards catching up.
+    """A read-only instance that tails the writer's files. The rotation lock guards catching up.
 
     Attributes:
         store: The state that readers see.
@@ -91,11 +91,11 @@ class Follower:
         """Open a tree for reading.
 
         Raises:
-            NotATreeError: There is none.
-            CorruptionError: A file is damaged or missing.
-            FormatVersionError: A file is of a later format.
-            StorageIOError: The system refused.
-            WaitTimeoutError: A writer was faster, for ten seconds.
+            NotATreeError: The directory contains no tree.
+            CorruptionError: A file is corrupt or missing.
+            FormatVersionError: A file has a newer format version.
+            StorageIOError: A file operation failed.
+            WaitTimeoutError: Concurrent writes invalidated every attempt for ten seconds.
         """
         fs = options.file_system
         with translate(directory, "list"):
@@ -112,11 +112,11 @@ class Follower:
         self.store = self._undisturbed(self._begin)
 
     def _undisturbed(self, attempt: Callable[[], Result]) -> Result:
-        """Return the result of an attempt that no writer has disturbed.
+        """Retry ``attempt`` until it completes without interference from the writer.
 
         Raises:
-            WaitTimeoutError: There was none in ten seconds.
-            CorruptionError, StorageIOError: It failed again and again, and nobody has written.
+            WaitTimeoutError: No attempt succeeded within ten seconds.
+            CorruptionError, StorageIOError: Attempts failed repeatedly with no concurrent write.
         """
         scheduler = self._options.scheduler or ThreadScheduler()
         deadline = scheduler.now() + ATTEMPT_SECONDS_MAX
@@ -141,7 +141,7 @@ class Follower:
             scheduler.pause(PAUSE_SECONDS)
 
     def _moment(self) -> Moment | None:
-        """Return the present moment; None: the manifest cannot be read."""
+        """Fingerprint the writer's files; return None if the manifest is unreadable."""
         try:
             segments = _segments(self._manifest.read())
         except (CorruptionError, StorageIOError):
@@ -149,11 +149,11 @@ class Follower:
         with LogFiles(self._file_system, self._directory) as files:
             try:
                 return Moment(self._manifest.place, files.hold(segments))
-            except StorageIOError:  # one is missing: if that lasts, the manifest will not change
+            except StorageIOError:  # a segment is missing; compare the manifest only
                 return Moment(self._manifest.place, [])
 
     def _begin(self) -> Store:
-        """Read one moment."""
+        """Load a consistent initial state."""
         directory, options, fs = self._directory, self._options, self._file_system
         state = self._manifest.read()
         segments = _segments(state)
@@ -186,7 +186,7 @@ class Follower:
         """Make the writer's newer writes visible.
 
         Raises:
-            ClosedError: The tree was closed, or another tree has taken its place.
+            ClosedError: The tree was closed, or was replaced by another tree.
             StorageError: As for the opening; readers still see the previous state.
         """
         store = self.store
@@ -196,7 +196,7 @@ class Follower:
         store.remains.drop()
 
     def _advance(self) -> None:
-        """Take over new tables, and read on in the log."""
+        """Open new tables and replay new WAL records."""
         store, fs = self.store, self._file_system
         state = self._manifest.read()
         segments = _segments(state)
@@ -224,7 +224,7 @@ class Follower:
             store.last_sequence = max(store.last_sequence, sequence)
 
     def _read_on(self, files: LogFiles, segment: Segment, tail: Tail) -> None:
-        """Store what a segment has gained, up to a record that is not whole yet.
+        """Replay a segment's new records, stopping at the first incomplete record.
 
         A record after a gap does not have the next sequence number, and is left for later.
         """
@@ -243,17 +243,17 @@ class Follower:
 
 
 def _new_tail(files: LogFiles, segment: Segment, store: Store) -> Tail:
-    """Return the tail of a segment of which nothing was read."""
+    """Return a tail positioned at the start of a segment."""
     header = files.read(segment, 0, WAL_HEADER_BYTES)
     seed = check_wal_header(header, segment.number, files.path(segment))
     return Tail(seed, store.new_memtable(segment.number, 0), None)
 
 
 def _following_tables(state: ManifestState, before: Tables, store: Store) -> Tables:
-    """Return the tables of a later moment, all of them open.
+    """Open and return the tables of a newer version.
 
     Raises:
-        ClosedError: It is no later moment of the same tree.
+        ClosedError: ``state`` is not a newer version of the same tree.
     """
     known = {number: table.meta for number, table in before.by_number.items()}
     if state.version.sequence < before.version.sequence or any(

@@ -1,8 +1,11 @@
-"""Short scans: the first or the last few entries of a range, read at once and without a view.
+"""Fast paths for short scans, `first` and `last`, which read eagerly without creating a view.
 
-Every source gives its nearest ``count`` entries, so the nearest ``count`` of them all are right.
-Memtables are read under the write lock, and tables never change. Range deletes, many deleted keys
-and large values are left to the general scan; tests/storage/engine/test_short_scan.py holds both to one result.
+Creating a view costs more than such a read, and none is needed: memtables are read under the write
+lock, and tables are immutable. Each source supplies its nearest ``count`` entries, which together
+include the nearest ``count`` overall.
+
+Range tombstones, many deleted keys and large values fall back to the general scan.
+tests/storage/engine/test_short_scan.py checks that both paths return the same result.
 """
 
 from __future__ import annotations
@@ -27,7 +30,7 @@ FEW_ENTRIES_MAX = 128
 _PLAIN = frozenset([bytes])
 
 Found = tuple[bytes, Any]
-"""A key with its stored value: bytes, a place, or None for a deleted one."""
+"""A key with its stored value: bytes, a value location, or None for a tombstone."""
 
 
 def few_entries(
@@ -35,10 +38,11 @@ def few_entries(
 ) -> Slice:
     """Return up to ``count`` entries of [low, high), the first or the last ones, ascending.
 
-    Fewer mean that there are no more. Without ``values`` large ones come as places.
+    A shorter result means that the range is exhausted. If ``values`` is False, large values are
+    returned as locations.
 
     Raises:
-        Undecided: Only a scan can tell.
+        Undecided: The general scan is required.
         ClosedError: The tree is closed.
         CorruptionError, StorageIOError: A table cannot be read.
     """
@@ -71,7 +75,7 @@ def _nearest(store: Store, low: bytes, high: bytes, count: int, reverse: bool) -
     keys, values = parts.pop() if parts else ([], [])
     for more, found in reversed(parts):
         _overlay(keys, values, more, found, count, reverse)
-    # If the active memtable was frozen meanwhile, the scan shows the moment of that.
+    # If the active memtable was frozen concurrently, the scan sees its state at the freeze.
     with store.write_lock:
         for memtable in reversed(state.memtables):
             if memtable.intervals.starts:
@@ -84,7 +88,7 @@ def _nearest(store: Store, low: bytes, high: bytes, count: int, reverse: bool) -
                     begin, end = _narrowed(keys, low, high, count, reverse)
                     newer = order.some(moment, begin, end, count, reverse=reverse)
                 _overlay(keys, values, newer, [entries] * len(newer), count, reverse)
-        if keys and keys[-1] >= high:  # `following` knows no end
+        if keys and keys[-1] >= high:  # `following` has no upper bound
             inside = bisect_left(keys, high)
             del keys[inside:], values[inside:]
         for at, value in enumerate(values):
@@ -156,7 +160,7 @@ def _of_tables(tables: Tables, low: bytes, high: bytes, count: int, reverse: boo
 
 
 class Undecided(Exception):  # noqa: N818 - not an error: the caller scans then
-    """Raised where only a scan can tell."""
+    """The fast path does not apply; the caller must use the general scan."""
 
 
 def edges_of_memtables(
@@ -186,7 +190,7 @@ def edges_of_tables(tables: Tables, low: bytes, high: bytes, *, last: bool) -> I
     """Yield the first (or last) entry in [low, high) of each sorted sequence, newest first.
 
     Raises:
-        Undecided: There are range deletes in a table that is asked.
+        Undecided: There are range deletes in a table that must be read.
         CorruptionError, StorageIOError: A table cannot be read.
     """
     for table in tables.level0:
@@ -216,10 +220,10 @@ def _edge_of_table(
 
 
 def nearest(found: list[Found], *, last: bool) -> tuple[bytes, bytes] | None:
-    """Return the least (or greatest) key's entry; of equal keys the first, which is the newest.
+    """Return the entry with the smallest (or largest) key; on a tie the first, newest entry wins.
 
     Raises:
-        Undecided: That entry is not a value that can be handed out.
+        Undecided: That entry is a tombstone or a large value.
     """
     best: Found | None = None
     for entry in found:

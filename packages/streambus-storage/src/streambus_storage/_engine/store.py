@@ -63,10 +63,10 @@ if TYPE_CHECKING:
 
 
 UNFINISHED = StorageError("a write that is in the log was interrupted, and could not be finished")
-"""The failure of a tree whose memtable lacks what its log holds; see `_writing`."""
+"""Marks a tree whose memtable is missing a write from the WAL; see `_engine.write_path`."""
 
 CLOSING_SHARE = 8
-"""A tree is flushed when it is closed, if this share of a memtable or more waits for that."""
+"""Closing flushes the tree if unflushed data is at least `memtable_bytes` / this value."""
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -92,10 +92,10 @@ class Counters:
 
 @dataclass(frozen=True, slots=True)
 class Compacting:
-    """The merge that is running: nothing else may touch its inputs, or place tables within.
+    """The running merge. No other work may change its inputs or place tables in its key range.
 
     Attributes:
-        lower: Least key of its inputs.
+        lower: Smallest key of its inputs.
         upper: End of their range.
         inputs: Their numbers.
     """
@@ -109,7 +109,7 @@ class Store:
     """The shared, mutable state of an open tree.
 
     Attributes:
-        target: Where a write goes, while the gate is open: the segment and the active memtable.
+        target: The WAL segment and the active memtable that receive writes.
             Guarded by the write lock.
     """
 
@@ -125,7 +125,7 @@ class Store:
         segment: SegmentWriter | None,
         reserve: Reserve,
     ) -> None:
-        """Begin with what recovery found; without manifest and segment: read-only."""
+        """Start from the recovered state. ``manifest`` and ``segment`` are None if read-only."""
         self.directory = directory
         self.options = options
         self.file_system = options.file_system
@@ -147,7 +147,7 @@ class Store:
         self.background_error: StorageError | None = None
         self.pace = FREE
         self.dues = Dues()
-        self.gate = manifest is None  # True: writers must look closer before they write
+        self.gate = manifest is None  # True: writers must take the slow path
         self.last_sequence = replayed.last_sequence
         self.unsynced: list[SegmentWriter] = []  # rotated away, perhaps not synced, oldest first
         self.segment = segment
@@ -156,10 +156,10 @@ class Store:
         self._reserve_lock = threading.Lock()  # guards `reserve`; nothing else is taken under it
         self.rotations = 0
         self.snapshots: list[int] = []  # ascending sequence numbers
-        self.released: deque[int] = deque()  # snapshots let go; taken out under the write lock
+        self.released: deque[int] = deque()  # released snapshots; drained under the write lock
         self.newest_snapshot = -1
         self.history = History()  # guarded by the write lock
-        self._unwanted: deque[str] = deque()  # files of tables, and of kept segments, that may go
+        self._unwanted: deque[str] = deque()  # obsolete table and value log files
         self._kept: WeakValueDictionary[int, KeptSegment] = WeakValueDictionary()
         active = self.new_memtable(segment.number if segment else 0, replayed.last_sequence + 1)
         tables = Tables(manifest_state.version, None, self.make_table)
@@ -199,7 +199,7 @@ class Store:
     def abandon_in_child(self) -> None:  # pragma: no cover - in a forked child: not measured
         """Replace the locks in a forked child: the threads that held them do not exist there.
 
-        And remove nothing any more: the files are the parent's.
+        The child also stops deleting files, which belong to the parent.
         """
         self.is_child = True
         self._renew_locks()
@@ -223,7 +223,7 @@ class Store:
     # -- what writers and readers ask ------------------------------------------------------
 
     def present(self) -> TreeState:
-        """Return the present state.
+        """Return the current state.
 
         Raises:
             ClosedError: The tree is closed.
@@ -239,7 +239,7 @@ class Store:
             raise ClosedError("the tree is closed")
 
     def check_writable(self) -> None:
-        """Raise the error that keeps writers out, if there is one."""
+        """Raise the reason why the tree rejects writes, if any."""
         self.check_open()
         if self.closing:
             raise ClosedError("the tree is being closed")
@@ -263,7 +263,7 @@ class Store:
         return view, self._release(sequence)
 
     def retain(self, sequence: int) -> Release:
-        """Keep versions for ``sequence``, which a live snapshot has, beyond that snapshot."""
+        """Pin the versions of a live snapshot's ``sequence``, independently of that snapshot."""
         with self.write_lock:
             self.forget_released()
             insort(self.snapshots, sequence)
@@ -271,12 +271,12 @@ class Store:
         return self._release(sequence)
 
     def _release(self, sequence: int) -> Release:
-        # Letting go may happen anywhere, in a destructor too: it must not take a lock.
+        # A release may run in a destructor, so it must not take a lock.
         released = self.released
         return Release(lambda: released.append(sequence))
 
     def forget_released(self) -> None:
-        """Remove the released snapshots from the list. Under the write lock."""
+        """Remove the released snapshots from the list. Needs the write lock."""
         snapshots = self.snapshots
         while self.released:
             del snapshots[bisect_left(snapshots, self.released.popleft())]
@@ -289,7 +289,7 @@ class Store:
             return self.last_sequence, writers
 
     def _mark(self, durable: int) -> None:
-        """Append a durability mark to the log, unless a later write does. Under the sync lock."""
+        """Append a durability mark to the log, unless a later write does. Needs the sync lock."""
         with self.write_lock:
             # The next write carries the mark for free; without it, damage to the last record could
             # not be told from a torn tail.
@@ -302,10 +302,10 @@ class Store:
 
     @contextlib.contextmanager
     def hold_writers(self) -> Iterator[None]:
-        """Let no write begin within the block; the flush continues. One holder at a time.
+        """Block new writes within the block, while flushes continue. One holder at a time.
 
         Raises:
-            ClosedError, TreeFailedError: No write is possible.
+            ClosedError, TreeFailedError: The tree does not accept writes.
         """
         with self.hold_lock:
             self.check_writable()
@@ -329,13 +329,13 @@ class Store:
         self.scheduler.notify()
 
     def recovered(self, error: StorageError | None) -> None:
-        """Forget a worker's error, now that its work has succeeded; not another worker's."""
+        """Clear a worker's error after a success, leaving other workers' errors in place."""
         if self.background_error is error:
             self.background_error = None
 
     @property
     def pressure(self) -> Pressure:
-        """How far the background was behind when that was last looked at."""
+        """The most recently computed write stall state."""
         return self.pace.pressure
 
     def is_urgent(self) -> bool:
@@ -343,11 +343,11 @@ class Store:
         return self.pace.pressure is Pressure.STOP
 
     def is_overfull(self) -> bool:
-        """See `_pressure.is_overfull`."""
+        """See `write_stall.is_overfull`."""
         return is_overfull(self.state, self.options)
 
     def log_is_long(self) -> bool:
-        """Report whether the next open would take long to read the log back."""
+        """Report whether replaying the WAL at the next open would be slow."""
         state = self.state
         if state is None or self.closing or self.failure is not None:
             return False
@@ -355,11 +355,11 @@ class Store:
         return waiting * CLOSING_SHARE >= self.options.memtable_bytes
 
     def measure_pace(self) -> Pace:
-        """Compute how far the background is behind, now. Without side effects."""
+        """Compute the current write limit, without side effects."""
         return measure(self.state, self.options, prepared=self.prepared is not None)
 
     def refresh_gate(self) -> None:
-        """Recompute how far the background is behind. Call after every change of state."""
+        """Recompute the write limit and the slow-path flag. Call after every state change."""
         pace = self.pace = self.measure_pace()
         self.gate = (
             pace.pressure is not Pressure.NONE
@@ -401,12 +401,12 @@ class Store:
     # -- the reserve -------------------------------------------------------------------------
 
     def take_reserve(self) -> bool:
-        """Set the reserve aside, unless it is; return whether it is there."""
+        """Allocate the reserve if necessary; return whether it is now allocated."""
         with self._reserve_lock:
             return self.reserve.take()
 
     def spend_reserve(self) -> bool:
-        """Give the reserve up, because the disk is full; return whether there was one."""
+        """Release the reserve because the disk is full; return whether it was allocated."""
         with self._reserve_lock:
             spent = self.reserve.spend()
         self.gate = True  # refuse puts: the freed space is for writes that free more
@@ -422,8 +422,8 @@ class Store:
         the log does not preallocate, because that slows each sync (187 MB/s without, 160 with).
 
         Raises:
-            DiskFullError: There is no room.
-            StorageIOError: It could not be created.
+            DiskFullError: The disk is full.
+            StorageIOError: The segment could not be created.
             TreeFailedError: The manifest could not be synced.
         """
         with self.manifest_lock:
@@ -448,7 +448,7 @@ class Store:
             return writer
 
     def segment_length(self, number: int) -> int | None:
-        """Return how long a segment is that nothing is appended to any more; None: unknown."""
+        """Return the length of a segment that is no longer appended to, or None if unknown."""
         with self.manifest_lock:
             assert self.manifest is not None
             known = self.manifest.state.segments.get(number)
@@ -468,10 +468,10 @@ class Store:
         return number, table_path(self.directory, number)
 
     def _write_edit(self, edit: ManifestEdit) -> None:
-        """Append an edit to the manifest and sync it. Under the manifest lock.
+        """Append an edit to the manifest and sync it. Needs the manifest lock.
 
         Raises:
-            DiskFullError: There is no room; nothing has changed.
+            DiskFullError: The disk is full; nothing has changed.
             TreeFailedError: The edit may or may not be on disk: the tree has failed.
         """
         manifest = self.manifest
@@ -507,10 +507,10 @@ class Store:
         flushed: MemTable | None = None,
         release_compacting: bool = False,
     ) -> None:
-        """Change the version: in the manifest first, then for readers.
+        """Install a new version: write it to the manifest, then publish it to readers.
 
         Args:
-            make_edit: Returns the edit; called under the manifest lock with the present version.
+            make_edit: Returns the edit; called under the manifest lock with the current version.
             flushed: The memtable whose content the edit puts into tables.
             release_compacting: The running merge ends with this edit.
 
@@ -556,14 +556,14 @@ class Store:
         self.refresh_gate()
 
     def _retire(self, writers: list[SegmentWriter]) -> None:
-        """Close segments whose content is in tables. Under the sync lock."""
+        """Close segments whose content is in tables. Needs the sync lock."""
         with self.write_lock:
             self.unsynced = [writer for writer in self.unsynced if writer not in writers]
         for writer in writers:
             writer.file.close()
 
     def remove_unwanted(self) -> None:
-        """Remove the files that were given up and that nobody reads any more."""
+        """Delete obsolete files that have no remaining readers."""
         while not self.is_child:  # pragma: no branch - true only in a forked child: not measured
             try:
                 path = self._unwanted.popleft()

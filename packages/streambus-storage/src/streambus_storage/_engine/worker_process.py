@@ -1,16 +1,16 @@
-"""A helper process: flush and compaction in an interpreter of their own.
+"""Runs large flushes and compactions in a helper process.
 
 Threads share one interpreter lock: while a flush sorts and encodes, an event loop in the same
 process waits for its turns. So large jobs go to a second process. It reads the frozen log segment,
 or the inputs of a merge, writes the tables and returns their descriptions. The tree alone changes
-the manifest, gives out the numbers of tables, and removes files.
+the manifest, allocates table numbers, and removes files.
 
 Rules:
 
-- The helper only helps. The helper may fail to start, die, find damage, or be unable to import the
+- The helper is optional. It may fail to start, die, find damage, or be unable to import the
   key partitioner. The worker's thread then does the job, and raises any error.
-- It is started for the first large job, and ended when it has been idle for a while.
-- It ends with its tree, however that ends: its input ends then.
+- The helper starts at the first large job, and stops when it has been idle for a while.
+- The helper exits when its stdin closes, so it never outlives the tree.
 - One job at a time, and only from one worker. A job may `begin` ahead of its `run`: it gets no
   number for a table before that, so it leaves no file.
 """
@@ -42,12 +42,13 @@ if TYPE_CHECKING:
     from streambus_storage._options import Options
 
 IDLE_SECONDS = 10.0
-"""A helper that had nothing to do for so long is ended."""
+"""The helper is stopped after being idle for this long."""
 
 LEAST_ENTRIES = 8192
-"""Smaller jobs are not worth the way to another process: they take some ten milliseconds here.
+"""Minimum size of a helper job. Smaller jobs take only tens of milliseconds in-process.
 
-Entries, not bytes: what large values cost is system calls, which hold no interpreter lock.
+The unit is entries, not bytes, because large values mostly cost system calls, which release the
+interpreter lock.
 """
 
 _POLL_MS = 50
@@ -71,26 +72,26 @@ from streambus_storage._compaction.worker_process_main import main, take_over
 signal.setitimer(signal.ITIMER_REAL, 0)
 main(*take_over())
 """
-"""Importing takes a core for a tenth of a second: it is offered meanwhile, as in `GivesWay`."""
+"""The helper's start script. Imports take 0.1 s of CPU, so a timer yields the CPU during them."""
 
 logger = logging.getLogger("streambus_storage")
 
 
 def portable(options: Options) -> Options:
-    """Return the options that a job needs: doors and filters stay with the tree."""
+    """Return the options without the scheduler, RNG and filter, which stay in this process."""
     return replace(options, scheduler=None, randomness=Random(0), compaction_filter=None)  # noqa: S311 - not used
 
 
 def _absolute(import_path: list[str]) -> list[str]:
-    """Return where modules are looked for; the empty entry is the program's directory."""
+    """Make the import path absolute; an empty entry means the working directory."""
     try:
         return [os.path.abspath(entry) for entry in import_path]
-    except FileNotFoundError:  # it is gone, and nothing can be found there
+    except FileNotFoundError:  # the working directory was deleted
         return [entry for entry in import_path if os.path.isabs(entry)]
 
 
 class Helper:
-    """The helper process of one worker. Not thread-safe, but for `abandon`."""
+    """The helper process of one worker. Not thread-safe, except for `abandon`."""
 
     def __init__(self, store: Store, meanwhile: Callable[[], None] = lambda: None) -> None:
         """``meanwhile`` is called when the helper has been given a job."""
@@ -109,17 +110,17 @@ class Helper:
         self._import_path = _absolute(sys.path)  # the program may change its directory
 
     def takes(self, entries: int) -> bool:
-        """Report whether a job of so many entries should be given to `run`."""
+        """Report whether a job with this many entries should run in the helper."""
         return not self._unable and entries >= LEAST_ENTRIES
 
     def warm_up(self) -> None:
-        """Start the helper ahead of a job that it `takes`: importing takes a tenth of a second."""
-        with contextlib.suppress(OSError):  # the job will find out
+        """Start the helper before its first job, because its imports take 0.1 s."""
+        with contextlib.suppress(OSError):  # the job handles the failure
             self._start()
         self._used = self._store.scheduler.now()
 
     def begin(self, job: Job) -> None:
-        """Let the helper start on a job that it `takes`; it is dropped if another is run first."""
+        """Send a job to the helper early. The job is discarded if another is run first."""
         if job == self._begun:
             return
         if self._begun is not None:
@@ -143,7 +144,7 @@ class Helper:
             The tables, as `TableBuilder.finish` does; None: the helper could not do it.
 
         Raises:
-            OSError: The system refused, for instance because the disk is full.
+            OSError: A file operation failed, for instance because the disk is full.
             Cancelled: ``cancelled`` returned True. After a failure no file of the job is left.
         """
         paths: list[str] = []
@@ -210,10 +211,10 @@ class Helper:
         logger.info("no helper process, %s", reason)
 
     def _start(self) -> tuple[int, int]:
-        """Return the conversation with the running helper, starting it if need be.
+        """Return the request and response descriptors, starting the helper if necessary.
 
         Raises:
-            OSError: It does not start.
+            OSError: The process could not be started.
         """
         process = self._process
         if process is None:
@@ -232,7 +233,7 @@ class Helper:
         return process.stdin.fileno(), process.stdout.fileno()
 
     def rest(self) -> float | None:
-        """End the helper if it was idle for long; return when to ask again, None: never."""
+        """Stop the helper if it is idle. Return the seconds until the next check, or None."""
         if self._process is None:
             return None
         left = self._used + IDLE_SECONDS - self._store.scheduler.now()
@@ -242,7 +243,7 @@ class Helper:
         return None
 
     def stop(self) -> None:
-        """End the helper, if there is one. No job is being run."""
+        """Stop the helper process, if any. Must not be called during `run`."""
         if self._begun is not None:
             self._kill()
         process = self._process
@@ -270,7 +271,7 @@ class Helper:
             pipe.close()
 
     def abandon(self) -> None:  # pragma: no cover - in a forked child: not measured
-        """Forget the parent's helper in a forked child: it goes on, and is not ours to wait for."""
+        """Close the helper's pipes in a forked child, leaving the process to the parent."""
         process, self._process = self._process, None
         self._unable = True
         if process is not None:

@@ -1,8 +1,7 @@
-"""Writing: the log first, then the memtable, then visible; and what happens when one is full.
+"""The write path: WAL append, memtable insert, memtable rotation and write stalls.
 
-A write is atomic: its one record is in the log whole or not at all, and readers see all of it or
-nothing. The log's order is the order of the sequence numbers and of visibility, because all
-three are made under the write lock.
+A write is atomic: it is a single WAL record, and readers see all of it or none of it. WAL order,
+sequence number order and visibility order agree, because the write lock covers all three.
 """
 
 from __future__ import annotations
@@ -49,22 +48,22 @@ if TYPE_CHECKING:
     from streambus_storage._wal.writer import SegmentWriter
 
 PARTS_BYTES = 8192
-"""From this length on a value is written beside its header, instead of joined to it."""
+"""Values of at least this length use a vectored write, which avoids copying them."""
 
 FREEING_BYTES_MAX = 16_384
-"""A batch with range deletes and no more than this beside their bounds gives space back.
+"""A batch with range deletes and at most this many other bytes counts as freeing space.
 
-It may use the reserve.
+Such a batch may use the reserve.
 """
 
 BULK_OPERATIONS = 256
-"""Batches of so many operations fill a memtable sooner than a helper process starts."""
+"""Batches this large fill a memtable faster than a helper process can start."""
 
 FINISH_ATTEMPTS = 3
-"""An interrupted write is finished after so many more interruptions at most."""
+"""Maximum number of attempts to complete an interrupted write."""
 
 FREEING_FACTOR = 8
-"""On a full disk range deletes continue until the memtable has so many times its size."""
+"""On a full disk, range deletes are accepted until the memtable is this many times its limit."""
 
 
 class Writer:
@@ -79,17 +78,17 @@ class Writer:
         self._compactor = compactor
         options = store.options
         self._memtable_bytes = options.memtable_bytes
-        # The places of values are noted from this length on: the flush may leave them there.
+        # Record the WAL offsets of values at least this long, for use by the value log.
         self._placed_bytes = VALUE_BYTES_MAX + 1
         if options.raw_values_in_log:
             self._placed_bytes = options.raw_value_bytes
         self._parts_bytes = min(PARTS_BYTES, self._placed_bytes)
 
     def _admit(self) -> None:
-        """Look closer, the gate having closed since it was passed. Under the write lock.
+        """Recheck admission if `Store.gate` is set once the write lock is held.
 
         Raises:
-            ClosedError, ReadOnlyError, TreeFailedError: No write is possible.
+            ClosedError, ReadOnlyError, TreeFailedError: The tree does not accept writes.
         """
         store = self._store
         while store.held:  # an ingest began: wait outside of the lock
@@ -204,11 +203,11 @@ class Writer:
         values: list[bytes | None],
         ranges: list[RangeOperation],
     ) -> None:
-        """Finish a write that was interrupted, by a signal's handler that raised, say.
+        """Complete a write that was interrupted, for example by a signal handler.
 
-        Its record is in the log: the next one must not have the same sequence number. The steps
-        already done are repeated, which changes nothing. Until that has succeeded, the tree counts
-        as failed: one more signal may come at any place. Under the write lock.
+        The record is already in the WAL, so its sequence number must not be reused. Repeating the
+        completed steps is harmless. The tree counts as failed until this succeeds, because another
+        signal may arrive at any point. Requires the write lock.
         """
         store = self._store
         for _ in range(FINISH_ATTEMPTS):
@@ -222,7 +221,7 @@ class Writer:
             return
 
     def _append(self, segment: SegmentWriter, record: bytes, *, frees: bool) -> None:
-        """Append a batch; if it ``frees`` space, it may use the reserve. Under the write lock.
+        """Append a batch; if it ``frees`` space, it may use the reserve. Needs the write lock.
 
         Raises:
             DiskFullError, TreeFailedError: Nothing was written.
@@ -240,7 +239,7 @@ class Writer:
             raise self._append_failed(exc) from exc
 
     def _append_failed(self, exc: OSError) -> StorageError:
-        """Classify a failed append. Under the write lock; nothing was written.
+        """Classify a failed append. Needs the write lock; nothing was written.
 
         A full disk is survivable: the garbage behind the log's end is overwritten by the next
         record. After any other error, the state of the file's end is unknown.
@@ -258,15 +257,15 @@ class Writer:
     # -- rotation --------------------------------------------------------------------------
 
     def _rotate_if_full(self) -> None:
-        """Rotate; if the next segment is not ready the memtable grows on, up to twice its size."""
+        """Rotate if the next segment is ready; otherwise the memtable grows to twice its size."""
         store = self._store
         if store.prepared is None:
             self._housekeeper.wake()
             if store.prepared is None:
                 store.gate = store.gate or store.is_overfull()
                 return
-        # The write that led here is done: it must not fail now, because a segment cannot be made
-        # or because another thread closes the tree.
+        # The triggering write has succeeded, and must not fail now if a segment cannot be created
+        # or another thread closes the tree.
         with contextlib.suppress(ClosedError):
             self.rotate(force=False, create=False)
 
@@ -274,11 +273,11 @@ class Writer:
         """Freeze the memtable and continue in a new log segment.
 
         Args:
-            force: Even if it is not full (but not if it is empty).
-            create: Create the segment if none is prepared; else nothing is done then.
+            force: Rotate any non-empty memtable, even if it is not full.
+            create: If no segment is prepared, create one instead of skipping the rotation.
 
         Returns:
-            The newest frozen memtable that holds writes; None: there is none.
+            The newest frozen memtable that holds writes; None if there is none.
 
         Raises:
             StorageError: The next segment could not be created; everything is as before.
@@ -286,7 +285,7 @@ class Writer:
         """
         newest, fresh = self._freeze(force=force, create=create)
         if fresh:
-            # No state is held here: what runs now may remove the files of an older one.
+            # Hold no `TreeState` here, so that the woken workers can delete obsolete files.
             self._store.refresh_gate()
             self._housekeeper.wake()
             self._flusher.wake()
@@ -302,7 +301,7 @@ class Writer:
             if store.present().active.bytes < least or not (create or store.prepared):
                 frozen = store.present().frozen
                 return (frozen[0] if frozen else None), False
-            # No state is held while this takes its time: the files of an older one may go.
+            # Hold no `TreeState` during this slow call, so that obsolete files can be deleted.
             following = store.prepared or store.create_segment()
             with store.write_lock:
                 state = store.present()
@@ -311,7 +310,7 @@ class Writer:
                 user_bytes = active.user_bytes
                 fresh = store.new_memtable(following.number, store.last_sequence + 1)
                 rotated = TreeState(fresh, (active, *state.frozen), state.tables)
-                # No calls from here on: a signal's handler could raise in the middle of it.
+                # No calls from here on: a signal handler could raise in the middle of it.
                 store.counters.log_bytes += old.file.size
                 store.counters.user_bytes += user_bytes
                 store.rotations += 1
@@ -325,15 +324,15 @@ class Writer:
     # -- the gate --------------------------------------------------------------------------
 
     def _pass_gate(self, size: int, *, frees: bool = False) -> None:
-        """Look closer: closed, failed, full, or behind? Return when a write may continue.
+        """The slow path: reject, throttle or stall a write, and return when it may proceed.
 
         Args:
             size: The size of the write, in bytes.
-            frees: The write gives space back: it need not wait for flushes that need some.
+            frees: The write frees space, so it need not wait for flushes blocked by a full disk.
 
         Raises:
-            ClosedError, ReadOnlyError, TreeFailedError: No write is possible.
-            DiskFullError: There is no room.
+            ClosedError, ReadOnlyError, TreeFailedError: The tree does not accept writes.
+            DiskFullError: The disk is full.
             WriteStallError: Flush and compaction did not catch up in time.
         """
         store = self._store
@@ -351,7 +350,7 @@ class Writer:
             path = store.reserve.path
             raise DiskFullError(path, "append", OSError(errno.ENOSPC, "the reserve is spent"))
         if store.pressure is Pressure.SLOW and not store.dues.seconds(store.scheduler.now()):
-            # This write's turn: no further check.
+            # No delay is owed, so admit the write.
             store.dues.add(size, store.pace, store.scheduler.now())
             return
         if store.is_overfull() and (store.prepared is not None or self._lacks_room()):
@@ -374,7 +373,7 @@ class Writer:
             raise WriteStallError(0.0, "a bulk load is being put into its place")
 
     def _lacks_room(self) -> bool:
-        """Report whether the background has met a full disk, and has not gone on since."""
+        """Report whether background work is blocked by a full disk."""
         return isinstance(self._store.background_error, DiskFullError)
 
     def _may_grow(self, frees: bool) -> bool:
@@ -382,16 +381,16 @@ class Writer:
         return frees and self._store.present().active.bytes < FREEING_FACTOR * self._memtable_bytes
 
     def _check_room(self, frees: bool) -> None:
-        """Raise `DiskFullError` if a wait is in vain, because the background has no room."""
+        """Raise `DiskFullError` rather than wait for background work blocked by a full disk."""
         error = self._store.background_error
         if isinstance(error, DiskFullError) and not self._may_grow(frees):
             raise again(error)
 
     def _slow_down(self) -> None:
-        """Wait for this write's turn, where writers are held to a rate; not for more than that.
+        """Delay a throttled write as long as the rate limit requires.
 
         Raises:
-            WriteStallError: It is not its turn, and `stall_seconds_max` is 0.
+            WriteStallError: A delay is required, and `stall_seconds_max` is 0.
         """
         store = self._store
         begin = store.scheduler.now()

@@ -1,8 +1,8 @@
-"""Frees the memory of released memtables and tables in slices.
+"""Frees the memory of released memtables and tables incrementally.
 
-A dict of a hundred thousand entries, or the cached blocks of a table, are freed by one call that
-holds the interpreter for tens of milliseconds. So they are left here, and a worker takes them
-apart in slices.
+Freeing a dict of 100,000 entries, or a table's cached blocks, in one call holds the interpreter
+lock for tens of milliseconds. Such containers are queued here, and a worker empties them in small
+steps.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ ENTRIES_AT_ONCE = 32
 """Freeing a value of 64 KiB takes about 7 µs, and a small one 0.1 µs."""
 
 BLOCKS_AT_ONCE = 4
-"""Decoded blocks have a hundred entries, give or take."""
+"""A decoded block has about a hundred entries."""
 
 
 class Remains:
-    """A list of containers that nobody reads any more. Thread-safe: a deque's steps are atomic."""
+    """A queue of containers to free. Thread-safe, because deque operations are atomic."""
 
     __slots__ = ("_left",)
 
@@ -29,7 +29,7 @@ class Remains:
         self._left: deque[dict[bytes, Any] | list[Any]] = deque()
 
     def leave(self, container: dict[bytes, Any] | list[Any]) -> None:
-        """Leave a container whose owner dies: this is called from destructors."""
+        """Queue a container. Called from its owner's destructor."""
         if container:
             self._left.append(container)
 

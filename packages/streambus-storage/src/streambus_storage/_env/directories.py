@@ -1,4 +1,4 @@
-"""Directories that survive a loss of power."""
+"""Directories that survive power loss."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ if TYPE_CHECKING:
 
 
 def make_durable_directory(file_system: FileSystem, path: str) -> None:
-    """Create a directory and all that is missing above it, each name durable; or do nothing.
+    """Durably create a directory and its missing parents, unless the directory exists.
 
     Raises:
-        OSError: That failed; some of them may have been made.
+        OSError: Creation failed; some of the directories may exist.
     """
     missing: list[str] = []
     ancestor = os.path.abspath(path)
@@ -31,12 +31,12 @@ def make_durable_directory(file_system: FileSystem, path: str) -> None:
 
 
 def sync_names_above(file_system: FileSystem, path: str) -> None:
-    """Make the names of a directory, and of all above it, durable.
+    """Sync all ancestors of a directory, in case its creator was killed before doing so.
 
-    The process that made it may have been killed before that.
+    Ancestors without read permission are skipped, because they predate the tree.
 
     Raises:
-        OSError: That failed. Directories that may not be read are left out: they are older.
+        OSError: A sync failed.
     """
     directory = os.path.abspath(path)
     while (parent := os.path.dirname(directory)) != directory:
@@ -46,12 +46,12 @@ def sync_names_above(file_system: FileSystem, path: str) -> None:
 
 
 def as_path(path: str | os.PathLike[str]) -> str:
-    """Return the path of a directory as text, absolute: the program may change its directory.
+    """Return ``path`` as an absolute string, because the working directory may change.
 
     Raises:
-        InvalidTypeError: It is neither text nor a `os.PathLike` of text.
-        InvalidArgumentError: It is empty, or no name of a file can be like it.
-        StorageIOError: It is relative, and the program's directory is gone.
+        InvalidTypeError: The path is not a str or an `os.PathLike` of str.
+        InvalidArgumentError: The path is empty or contains a NUL character.
+        StorageIOError: The path is relative, and the working directory no longer exists.
     """
     text: object = path
     if isinstance(path, os.PathLike):

@@ -1,4 +1,4 @@
-"""fallocate(2): room on the disk for a file, beyond its length.
+"""Preallocates disk space beyond the end of a file with fallocate(2).
 
 `os.posix_fallocate` makes the file longer, so that recovery would have to tell written bytes from
 unwritten ones; the system call leaves the length alone.
@@ -23,7 +23,7 @@ _UNSUPPORTED = frozenset((errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL, errno.EN
 
 @functools.cache
 def _system_call() -> Callable[[int, int, int, int], int] | None:
-    """Find the function in the C library; None: it has none. ctypes is loaded when needed."""
+    """Look up fallocate in the C library, importing ctypes lazily; None if unavailable."""
     if sys.platform != "linux":  # pragma: no cover - elsewhere nothing is set aside
         return None
     import ctypes
@@ -46,10 +46,10 @@ def _system_call() -> Callable[[int, int, int, int], int] | None:
 
 
 def allocate(fd: int, path: str, length: int) -> None:
-    """Set room aside for the first ``length`` bytes; do nothing where that is not supported.
+    """Preallocate the first ``length`` bytes, if the platform supports it.
 
     Raises:
-        OSError: There is no room, or the disk fails.
+        OSError: The disk is full or failing.
     """
     call = _system_call()
     number = 0 if call is None else call(fd, _KEEP_SIZE, 0, length)

@@ -11,7 +11,7 @@ CURRENT = "CURRENT"
 TEMPORARY = ".tmp"
 RESERVE = "RESERVE"
 DAMAGED = ".damaged"
-"""The suffix that a repair adds to the names of damaged files."""
+"""The suffix that a repair adds to the names of corrupt files."""
 
 _SEGMENT = re.compile(r"(\d{6,})\.wal")
 _TABLE = re.compile(r"(\d{6,})\.sst")
@@ -43,7 +43,7 @@ class Listing(NamedTuple):
         temporary: Names of files that were being written.
         has_current: Whether there is a CURRENT.
         has_reserve: Whether there is a RESERVE.
-        foreign: Names that are none of ours.
+        foreign: Names of files that do not belong to a tree.
     """
 
     segments: list[int]

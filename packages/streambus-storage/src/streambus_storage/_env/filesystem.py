@@ -1,13 +1,12 @@
-"""The file-system door: everything that the engine does to a disk goes through `FileSystem`.
+"""`FileSystem`: the interface through which the engine accesses the disk.
 
-Rules of the door, for the real implementation here and for simulated ones alike:
+The contract for both real and simulated implementations:
 
 - Paths are `str`. Failures are `OSError` (or its subclasses) exactly as the system raises them;
   the engine turns them into its own errors at one place.
-- Appended data has reached the operating system when `append` returns: it survives the death of the
-  process, not the loss of power. `sync` makes the content and the length of one file survive that
-  too.
-- Names (create, rename, link, unlink) survive a loss of power only after `sync_directory` of
+- Appended data has reached the operating system when `append` returns: it survives a process crash,
+  but not power loss. `sync` makes the content and the length of one file survive that too.
+- Names (create, rename, link, unlink) survive power loss only after `sync_directory` of
   the directory that holds them.
 - A failed `append` leaves `size` where it was; bytes beyond `size` may then be garbage, and
   the next append overwrites them.
@@ -40,11 +39,11 @@ _PARTS_MAX = 512
 """Buffers per pwritev; IOV_MAX is 1024 on Linux, 16 is the least that POSIX promises."""
 
 _PREFETCH_BYTES = 128 * 1024
-"""The least that Linux reads ahead by default; of a longer piece it may leave out the rest."""
+"""Linux's minimum default readahead; larger requests may be truncated."""
 
 
 class AppendFile(Protocol):
-    """A file that grows at its end."""
+    """An append-only file."""
 
     path: str
     size: int
@@ -57,49 +56,49 @@ class AppendFile(Protocol):
         """Write all ``parts``, one after the other, as if they were one buffer."""
 
     def reserve(self, length: int) -> None:
-        """Set room aside on the disk, so that appending up to ``length`` bytes needs none.
+        """Preallocate disk space so that the file can grow to ``length`` bytes.
 
-        Neither content nor length of the file change. A length up to `size` gives back the unused
-        reserved space. Where the system has no such thing, nothing happens.
+        The file's content and length do not change. A length of at most `size` releases the unused
+        space. Does nothing if the platform lacks preallocation.
         """
 
     def sync(self) -> None:
         """Make everything appended so far durable. A failure is final for the file."""
 
     def close(self) -> None:
-        """Give the handle back. Does not sync. Closing twice does nothing."""
+        """Close the file. Does not sync. Closing twice does nothing."""
 
 
 class ReadFile(Protocol):
-    """A file that is read at given places."""
+    """A file opened for positional reads."""
 
     path: str
 
     def read(self, offset: int, length: int) -> bytes:
-        """Return ``length`` bytes from ``offset``; fewer only where the file ends."""
+        """Return ``length`` bytes from ``offset``; fewer only at the end of the file."""
 
     def size(self) -> int:
-        """Return the present length in bytes."""
+        """Return the current length in bytes."""
 
     def prefetch(self) -> None:
-        """Say that all of it will be read soon. A hint: what it does is up to the system."""
+        """Hint to the operating system that the whole file will be read soon."""
 
     def close(self) -> None:
-        """Give the handle back. Closing twice does nothing."""
+        """Close the file. Closing twice does nothing."""
 
 
 class FileLock(Protocol):
-    """A held lock; it ends with `release` or with the process, whichever comes first."""
+    """A file lock, held until `release` is called or the process exits."""
 
     def release(self) -> None:
-        """Give the lock back. Releasing twice does nothing."""
+        """Release the lock. Releasing twice does nothing."""
 
     def abandon(self) -> None:
         """Drop the handle in a forked child without releasing the parent's lock."""
 
 
 class FileSystem(Protocol):
-    """The operations on names; see the module's rules."""
+    """File and directory operations; see the module docstring for the contract."""
 
     def create(self, path: str) -> AppendFile:
         """Create an empty file; `FileExistsError` if the name is taken."""
@@ -111,10 +110,10 @@ class FileSystem(Protocol):
         """Open an existing file for reading."""
 
     def rename(self, source: str, target: str) -> None:
-        """Give a file another name, atomically replacing a file of that name."""
+        """Rename a file, atomically replacing any existing target."""
 
     def link(self, source: str, target: str) -> None:
-        """Give a file a second name; `FileExistsError` if it is taken."""
+        """Create a hard link; raise `FileExistsError` if the target exists."""
 
     def unlink(self, path: str) -> None:
         """Remove a name; open handles stay readable."""
@@ -145,7 +144,7 @@ _ORPHANED_LOCK_SECONDS = 5.0
 
 
 def _is_running(holder: bytes) -> bool:
-    """Report whether the process that a lock's file names is there; also if it names none."""
+    """Report whether the PID in a lock file is running; True if the file has no valid PID."""
     try:
         os.kill(int(holder), 0)
     except ProcessLookupError:
@@ -191,14 +190,14 @@ class RealAppendFile:
         self.size = end
 
     def _write_rest(self, rest: memoryview, offset: int) -> int:
-        """Finish a short write: it ends complete, or with the error that made it short."""
+        """Complete a short write, or raise the error that caused it."""
         done = 0
         while done < len(rest):
             done += os.pwrite(self._fd, rest[done:], offset + done)
         return done
 
     def is_unlinked(self) -> bool:
-        """Whether the open file has lost its last name."""
+        """Whether the open file has been deleted."""
         try:
             return os.fstat(self._fd).st_nlink == 0
         except OSError:
@@ -221,7 +220,7 @@ class RealAppendFile:
         if fd >= 0:
             os.close(fd)
 
-    __del__ = close  # a signal's handler may raise before anybody holds the file
+    __del__ = close  # a signal handler may raise before the caller stores the file
 
 
 class RealReadFile:
@@ -261,16 +260,16 @@ class RealReadFile:
             os.close(fd)
 
     def __del__(self) -> None:
-        """A reader that is dropped gives its descriptor back (tables live by reference)."""
+        """Close the descriptor on garbage collection, because tables are reference-counted."""
         self.close()
 
 
 class RealFileLock:
-    """A lock by flock(2): it belongs to the open file, so a killed process leaves none behind.
+    """A lock based on flock(2), which the kernel releases when the process dies.
 
-    But for a moment: a process that was being started when its parent was killed has the parent's
-    files until it runs its own program. So the file names who has the lock, and if that process
-    is gone, the lock is waited for.
+    A child that is being spawned when its parent is killed keeps the parent's descriptors until
+    exec. The lock file therefore stores the holder's PID. If that process is dead, the next opener
+    waits for the lock instead of failing.
     """
 
     __slots__ = ("_fd",)
@@ -284,7 +283,7 @@ class RealFileLock:
                 if _is_running(os.pread(self._fd, 20, 0)) or time.monotonic() > deadline:
                     raise BlockingIOError(errno.EAGAIN, os.strerror(errno.EAGAIN), path)
                 time.sleep(0.01)
-            with contextlib.suppress(OSError):  # on a full disk nobody needs to know
+            with contextlib.suppress(OSError):  # the PID is optional; the disk may be full
                 os.ftruncate(self._fd, 0)
                 os.pwrite(self._fd, b"%d" % os.getpid(), 0)
         except BaseException:
@@ -302,7 +301,7 @@ class RealFileLock:
         """See `FileLock.release`."""
         if self._fd >= 0:
             with contextlib.suppress(OSError):
-                os.ftruncate(self._fd, 0)  # nobody has it any more
+                os.ftruncate(self._fd, 0)  # clear the PID
             # Unlock before closing: a forked child may hold a duplicate of the descriptor.
             fcntl.flock(self._fd, fcntl.LOCK_UN)
             self.abandon()
@@ -313,7 +312,7 @@ class RealFileLock:
         if fd >= 0:
             os.close(fd)
 
-    __del__ = abandon  # a signal's handler may raise before anybody holds the lock
+    __del__ = abandon  # a signal handler may raise before the caller stores the lock
 
 
 def is_flocked(path: str) -> bool:

@@ -1,12 +1,12 @@
 """Clean-up of unclosed trees: at garbage collection, at exit, and in a forked child.
 
-- A tree that is dropped is closed by a thread of its own: the garbage collector may run within any
-  lock. Opening its directory again waits for that.
+- An unreferenced tree is closed in a separate thread, because the garbage collector may run while
+  any lock is held. Reopening the directory waits for that close.
 - At the end of the program all trees are closed while their threads still run. A tree that is
   closed later, by a destructor or a generator's ``finally``, would wait for frozen threads.
-- A forked child must not write to its parent's files, nor end its parent's lock. Its copy of every
-  tree that is open for writing is closed. That writes nothing and takes no lock, because another
-  thread of the parent may have held the lock at the fork.
+- A forked child must not write to its parent's files, or release its parent's lock. Its copy of
+  every tree that is open for writing is closed. That writes nothing and takes no lock, because
+  another thread of the parent may have held the lock at the fork.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ logger = logging.getLogger("streambus_storage")
 
 
 class Life(Protocol):
-    """The running parts of a tree, as seen from here.
+    """The part of `Engine` that the finalizers use.
 
     Attributes:
         directory: The tree's directory.
-        has_threads: Its workers are threads; False: a simulated scheduler runs them.
-        ended: Set when everything is closed, and the lock is given back.
+        has_threads: True if workers are threads, False if a simulated scheduler runs them.
+        ended: Set when everything is closed, and the lock is released.
     """
 
     directory: str
@@ -71,7 +71,7 @@ def _living() -> list[Life]:
 
 
 def drop(life: Life) -> None:
-    """Close a tree that nobody holds any more. Called by the garbage collector: takes no lock."""
+    """Close an unreferenced tree. Called by the garbage collector, so it takes no lock."""
     if life.ended.is_set():
         return
     _dropped.add(life)
@@ -81,7 +81,7 @@ def drop(life: Life) -> None:
 
 
 def await_dropped(directory: str) -> None:
-    """Return when no dropped tree is being closed in this directory."""
+    """Wait until no dropped tree is being closed in this directory."""
     for life in list(_dropped):
         if life.directory == directory:
             _close(life)
@@ -91,8 +91,8 @@ def await_dropped(directory: str) -> None:
 def collect_dropped(directory: str) -> bool:
     """Look for a dropped tree in reference cycles; return whether there may be one.
 
-    A tree that a program has forgotten within such a cycle, a traceback for instance, is dropped
-    only when the garbage collector runs.
+    A tree held only by a cycle, such as a traceback, is not finalized until the garbage collector
+    runs.
     """
     if not any(life.has_threads and life.directory == directory for life in _living()):
         return False
@@ -103,7 +103,7 @@ def collect_dropped(directory: str) -> bool:
 def _close(life: Life) -> None:
     try:
         life.close()
-    except Exception as exc:  # noqa: BLE001 - there is nobody to tell, and other trees to close
+    except Exception as exc:  # noqa: BLE001 - no caller to notify; close the other trees
         logger.warning("%s: closing failed: %s", life.directory, exc)
 
 

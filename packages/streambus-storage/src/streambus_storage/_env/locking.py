@@ -16,11 +16,11 @@ if TYPE_CHECKING:
 
 
 def lock_directory(file_system: FileSystem, directory: str) -> FileLock:
-    """Lock a directory for writing; a tree that was dropped in it is waited for.
+    """Lock a directory for writing, first waiting for any garbage-collected tree there to close.
 
     Raises:
-        LockedError: It is locked already.
-        StorageIOError, DiskFullError: The system refused.
+        LockedError: The directory is already locked.
+        StorageIOError, DiskFullError: A file operation failed.
     """
     path = os.path.join(directory, LOCK)
     try:
@@ -34,14 +34,14 @@ def lock_directory(file_system: FileSystem, directory: str) -> FileLock:
 def is_locked(directory: str | os.PathLike[str], file_system: FileSystem | None = None) -> bool:
     """Report whether a tree is open for writing, without changing a file.
 
-    The check holds the lock for a moment, in which a writer cannot open the tree.
+    The check briefly takes the lock, during which a writer cannot open the tree.
 
     Args:
         directory: The tree's directory; it need not exist.
-        file_system: Where it lies; None for the real one.
+        file_system: The file system, or None for `RealFileSystem`.
 
     Raises:
-        StorageIOError: The system refused.
+        StorageIOError: A file operation failed.
     """
     files, path = file_system or RealFileSystem(), os.path.join(directory, LOCK)
     check_platform(files)

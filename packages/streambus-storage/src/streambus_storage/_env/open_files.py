@@ -13,7 +13,7 @@ from typing import Any, Protocol
 
 
 class Opened(Protocol):
-    """A table, as seen from here."""
+    """A table or value log segment whose file handle can be evicted."""
 
     def let_go(self) -> None:
         """Drop the handle; open it again when it is needed."""
@@ -31,7 +31,7 @@ class OpenFiles:
         self._queue: deque[weakref.ref[Any]] = deque()
 
     def add(self, table: Opened) -> None:
-        """Note that ``table`` was opened, and let the oldest go if there are too many."""
+        """Note that ``table`` was opened, and evict the oldest handle if there are too many."""
         with self._lock:
             self._queue.append(weakref.ref(table))
             if len(self._queue) <= self._files_max:

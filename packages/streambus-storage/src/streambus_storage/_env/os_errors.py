@@ -1,4 +1,4 @@
-"""The one place where errors of the operating system become errors of this package."""
+"""Translates `OSError` into this package's exceptions."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ def translated(path: str, operation: str, cause: OSError) -> StorageError:
 
 
 def frameless(error: SomeError) -> SomeError:
-    """Take the frames out of an error that is kept, and of its causes; return it.
+    """Clear the tracebacks of a stored error and its causes, and return the error.
 
-    The frames of a merge that failed hold its tables, whose files could not go as long.
+    The frames of a failed merge refer to its tables, which would prevent their deletion.
     """
     each: BaseException | None = error
     while each is not None:
@@ -35,7 +35,7 @@ def frameless(error: SomeError) -> SomeError:
 
 
 def again(error: SomeError) -> SomeError:
-    """Return a copy of an error that is kept, to be raised.
+    """Return a copy of a stored error, for raising.
 
     Raising the same exception object repeatedly would pile up the frames of every caller.
     """

@@ -1,8 +1,8 @@
 """Pacing of background work: short slices, a limit on bytes per second, and a way to stop it.
 
 Python threads share one interpreter lock, and a thread that wants it waits for up to the switch
-interval (5 ms). Background work therefore gives it up by itself. After every slice it sleeps for a
-moment, long enough that a waiting thread wakes up and gets it.
+interval (5 ms). Background work therefore releases the lock voluntarily: after each time slice it
+sleeps just long enough for a waiting thread to acquire the lock.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ class Pacer:
     """Counts time and bytes of one piece of background work.
 
     Attributes:
-        cancelled: Tells that the work is not wanted any more.
+        cancelled: Returns True if the work was cancelled.
     """
 
     def __init__(
@@ -40,11 +40,11 @@ class Pacer:
         """Begin a slice.
 
         Args:
-            scheduler: Tells the time, and sleeps.
+            scheduler: Provides the clock and sleeping.
             slice_seconds: How long to work between two sleeps.
-            bytes_per_second: Limit; None: none.
-            cancelled: Tells that the work is not wanted any more.
-            urgent: Tells that writers wait for it: then it does not sleep for their sake.
+            bytes_per_second: The rate limit, or None for no limit.
+            cancelled: Returns True if the work was cancelled.
+            urgent: Returns True if writers are stalled, in which case the pacer does not sleep.
         """
         self._scheduler = scheduler
         self._slice_seconds = slice_seconds
@@ -58,7 +58,7 @@ class Pacer:
         """Account for ``done_bytes`` and let others run if the slice is over.
 
         Raises:
-            Cancelled: The work is not wanted any more.
+            Cancelled: The work was cancelled.
         """
         if self.cancelled():
             raise Cancelled

@@ -1,10 +1,10 @@
-"""The background door: which thread runs sync, flush and compaction, when, and by which clock.
+"""`Scheduler`: the threads and clock used for sync, flush and compaction.
 
 The engine hands a `Scheduler` named workers, each one function ``step() -> bool`` that does a
-piece of work and tells whether there is more. In reality each worker is a thread; a simulated
+piece of work and tells whether there is more. In production each worker is a thread; a simulated
 scheduler runs the steps inline and in an order of its own choosing.
 
-Duties on both sides:
+The contract:
 
 - The engine calls `Worker.wake`, `Scheduler.wait` and `Scheduler.pause` **without holding any
   of its locks**, so that an inline scheduler may run a step before the call returns. A wake
@@ -13,8 +13,8 @@ Duties on both sides:
   of one worker's step never overlap.
 - A condition given to `wait` is read without a lock and must have no side effect; the thread that
   makes it true calls `notify` afterwards.
-- A step handles the errors that it knows of. A step that raises all the same is logged and tried
-  again later: work that nobody does any more would stall every writer for good.
+- A step handles the errors that it expects. Any other exception is logged and the step is retried,
+  because a dead worker would stall all writers permanently.
 """
 
 from __future__ import annotations
@@ -38,14 +38,14 @@ class Worker(Protocol):
     """A background activity, created by `Scheduler.worker`."""
 
     def wake(self, delay_seconds: float = 0.0) -> None:
-        """Ask that `step` runs, not before ``delay_seconds`` have passed. Cheap when awake."""
+        """Schedule `step` to run after at least ``delay_seconds``. Cheap if already scheduled."""
 
     def stop(self) -> None:
-        """Return when no step runs and none will run any more (or if called from the step)."""
+        """Stop the worker and wait for a running step, unless called from that step."""
 
 
 class Scheduler(Protocol):
-    """Makes workers, waits, and tells the time."""
+    """Creates background workers, and provides waiting and a clock."""
 
     def worker(self, name: str, step: Step) -> Worker:
         """Register an activity. It sleeps until its first `Worker.wake`."""
@@ -69,9 +69,9 @@ class Scheduler(Protocol):
 class ThreadWorker:
     """`Worker` as one daemon thread, started by the first wake.
 
-    Where no thread can be started (the system's limit is reached, or the interpreter ends), the
+    If no thread can be started (the system's limit is reached, or the interpreter ends), the
     steps run in the thread that wakes it. The state is guarded by ``_lock``. The thread sleeps on
-    ``_bell``, a plain lock. A condition variable is slower, and can lose a wake-up if a signal's
+    ``_bell``, a plain lock. A condition variable is slower, and can lose a wake-up if a signal
     handler raises inside it.
     """
 
@@ -93,20 +93,20 @@ class ThreadWorker:
                 return
             if self._thread is not None:
                 self._ring()
-                self._due = due  # at last: if a signal's handler raised before, who wakes it next
-                return  # would find it due, and leave it asleep for ever
+                self._due = due  # set last: if a signal handler raised before the ring, later wakes
+                return  # would see the worker as due and never ring
             self._due = due
             if self._inline or self._start():
                 return
             self._inline = True
         try:
             self._run_inline()
-        except BaseException:  # a signal's handler raised
+        except BaseException:  # a signal handler raised
             self._inline = False
             raise
 
     def _ring(self) -> None:
-        """End the thread's sleep, or its next one. Under the lock."""
+        """Interrupt the thread's current or next sleep. Requires the lock."""
         if self._bell.locked():
             self._bell.release()
 
@@ -118,7 +118,7 @@ class ThreadWorker:
         except RuntimeError:
             self._thread = None
             return False
-        except BaseException:  # a signal's handler raised: if it runs all the same, it ends itself
+        except BaseException:  # a signal handler raised; if the thread started, it exits
             self._thread = self._due = None
             raise
         return True
@@ -127,7 +127,7 @@ class ThreadWorker:
         while True:
             with self._lock:
                 due, self._due = self._due, None
-                if self._stopped or due is None or due > 0.0:  # nobody would come for a later one
+                if self._stopped or due is None or due > 0.0:  # delayed wakes cannot run inline
                     self._inline = False
                     return
             self._work()
@@ -168,7 +168,7 @@ class ThreadWorker:
 
 
 class ThreadScheduler:
-    """`Scheduler` in reality: threads, and the system's monotonic clock."""
+    """The default `Scheduler`, based on threads and the monotonic clock."""
 
     def __init__(self) -> None:
         self._waiting: list[threading.Lock] = []  # each is taken until the next `notify`
@@ -186,7 +186,7 @@ class ThreadScheduler:
         time.sleep(seconds)
 
     def wait(self, condition: Callable[[], bool], timeout_seconds: float | None = None) -> bool:
-        """See `Scheduler.wait`. Without a common lock: a signal's handler may raise anywhere."""
+        """See `Scheduler.wait`. Without a common lock: a signal handler may raise anywhere."""
         deadline = None if timeout_seconds is None else time.monotonic() + timeout_seconds
         bell = threading.Lock()
         bell.acquire()
@@ -204,5 +204,5 @@ class ThreadScheduler:
     def notify(self) -> None:
         """See `Scheduler.notify`."""
         for bell in tuple(self._waiting):
-            with contextlib.suppress(RuntimeError):  # it was rung already
+            with contextlib.suppress(RuntimeError):  # already released
                 bell.release()

@@ -1,4 +1,4 @@
-"""Files that go to the disk while they are written, so that their sync has little left to do.
+"""Starts writeback while a file is being written, so that its final sync is fast.
 
 sync_file_range(2) only starts the writing. It promises nothing, and a failed write is still
 reported by the file's sync. RocksDB's ``bytes_per_sync`` does the same. The sync of a table of
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from streambus_storage._env.filesystem import AppendFile, Buffer
 
 STEP_BYTES = 1 << 20
-"""Only whole steps are started: an append to a page that is being written may have to wait."""
+"""Writeback covers only complete steps, because appending to a page under writeback may block."""
 
 _START_WRITING = 2
 """SYNC_FILE_RANGE_WRITE of fcntl.h."""
@@ -27,7 +27,7 @@ _START_WRITING = 2
 
 @functools.cache
 def _system_call() -> Callable[[int, int, int, int], int] | None:
-    """Find the function in the C library; None: it has none. ctypes is loaded when needed."""
+    """Look up sync_file_range in the C library, importing ctypes lazily; None if unavailable."""
     try:
         import ctypes
 

@@ -1,8 +1,8 @@
-"""Checkpoints: an independent copy of a tree that costs hard links, not bytes.
+"""Checkpoints: independent copies of a tree, made with hard links.
 
 The memtables are flushed first, so that a checkpoint is tables and a manifest only. It is built
-under a temporary name and renamed when everything in it is durable: a directory of the final
-name is whole.
+under a temporary name and renamed when everything in it is durable, so a directory with the final
+name is always complete.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ if TYPE_CHECKING:
     from streambus_storage._env.filesystem import FileSystem
 
 COPY_BYTES = 1 << 20
-"""Piece in which a file is copied where it cannot be linked."""
+"""Chunk size for copying a file that cannot be hard-linked."""
 
 
 class Flushable(Protocol):
-    """The tree, as seen from here."""
+    """The part of `LSMTree` that a checkpoint uses."""
 
     def flush(self) -> None:
         """Write all memtables to tables."""
@@ -47,7 +47,7 @@ def write_checkpoint(tree: Flushable, store: Store, directory: str) -> None:
     if fs.exists(directory):
         raise InvalidArgumentError(f"{directory}: exists already")
     tree.flush()
-    tables = store.present().tables  # holding it keeps the files of its tables
+    tables = store.present().tables  # this reference pins the table files
     temporary = directory + TEMPORARY
     parent = os.path.dirname(os.path.abspath(directory))
     with translate(directory, "checkpoint"):
@@ -86,7 +86,7 @@ def _is_unfinished_checkpoint(names: list[str]) -> bool:
 
 
 def _link_or_copy(fs: FileSystem, source: str, target: str) -> None:
-    """Give a table a second name; copy it where that is another file system."""
+    """Hard-link a file, or copy it if linking is not possible."""
     try:
         fs.link(source, target)
     except OSError as exc:

@@ -1,4 +1,4 @@
-"""`destroy`: removes a tree, and nothing else."""
+"""`destroy`: deletes a tree's files, leaving unrelated files in place."""
 
 from __future__ import annotations
 
@@ -32,10 +32,10 @@ if TYPE_CHECKING:
 
 
 def destroy(path: str | os.PathLike[str], options: Options | None = None) -> None:
-    """Remove the tree in a directory, damaged or not, and the directory if nothing else is in it.
+    """Delete a tree, even a corrupt one, and its directory if no other files remain.
 
-    If it is interrupted, the directory opens as an empty tree, or, on a full disk, not at all: call
-    it again.
+    If interrupted, call this function again. Until then the directory opens as an empty tree or, if
+    the disk was full, fails to open.
 
     Args:
         path: The directory.
@@ -44,8 +44,8 @@ def destroy(path: str | os.PathLike[str], options: Options | None = None) -> Non
     Raises:
         InvalidTypeError, InvalidArgumentError: The path is not valid.
         NotATreeError: There is no tree. Nothing was removed.
-        LockedError: It is open for writing.
-        StorageIOError, DiskFullError: The system refused.
+        LockedError: The tree is open for writing.
+        StorageIOError, DiskFullError: A file operation failed.
     """
     directory = as_path(path)
     fs = (options or Options()).file_system
@@ -72,7 +72,7 @@ def destroy(path: str | os.PathLike[str], options: Options | None = None) -> Non
             fs.sync_directory(directory)
             for name in (CURRENT, CURRENT + TEMPORARY):
                 _remove(fs, os.path.join(directory, name))
-            fs.sync_directory(directory)  # CURRENT must not outlive what it names
+            fs.sync_directory(directory)  # CURRENT must be deleted before its manifest
             _remove(fs, manifest_path(directory, number))
             if fs.list_directory(directory) == [LOCK]:
                 fs.unlink(os.path.join(directory, LOCK))
@@ -90,7 +90,7 @@ def _remove(fs: FileSystem, path: str) -> None:
 
 
 def _contents(directory: str, listing: Listing) -> list[str]:
-    """Return the paths of a tree's files, but for CURRENT, its manifest and LOCK."""
+    """Return the paths of a tree's files, except for CURRENT, its manifest and LOCK."""
     return [
         *(table_path(directory, number) for number in listing.tables),
         *(segment_path(directory, number) for number in listing.segments),

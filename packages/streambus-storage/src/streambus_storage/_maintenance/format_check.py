@@ -69,7 +69,7 @@ def check_formats(file_system: FileSystem, directory: str, listing: Listing) -> 
 
 
 def _unknown_version(data: bytes, kind: _Format) -> int | None:
-    """Return the version in a header or footer; None if it is known, or the bytes are damaged."""
+    """Return the version in a header or footer; None if it is known, or the bytes are corrupt."""
     if kind.is_footer:
         checksum, fields = data[:_CHECKSUM_BYTES], bytearray(data[_CHECKSUM_BYTES:])
         has_magic, at = data.endswith(kind.magic), len(fields) - len(kind.magic) - _VERSION.size

@@ -1,8 +1,8 @@
 """Ingesting: a bulk load that goes straight into tables, without log and memtable.
 
 The tables are built first, while writes continue. Then, with writers held off, the memtables are
-flushed (earlier writes must lie below the load). The tables get their numbers, and one edit of the
-manifest makes them all visible and durable.
+flushed (earlier writes must be ordered before the load). The tables get their numbers, and one edit
+of the manifest makes them all visible and durable.
 """
 
 from __future__ import annotations
@@ -41,10 +41,10 @@ if TYPE_CHECKING:
 def _slices(
     items: Iterable[tuple[Buffer, Buffer]],
 ) -> Iterator[tuple[list[bytes], list[bytes | None]]]:
-    """Check the items and gather them.
+    """Validate the items and group them into slices.
 
     Raises:
-        InvalidTypeError: An item is no pair, or key or value are not bytes-like.
+        InvalidTypeError: An item is not a pair, or a key or value is not bytes-like.
         InvalidArgumentError: A key is not greater than the one before.
     """
     keys: list[bytes] = []
@@ -108,10 +108,9 @@ def _install(
     built: list[TableMeta],
     paths: dict[int, str],
 ) -> int:
-    """Make the tables visible, above everything that was written before.
+    """Install the tables as the newest data.
 
-    Writers are held off by a closed door (`Store.hold_writers`), not by the write lock: the
-    flush needs that.
+    Writers are blocked with `Store.hold_writers`, because the flush needs the write lock.
     """
     fs = store.file_system
     final: list[str] = []

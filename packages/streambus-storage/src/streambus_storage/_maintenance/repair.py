@@ -1,14 +1,14 @@
-"""`repair`: makes a damaged tree open again, and reports the losses.
+"""`repair`: salvages a corrupt tree so that it opens again, and reports lost data.
 
 Rules:
 
-- Nothing that can be read is left out, and nothing is guessed without saying so.
+- All readable data is kept, and every guess is reported.
 - All new files are written first; then one new manifest replaces the old one. A repair that is
   interrupted leaves the tree as it was, or repaired.
-- Damaged files stay, under a name that ends in ``.damaged``. A missing file leaves an empty one of
+- Corrupt files stay, under a name that ends in ``.damaged``. A missing file leaves an empty one of
   such a name: the tree's owner recognises a repair by these names.
-- A file that the system refuses to open, for lack of rights for example, is not damaged. It ends
-  the repair. So does a file of an unknown format version. Neither changes the directory.
+- A file that the system refuses to open, for example for lack of permission, is not corrupt. It
+  aborts the repair. So does a file of an unknown format version. Neither changes the directory.
 """
 
 from __future__ import annotations
@@ -64,15 +64,15 @@ _DAMAGE_ERRNOS = frozenset(
 
 
 class Loss(NamedTuple):
-    """Something that could not be read.
+    """Data that a repair could not read.
 
     Attributes:
         path: The file.
-        offset: In bytes.
+        offset: The byte offset in the file.
         lower: A lower bound of the lost keys; None if unknown.
-        upper: No key of it is greater; None: unknown.
-        entries: Number of lost entries, deletes included; None: unknown.
-        reason: A description of the damage.
+        upper: An upper bound of the lost keys; None if unknown.
+        entries: Number of lost entries, deletes included; None if unknown.
+        reason: A description of the corruption.
     """
 
     path: str
@@ -87,17 +87,16 @@ class Loss(NamedTuple):
 class RepairReport:
     """The result of a repair. Truthy if nothing is lost.
 
-    Where entries are lost, older versions of the same keys may have reappeared, also of keys that
-    had been deleted.
+    If entries are lost, older versions of their keys may reappear, including deleted keys.
 
     Attributes:
-        tables: Tables that are sound.
-        rewritten: Tables of which only a part could be read.
-        log_entries: Writes that were taken over from the log.
+        tables: Number of intact tables.
+        rewritten: Number of partly readable tables that were rewritten.
+        log_entries: Number of writes recovered from the WAL.
         guessed: The manifest could not be read. The age of tables was guessed by their numbers, and
             deletes of ranges are lost. Check the data.
-        lost: The places that could not be read.
-        damaged: Names of the damaged files, which are kept for you to look at or remove.
+        lost: The data that could not be read.
+        damaged: Names of the corrupt files, which are kept for inspection.
     """
 
     tables: int = 0
@@ -112,7 +111,7 @@ class RepairReport:
 
 
 def repair(path: str | os.PathLike[str], options: Options | None = None) -> RepairReport:
-    """Make a damaged tree open again with all that can be read. A sound one stays as it is.
+    """Salvage all readable data so that a corrupt tree opens again. Intact data is unchanged.
 
     Restore a checkpoint instead, if there is a recent one. Cost: reads every byte of the tree.
 
@@ -122,10 +121,10 @@ def repair(path: str | os.PathLike[str], options: Options | None = None) -> Repa
 
     Raises:
         InvalidTypeError, InvalidArgumentError: The path is not valid.
-        NotATreeError: The directory has no file of a tree.
-        LockedError: It is open for writing.
-        FormatVersionError: A file is of an unknown format. Nothing was changed.
-        StorageIOError, DiskFullError: The system refused. The tree is as it was, or repaired.
+        NotATreeError: The directory contains no tree files.
+        LockedError: The tree is open for writing.
+        FormatVersionError: A file has an unknown format version. Nothing was changed.
+        StorageIOError, DiskFullError: A file operation failed. The tree is as it was, or repaired.
     """
     directory = as_path(path)
     options = options or Options()
@@ -261,9 +260,9 @@ class _Repair:
     # -- tables ------------------------------------------------------------------------------
 
     def _sound_version(self, version: Version) -> Version:
-        """Return the version with what can be read of its damaged tables."""
+        """Return the version with each corrupt table replaced by its readable entries."""
         edit = VersionEdit()
-        renumber = False  # a table of level 0 is younger than those of lesser numbers
+        renumber = False  # in level 0, a higher file number must mean a newer table
         for level, meta in sorted(version.tables(), key=lambda row: (row[0], row[1].number)):
             try:
                 verify_table(self._table(meta), VerifyReport())
@@ -280,7 +279,7 @@ class _Repair:
         return version.apply(edit)
 
     def _salvage(self, meta: TableMeta) -> list[TableMeta]:
-        """Write what can be read of a table into new ones."""
+        """Copy a table's readable entries into new tables."""
         path = table_path(self._directory, meta.number)
         self._keep(path)
         table = self._table(meta)
@@ -327,7 +326,7 @@ class _Repair:
         return keys, values
 
     def _renumbered(self, meta: TableMeta) -> TableMeta:
-        """Give a sound table a new number, by a hard link."""
+        """Give an intact table a new number, by a hard link."""
         number, path = self._new_path()
         self._fs.link(table_path(self._directory, meta.number), path)
         return replace(meta, number=number)
@@ -365,7 +364,7 @@ class _Repair:
         return version.apply(VersionEdit(added=added, deleted=deleted, sequence=log.last))
 
     def _switch(self, version: Version, state: ManifestState) -> None:
-        """Make the new manifest the valid one, and remove what it does not name."""
+        """Switch to the new manifest and delete unreferenced files."""
         listing = self._listing
         fresh = ManifestState(
             version=version,
@@ -379,11 +378,11 @@ class _Repair:
         remove_orphans(self._fs, self._directory, listing, fresh, manifest.number, RecoveryReport())
 
     def _keep(self, path: str) -> None:
-        """Note a damaged file. It is set aside only after every file has been read."""
+        """Note a corrupt file. It is set aside only after every file has been read."""
         self._damaged[path] = None
 
     def _set_aside(self, path: str) -> None:
-        """Give a damaged file a name under which it stays; else make an empty file of that name."""
+        """Hard-link a corrupt file under its ``.damaged`` name, or create an empty marker file."""
         name = path + DAMAGED
         try:
             self._fs.link(path, name)
@@ -407,7 +406,7 @@ class _Repair:
 
 
 def _raise_unless_damage(error: CorruptionError | StorageIOError) -> None:
-    """Raise an error that says nothing about the file's content: a repair would drop sound data."""
+    """Re-raise an error that does not indicate corruption, so that intact data is not dropped."""
     if isinstance(error, StorageIOError) and error.errno not in _DAMAGE_ERRNOS:
         raise error
 

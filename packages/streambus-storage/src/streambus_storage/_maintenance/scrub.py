@@ -1,11 +1,11 @@
 """Scrubbing: tables are read from the disk and checked, a block at a time.
 
-Unlike `_verify`, which reads all at once, this is for a tree that serves: its caller decides when
-the next block is read. Damage comes with the keys that it makes unreadable. A caller that has their
-values from elsewhere writes, in one batch, a delete of that range and the values. From then on
-nobody reads the damaged block, merges included, and it goes with the next merge.
+Unlike `verify`, which reads everything at once, scrubbing suits a tree under load: the caller
+decides when to read the next block. Each `Damage` gives the unreadable key range. To repair it,
+write one batch that deletes the range and puts the values from another copy. Reads and merges then
+skip the corrupt block, and the next merge removes it.
 
-One bad sector often hits several blocks or values. They are reported as one damage, so that the
+One bad sector often hits several blocks or values. They are reported as one `Damage`, so that the
 table's entries before and after a damaged range are readable.
 """
 
@@ -29,14 +29,14 @@ if TYPE_CHECKING:
 
 
 class Damage(NamedTuple):
-    """A corrupt place on the disk, and the keys that it makes unreadable.
+    """A corrupt region of a file, and the keys that it makes unreadable.
 
     Attributes:
         path: The file.
-        offset: In bytes.
+        offset: The byte offset in the file.
         start: The first key that may be lost.
         stop: The end of the lost range, exclusive.
-        reason: A description of the damage.
+        reason: A description of the corruption.
     """
 
     path: str
@@ -47,7 +47,7 @@ class Damage(NamedTuple):
 
 
 class Scrubbed(NamedTuple):
-    """One step of a scrubbing.
+    """The result of one scrub step.
 
     Attributes:
         size_bytes: How much was read.
@@ -62,7 +62,7 @@ def scrub_store(store: Store) -> Iterator[Scrubbed]:
     """See `LSMTree.scrub`."""
     for number in list(store.present().tables.by_number):
         table = store.present().tables.by_number.get(number)
-        if table is None:  # it was merged meanwhile, by which it was read
+        if table is None:  # already read and replaced by a merge
             continue
         for is_sound, steps in groupby(_steps(store, table), _is_sound):
             if is_sound:
@@ -98,7 +98,7 @@ def _joined(adjacent: list[Damage]) -> Damage:
 
 
 def _steps(store: Store, table: Table) -> Iterator[Scrubbed]:
-    """Read a table in key order. A sound step lies between two damaged places that are apart."""
+    """Read a table in key order. An intact step separates non-adjacent corrupt regions."""
     lower, upper = table.meta.lower, table.meta.upper
     try:
         size_bytes = table.check_frame()
@@ -125,7 +125,7 @@ def _steps(store: Store, table: Table) -> Iterator[Scrubbed]:
 def _value_steps(
     table: Table, block: Columns, size_bytes: int, hidden: list[Range]
 ) -> Iterator[Scrubbed]:
-    """Read the raw values of a sound block of ``size_bytes``, except the ``hidden`` ones."""
+    """Read the raw values of an intact block of ``size_bytes``, except the ``hidden`` ones."""
     if RawValue not in map(type, block.values):
         yield Scrubbed(size_bytes, None)
         return

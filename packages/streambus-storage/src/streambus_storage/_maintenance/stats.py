@@ -13,12 +13,12 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class LevelStats:
-    """One level.
+    """Statistics of one level.
 
     Attributes:
         level: Its number.
         tables: Number of table files.
-        bytes: Their size, values that they have in the log included.
+        bytes: Total size of the tables, including their values in the value log.
         entries: Number of entries, deletes included.
         tombstones: Number of deletes among them.
     """
@@ -32,28 +32,28 @@ class LevelStats:
 
 @dataclass(frozen=True, slots=True)
 class TreeStats:
-    """A moment in the life of a tree; counters begin when it is opened.
+    """A tree's current statistics. Counters start at zero when the tree is opened.
 
     Attributes:
-        levels: Level by level, empty ones left out.
+        levels: Statistics of each non-empty level.
         tables: Number of table files.
-        table_bytes: Their size, values that they have in the log included.
+        table_bytes: Total size of the tables, including their values in the value log.
         memtable_bytes: Memory of the active memtable.
         frozen_memtables: Memtables that wait for their flush.
         log_segments: Live segments of the write-ahead log.
         range_deletes: Range deletes that still hide something in tables.
-        level0_depth: How many tables of level 0 overlap where most do.
+        level0_depth: Maximum number of level 0 tables that overlap at one key.
         last_sequence: Sequence number of the last write.
-        durable_sequence: Everything up to it is durable.
+        durable_sequence: Sequence number of the last durable write.
         snapshots: Live snapshots and scans.
-        user_bytes: Keys and values written.
+        user_bytes: Bytes of keys and values written.
         log_bytes: Bytes appended to the log.
         flush_bytes: Bytes of flushed tables.
         compaction_bytes: Bytes that compaction wrote.
-        compaction_read_bytes: Bytes of the tables that it read.
-        write_amplification: All bytes written for each byte of the user's; 0 without writes.
+        compaction_read_bytes: Bytes that compaction read.
+        write_amplification: Total bytes written per byte of user data; 0 without writes.
         flushes: Memtables flushed.
-        merges: Compactions that read and wrote.
+        merges: Compactions that rewrote tables.
         moves: Tables that changed level without being read.
         dropped_tables: Tables that were dropped unread under range deletes.
         filtered_entries: Entries that the compaction filter removed.
@@ -61,15 +61,15 @@ class TreeStats:
         stalls: Writes that had to wait for flush or compaction, or were refused instead.
         stall_seconds: The total duration of those stalls.
         stall_seconds_longest: The longest stall.
-        slowdowns: Writes that were delayed because writers were held to a rate, or were refused
+        slowdowns: Writes that were delayed by throttling, or were refused
             instead (`stall_seconds_max` 0).
         slowdown_seconds: The total duration of those delays.
         cache_bytes: Decoded blocks in the cache.
-        cache_hits: Blocks found there.
+        cache_hits: Blocks found in the cache.
         cache_misses: Blocks read from the disk.
         background_error: The last error of a flush or a compaction; None if that work has succeeded
             since.
-        failure: Why the tree refuses writes for good; None if it does not.
+        failure: Why the tree permanently rejects writes, or None.
     """
 
     levels: list[LevelStats]
@@ -108,7 +108,7 @@ class TreeStats:
 
 
 def collect(store: Store) -> TreeStats:
-    """Return the statistics of a tree's present moment.
+    """Return a tree's current statistics.
 
     Raises:
         ClosedError: The tree is closed.

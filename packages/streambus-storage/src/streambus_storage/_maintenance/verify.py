@@ -14,12 +14,12 @@ if TYPE_CHECKING:
 
 
 class Problem(NamedTuple):
-    """One damaged place.
+    """A corrupt region found by verification.
 
     Attributes:
         path: The file.
-        offset: In bytes.
-        reason: A description of the damage.
+        offset: The byte offset in the file.
+        reason: A description of the corruption.
     """
 
     path: str
@@ -34,9 +34,9 @@ class VerifyReport:
     Attributes:
         tables: Tables read.
         blocks: Data blocks read.
-        entries: Entries in them.
+        entries: Entries read.
         bytes: Size of the files.
-        problems: Damaged places, at most one for each table.
+        problems: Corrupt regions, at most one for each table.
     """
 
     tables: int = 0
@@ -66,12 +66,12 @@ def verify_store(store: Store) -> VerifyReport:
 
 
 def verify_table(table: Table, report: VerifyReport) -> None:
-    """Read one table from the disk, also what the cache holds of it.
+    """Read and verify one table from disk, bypassing the cache.
 
     Raises:
-        CorruptionError: A block is damaged, out of order, or inconsistent with the index or the
+        CorruptionError: A block is corrupt, out of order, or inconsistent with the index or the
             manifest.
-        StorageIOError: It cannot be read.
+        StorageIOError: The file cannot be read.
     """
     table.check_frame()
     index = table.index()

@@ -1,4 +1,4 @@
-"""The bytes of the manifest; docs/formats/manifest.md describes them for other languages.
+"""The manifest file format, specified in docs/formats/manifest.md.
 
 A manifest is a header and a list of checksummed edits; the first edit holds the whole state.
 CURRENT names the manifest that is valid.
@@ -21,8 +21,10 @@ from streambus_storage.errors import CorruptionError, FormatVersionError
 
 MANIFEST_MAGIC = b"SBUSMAN\n"
 MANIFEST_VERSION = 2
-"""In version 1 no table has values in the log. A tree that keeps none there is written in version 1
-still: so an earlier release can open it again."""
+"""Version 2 adds value log references.
+
+A tree without a value log still writes version 1, so that earlier releases can open it.
+"""
 
 _HEADER = struct.Struct("<8sIIQ")
 _CHECKSUM = struct.Struct("<Q")
@@ -35,7 +37,7 @@ class Segment:
     """A log segment whose writes are not all in tables.
 
     Attributes:
-        number: Names its file.
+        number: The file number.
         sealed: Its length, once nothing will be appended any more and all of it is durable.
     """
 
@@ -51,8 +53,8 @@ class ManifestEdit:
         version: Change of the tables.
         segments: Segments that are new, or newly sealed.
         dropped: Numbers of segments that are not needed any more.
-        next_table: Number for the next table, at least.
-        next_segment: Number for the next segment, at least.
+        next_table: Lower bound for the next table number.
+        next_segment: Lower bound for the next segment number.
         holes: Range deletes of the state (first edit of a manifest only).
     """
 
@@ -81,10 +83,10 @@ class ManifestState:
     next_segment: int = 1
 
     def apply(self, edit: ManifestEdit) -> None:
-        """Carry out an edit.
+        """Apply an edit.
 
         Raises:
-            VersionError: It does not fit the state, which is unchanged then.
+            VersionError: The edit is inconsistent with the state, which is left unchanged.
         """
         version = self.version
         if edit.holes:
@@ -102,7 +104,7 @@ class ManifestState:
         self.next_segment = max(self.next_segment, edit.next_segment)
 
     def whole(self) -> ManifestEdit:
-        """Return the edit that makes this state out of an empty one."""
+        """Return the edit that recreates this state from an empty state."""
         added = [(level, table) for level, table in self.version.tables()]
         return ManifestEdit(
             version=VersionEdit(added=added, sequence=self.version.sequence),
@@ -138,7 +140,7 @@ def encode_edit(edit: ManifestEdit, number: int) -> bytes:
 
 
 def _table_row(level: int, table: TableMeta) -> list[Any]:
-    """Return a table with its level; its part of the log stands at the end, if it has any."""
+    """Encode a table and its level, followed by its value log reference, if any."""
     row = [
         level,
         table.number,
@@ -159,8 +161,8 @@ def decode_manifest(data: bytes, number: int, path: str) -> tuple[ManifestState,
     then a segment or table that it replaced would be missing, which recovery reports.)
 
     Raises:
-        CorruptionError: The header, the first edit, or an edit before the last is damaged.
-        FormatVersionError: The manifest is of a later format.
+        CorruptionError: The header, the first edit, or an edit before the last is corrupt.
+        FormatVersionError: The manifest has a newer format version.
     """
     if len(data) < MANIFEST_HEADER_BYTES:
         raise CorruptionError(path, len(data), "the manifest's header is cut short")
@@ -181,10 +183,10 @@ def decode_manifest(data: bytes, number: int, path: str) -> tuple[ManifestState,
 
 
 def apply_edits(state: ManifestState, data: bytes, begin: int, number: int, path: str) -> int:
-    """Carry out the edits in ``data`` from ``begin`` on; return where the last whole one ends.
+    """Apply the edits in ``data`` from offset ``begin``; return the end of the last complete edit.
 
     Raises:
-        CorruptionError: One is damaged, and others follow it; or it does not fit the state.
+        CorruptionError: An edit before the last is corrupt, or an edit is inconsistent.
     """
     offset = begin
     while offset < len(data):
@@ -277,7 +279,7 @@ def decode_current(data: bytes, path: str) -> int:
     """Return the number of the valid manifest.
 
     Raises:
-        CorruptionError: CURRENT is damaged.
+        CorruptionError: CURRENT is corrupt.
     """
     try:
         name, checksum = data.decode("ascii").split()

@@ -29,10 +29,10 @@ if TYPE_CHECKING:
     from streambus_storage._env.filesystem import AppendFile, FileSystem
 
 ROLL_BYTES = 4 << 20
-"""A manifest that has grown past this, and to twice its beginning, is replaced by a new one."""
+"""A manifest is rewritten once it exceeds both this size and twice its initial size."""
 
 FILE_BYTES_MAX = 1 << 31
-"""No manifest is longer."""
+"""The maximum size of a manifest."""
 
 
 class Manifest:
@@ -57,7 +57,7 @@ class Manifest:
         ``values_in_log``: Edits may bring tables with values in the log (`MANIFEST_VERSION`).
 
         Raises:
-            OSError: That failed; either the previous manifest or this one is valid.
+            OSError: Writing failed; either the previous manifest or this one is valid.
         """
         self.number = number
         self.state = state
@@ -68,7 +68,7 @@ class Manifest:
         self._first_bytes = self._file.size
 
     def _write(self, number: int) -> AppendFile:
-        """Write a manifest with the present state and switch CURRENT to it."""
+        """Write a manifest with the current state and switch CURRENT to it."""
         fs, directory = self._file_system, self._directory
         file = fs.create(manifest_path(directory, number))
         try:
@@ -95,11 +95,11 @@ class Manifest:
         return file
 
     def append(self, edit: ManifestEdit) -> None:
-        """Write an edit down, without a sync, and carry it out in `state`.
+        """Append an edit without syncing, and apply it to `state`.
 
         Raises:
-            OSError: It was not written; nothing has changed.
-            VersionError: It does not fit; nothing was written.
+            OSError: The append failed; nothing has changed.
+            VersionError: The edit is inconsistent with the state; nothing was written.
         """
         edit.next_table = max(edit.next_table, self.state.next_table)
         edit.next_segment = max(edit.next_segment, self.state.next_segment)
@@ -117,7 +117,7 @@ class Manifest:
         """Make the appended edits durable.
 
         Raises:
-            OSError: It failed, which is final: the state on disk is unknown.
+            OSError: The sync failed and must not be retried; the state on disk is unknown.
         """
         self._file.sync()
 
@@ -129,7 +129,7 @@ class Manifest:
         """Replace the manifest by a new one with the same state; return the old one's number.
 
         Raises:
-            OSError: It failed; which one is valid is unknown.
+            OSError: The switch failed; either manifest may be current.
         """
         old, old_number = self._file, self.number
         file = self._write(old_number + 1)
@@ -146,8 +146,8 @@ def read_whole(file_system: FileSystem, path: str, bytes_max: int = FILE_BYTES_M
     """Read a file.
 
     Raises:
-        CorruptionError: It is longer than ``bytes_max``.
-        StorageIOError: It is missing, or cannot be read.
+        CorruptionError: The file is longer than ``bytes_max``.
+        StorageIOError: The file is missing, or cannot be read.
     """
     with translate(path, "open"):
         file = file_system.open_read(path)
@@ -162,7 +162,7 @@ def read_whole(file_system: FileSystem, path: str, bytes_max: int = FILE_BYTES_M
 
 
 class ManifestReader:
-    """Reads the valid manifest of a directory again and again, and each edit of it once.
+    """Tails the current manifest of a directory, applying each edit once.
 
     Attributes:
         place: Number of the manifest, and where the edits that were read end in it.
@@ -175,12 +175,12 @@ class ManifestReader:
         self.place = 0, 0
 
     def read(self) -> ManifestState:
-        """Return the present state: the next call may change it.
+        """Return the current state: the next call may change it.
 
         Raises:
-            CorruptionError: CURRENT or the manifest are damaged, or the manifest is missing.
-            FormatVersionError: The manifest is of a later format.
-            StorageIOError: They cannot be read.
+            CorruptionError: CURRENT or the manifest are corrupt, or the manifest is missing.
+            FormatVersionError: The manifest has a newer format version.
+            StorageIOError: A file cannot be read.
         """
         fs = self._file_system
         current = os.path.join(self._directory, CURRENT)
@@ -202,9 +202,9 @@ def load(file_system: FileSystem, directory: str) -> tuple[ManifestState, int]:
     """Read the valid manifest of a directory that has a CURRENT; return (state, number).
 
     Raises:
-        CorruptionError: CURRENT or the manifest are damaged, or the manifest is missing.
-        FormatVersionError: The manifest is of a later format.
-        StorageIOError: They cannot be read.
+        CorruptionError: CURRENT or the manifest are corrupt, or the manifest is missing.
+        FormatVersionError: The manifest has a newer format version.
+        StorageIOError: A file cannot be read.
     """
     reader = ManifestReader(file_system, directory)
     return reader.read(), reader.place[0]

@@ -3,13 +3,13 @@
 Rules:
 
 - Level 0 is ordered newest first, and its tables may overlap. Every deeper level is ordered by
-  key, and its tables are disjoint. Where two tables hold the same key, the one in the lower
+  key, and its tables are disjoint. If two tables hold the same key, the one in the lower
   numbered level is newer.
 - A table holds one version of a key at most. Older versions live only in memtables and tables
   that a snapshot still holds on to.
 - ``holes`` are the range deletes. A hole with sequence s hides its range in all older tables, whose
   ``clean`` is less than s.
-- No table lies wholly in its holes unless it is being compacted: such a table is dropped, unread.
+- A table fully covered by holes is dropped without being read, unless it is being compacted.
 """
 
 from __future__ import annotations
@@ -33,14 +33,14 @@ class TableMeta:
     """The manifest's description of a table.
 
     Attributes:
-        number: Names its file; greater for younger files.
+        number: The file number; higher for newer files.
         size: The file's size, in bytes.
         entries: Number of entries, deletes included.
         tombstones: Deletes among them.
         lower: Its first key.
         upper: The end of its range, exclusive.
-        clean: Range deletes up to this sequence number are already carried out in it.
-        log: Its values that stayed in the log; None: there are none.
+        clean: Range deletes up to this sequence number are already applied in it.
+        log: Its values that stayed in the log; None if there are none.
     """
 
     number: int
@@ -54,7 +54,7 @@ class TableMeta:
 
     @property
     def weight(self) -> int:
-        """Bytes of its file and of its values in the log: what reading and merging it takes."""
+        """The size of the file plus its value log entries: the bytes that a merge must read."""
         return self.size if self.log is None else self.size + self.log.bytes
 
     def overlaps(self, start: bytes, stop: bytes) -> bool:
@@ -80,7 +80,7 @@ class VersionEdit:
 
 
 class VersionError(Exception):
-    """An edit that does not fit its version: the manifest is damaged, or our code is."""
+    """An edit is inconsistent with its version, because of a corrupt manifest or a bug."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,7 +131,7 @@ class Version:
         return self.holes.above(table.clean, table.lower, table.upper)
 
     def covered(self) -> list[TableMeta]:
-        """Return the tables that lie wholly under range deletes."""
+        """Return the tables that are fully covered by range deletes."""
         if not self.holes:
             return []
         found: list[TableMeta] = []
@@ -180,7 +180,7 @@ class Version:
         return replace(changed, holes=changed.needed_holes()) if holes else changed
 
     def needed_holes(self) -> Intervals:
-        """Return the range deletes under which older tables still lie."""
+        """Return the range tombstones that still cover older tables."""
         return Intervals(
             row
             for row in self.holes

@@ -1,4 +1,4 @@
-"""The order of a memtable's keys: made late, and only where somebody reads.
+"""Sorts a memtable's keys lazily, and only in the ranges that are read.
 
 Theory of operation: the memtable's dict lists new keys last; every `RUN_KEYS` of them are sorted
 into a run. Readers want the order over all runs, but mostly only for a few keys. So all keys are
@@ -11,10 +11,11 @@ Rules:
 - No key is removed from the dict.
 - Adding to the dict, `seal` and `moment` are guarded by the tree's write lock; `some` and `slices`
   are not.
-- Runs are immutable, and only ever appended. A span is a tuple that is replaced whole: readers
-  who merge one at a time get equal results, and either of them may stay.
-- A reader may find keys that were added after its moment, and has to know them by their entries.
-- A signal's handler may raise wherever something is called; see `_memtable`.
+- Runs are immutable, and only ever appended. A span is a tuple that is replaced atomically: readers
+  that merge the same span concurrently get equal results, so either may be kept.
+- A reader may find keys that were added after its snapshot, and must filter them by sequence
+  number.
+- A signal handler may raise at any function call; see `_memtable`.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ RUN_KEYS = 4096
 """Keys sorted at once: about two thirds of a millisecond."""
 
 LATE_KEYS_MAX = 512
-"""Sorted keys that are in no run: so many can be copied in half a microsecond."""
+"""Maximum number of sorted keys outside runs; copying this many takes half a microsecond."""
 
 SPAN_KEYS = 2048
 """Keys of a span when its bounds are drawn: merging them takes 0.2 to 0.5 ms.
@@ -42,17 +43,17 @@ SPAN_GROWTH = 4
 """A span that has grown by this factor means that the bounds are out of date."""
 
 SAMPLE_STEP = 64
-"""One key of so many decides about the bounds."""
+"""Span bounds are computed from every n-th key."""
 
 INSERTED_MAX = 16
-"""More new keys than this are sorted into the late ones together."""
+"""Up to this many new keys are inserted individually; more are sorted in bulk."""
 
 KEYS_MAX = 1024
-"""Keys of a reader's later slices, which grow by fours."""
+"""Maximum keys per slice. Each slice is four times as large as the previous one."""
 
 
 Moment = tuple[int, list[bytes]]
-"""Where the keys of one moment are: the number of runs, and the sorted keys that are in no run."""
+"""A snapshot of the key order: the number of runs, and the sorted keys outside runs."""
 
 
 class _Spans(NamedTuple):
@@ -97,7 +98,7 @@ class KeyOrder:
         return islice(reversed(self._entries), len(self._entries) - self.ordered)
 
     def moment(self, *, is_last: bool = False) -> Moment:
-        """Return where the keys added so far are. Cost: O(keys added since the last call).
+        """Snapshot the order of the keys added so far. Cost: O(keys added since the last call).
 
         ``is_last``: No more keys will be added, so that all of them may become runs.
         """
@@ -124,7 +125,7 @@ class KeyOrder:
     ) -> list[bytes]:
         """Return the first (or last) ``count`` keys of [low, high), ascending.
 
-        Fewer mean that there are no more.
+        A shorter result means that the range is exhausted.
         """
         runs, late = moment
         keys: list[bytes] = []
@@ -147,7 +148,7 @@ class KeyOrder:
     def following(self, low: bytes, count: int) -> list[bytes] | None:
         """Return the first ``count`` keys from ``low`` on, if one merged span has them; else None.
 
-        A short way for `some` at the present moment. Call under the write lock.
+        A fast path of `some` for the current state. Call under the write lock.
         """
         if self._late or self.ordered < len(self._entries):
             return None

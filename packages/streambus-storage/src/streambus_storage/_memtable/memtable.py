@@ -1,22 +1,22 @@
 """The memtable: the writes that are not yet in a table.
 
 Theory of operation: a dict holds the newest version of each key. So a write costs a dict store,
-whatever the order of the keys. Order is made late and in bulk, see `_key_order`.
+whatever the order of the keys. Keys are sorted lazily and in bulk; see `key_order`.
 (Measured side by side, random keys: a SortedDict insert 3.0 µs, a dict store with sorting in runs
 0.6 µs.)
 
 Rules:
 
 - A version that a live snapshot may see is kept in a chain behind the newer one; all others
-  are dropped when they are overwritten. The caller says how new the newest snapshot is.
+  are dropped when they are overwritten. The caller passes the newest snapshot's sequence number.
 - A sequence number only orders a write against views, range deletes and `places`. Until the first
   of them sets `is_numbered`, writes store their values bare. A bare value counts as the memtable's
-  first write: newer than all earlier memtables, and older than all that has a number.
+  first write: newer than all earlier memtables, and older than every numbered write.
 - Range deletes are an immutable `Intervals`, replaced as a whole **after** the points of the same
   batch are in. A reader that takes the intervals first and the dict second sees each key either
   before or after the batch.
 - Writing is guarded by the tree's write lock; `newest`, `at` and `slices` are not.
-- A signal's handler may raise wherever something is called, in the middle of a method, too. So
+- A signal handler may raise at any function call, in the middle of a method, too. So
   related fields are changed by operators alone, after all calls.
 """
 
@@ -67,9 +67,8 @@ class MemTable:
         entries: Newest version of each key.
         is_numbered: All further writes keep their sequence numbers; see the module's rules.
         order: The order of the keys.
-        places: For some keys the sequence number of a version whose value may stay in the log, and
-            where it begins in the segment.
-        remains: Where the entries are left at the end; None: they are freed at once.
+        places: By key, the sequence number and WAL offset of each candidate for the value log.
+        remains: The queue that frees the entries later, or None to free them immediately.
     """
 
     __slots__ = (
@@ -102,7 +101,7 @@ class MemTable:
         self.order = KeyOrder(self.entries)
 
     def __del__(self) -> None:
-        """Leave the entries to be freed in slices."""
+        """Queue the entries to be freed incrementally."""
         remains = getattr(self, "remains", None)  # none where `__init__` was interrupted
         if remains is not None:
             remains.leave(self.entries)
@@ -175,7 +174,7 @@ class MemTable:
         return (self.first_sequence, stored) if isinstance(stored, bytes) else stored
 
     def entry(self, key: bytes) -> Entry | None:
-        """Return the newest version of ``key``, whatever range deletes say; None: there is none."""
+        """Return the newest version of ``key``, ignoring range tombstones, or None."""
         stored = self.entries.get(key)
         return None if stored is None else self.numbered(stored)
 
@@ -218,8 +217,8 @@ class MemTable:
     ) -> Iterator[tuple[list[bytes], list[bytes | None]]]:
         """Yield (keys, values) of [start, stop) as of ``sequence``, in slices as `KeyOrder` does.
 
-        ``moment`` is what ``order`` returned for that time. Deleted keys come with value None;
-        keys unknown at ``sequence`` do not come.
+        ``moment`` is what ``order`` returned for that time. Deleted keys have the value None; keys
+        first written after ``sequence`` are skipped.
         """
         for keys in self.order.slices(moment, start, stop, count, reverse=reverse):
             found = list(map(self.entries.__getitem__, keys))
@@ -257,7 +256,7 @@ def _over(old: Entry, sequence: int, value: bytes | None, snapshot: int) -> Entr
 
 
 class MemView(NamedTuple):
-    """A memtable at one moment: it, its range deletes and the order of its keys of then."""
+    """A memtable with a snapshot of its range tombstones and key order."""
 
     memtable: MemTable
     intervals: Intervals
@@ -267,14 +266,16 @@ class MemView(NamedTuple):
 def merged(
     views: Sequence[MemView], sequence: int, low: bytes, high: bytes, few: int, *, reverse: bool
 ) -> Iterator[tuple[list[bytes], list[bytes | None]]]:
-    """Yield what `MemTable.slices` of all ``views``, newest first, would yield merged.
+    """Merge the slices of ``views``, which are ordered newest first and have no range tombstones.
 
-    The first slice has up to ``few`` entries, and later ones grow by fours.
+    Scattered memory lookups dominate a short scan, so the keys are merged first and only the
+    returned keys are looked up. The first slice has up to ``few`` entries, and each later slice is
+    four times as large.
     """
     while low < high:
         count = min(few, SPARE_KEYS + 2 * few // len(views))
         owners: dict[bytes, MemTable] = {}
-        edges: list[bytes] = []  # up to where the keys of each are known
+        edges: list[bytes] = []  # the last key fetched from each memtable
         for memtable, _, moment in reversed(views):  # the newest comes last, and stays
             keys = memtable.order.some(moment, low, high, count, reverse=reverse)
             if keys:

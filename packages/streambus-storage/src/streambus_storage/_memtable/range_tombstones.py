@@ -1,4 +1,4 @@
-"""Which key ranges were deleted, and when: an immutable map from disjoint ranges to sequences.
+"""Range tombstones: an immutable map from disjoint deleted ranges to sequence numbers.
 
 Rules:
 

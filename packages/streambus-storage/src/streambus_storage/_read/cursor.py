@@ -1,4 +1,4 @@
-"""`Cursor`: a place among the entries of one moment, moved in both directions."""
+"""`Cursor`: a bidirectional position in a snapshot of a key range."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class Cursor:
-    """Moves over the entries of a range, as they were when it was made. For one thread at a time.
+    """A bidirectional cursor over a snapshot of a key range. Not thread-safe.
 
     Each movement returns whether there is an entry. A new cursor stands before the first entry.
     Moving past either end leaves the cursor just outside that end. Close it, or use it as a context
@@ -45,11 +45,11 @@ class Cursor:
         self._low = low
         self._high = high
         self._skip = skip
-        self._keys: list[bytes] = []  # the slice at hand; empty: between two entries, at `_gap`
+        self._keys: list[bytes] = []  # the current slice; empty if between entries, at `_gap`
         self._values: list[Any] = []
         self._at = 0
         self._gap = low
-        self._ahead: Iterator[Slice] | None = None  # slices behind the one at hand
+        self._ahead: Iterator[Slice] | None = None  # slices after the current slice
         self._behind: Iterator[Slice] | None = None  # slices before it, in descending order
 
     def __enter__(self) -> Cursor:
@@ -72,7 +72,7 @@ class Cursor:
         """The key of the entry.
 
         Raises:
-            NotFoundError: The cursor is at no entry.
+            NotFoundError: The cursor is not on an entry.
         """
         if not self._keys:
             raise NotFoundError("the cursor is at no entry")
@@ -80,12 +80,12 @@ class Cursor:
 
     @property
     def value(self) -> bytes:
-        """The value of the entry. A large one is read now, each time.
+        """The value of the entry. A large value is read from disk on each access.
 
         Raises:
-            NotFoundError: The cursor is at no entry.
+            NotFoundError: The cursor is not on an entry.
             ClosedError: The tree was closed.
-            CorruptionError, StorageIOError: It cannot be read.
+            CorruptionError, StorageIOError: The file cannot be read.
         """
         if not self._keys:
             raise NotFoundError("the cursor is at no entry")
@@ -94,19 +94,19 @@ class Cursor:
         return value
 
     def first(self) -> bool:
-        """Go to the least key. Raises as `next`."""
+        """Move to the smallest key. Raises as `next`."""
         self._leave(self._low)
         return self.next()
 
     def last(self) -> bool:
-        """Go to the greatest key. Raises as `next`."""
+        """Move to the largest key. Raises as `next`."""
         self._leave(self._high)
         return self.prev()
 
     def seek(self, key: Buffer) -> bool:
-        """Go to the least key that is not less than ``key``. Where there is none: behind the last.
+        """Move to the first key at or after ``key``, or past the end if there is none.
 
-        Raises as `next`, and InvalidTypeError: The key is not bytes-like.
+        Raises as `next`, and `InvalidTypeError` if the key is not bytes-like.
         """
         wanted = as_bound(self._low[: self._skip] + as_bound(key))
         if self._keys and self._keys[0] <= wanted <= self._keys[-1]:
@@ -116,7 +116,7 @@ class Cursor:
         return self.next()
 
     def next(self) -> bool:
-        """Go to the next key.
+        """Move to the next key.
 
         Raises:
             ClosedError: The cursor or the tree was closed.
@@ -127,13 +127,13 @@ class Cursor:
             return True
         low = successor(self._keys[-1]) if self._keys else self._gap
         slices = self._ahead or self._slices(low, self._high)
-        self._ahead = None  # an iterator that has raised would look used up at the next call
+        self._ahead = None  # an iterator that has raised would look exhausted at the next call
         part = next(slices, None)
         self._note(low, self._high if part is None else successor(part[0][-1]))
         return self._enter(part, slices, None)
 
     def prev(self) -> bool:
-        """Go to the key before. Raises as `next`."""
+        """Move to the previous key. Raises as `next`."""
         if self._at > 0:
             self._at -= 1
             return True
@@ -156,7 +156,7 @@ class Cursor:
     def _enter(
         self, part: Slice | None, ahead: Iterator[Slice] | None, behind: Iterator[Slice] | None
     ) -> bool:
-        """Take a slice, at the end that is nearer; None: the range ends here."""
+        """Move to the near end of a slice, or out of the range if ``part`` is None."""
         if part is None:
             self._leave(self._high if behind is None else self._low)
             return False
@@ -166,7 +166,7 @@ class Cursor:
         return True
 
     def _leave(self, gap: bytes) -> None:
-        """Stand before the least key that is not less than ``gap``."""
+        """Position the cursor just before the first key at or after ``gap``."""
         self._keys, self._values, self._at = [], [], 0
         self._gap = gap
         self._ahead = self._behind = None

@@ -1,7 +1,6 @@
 """The read interface that trees, snapshots, transactions and their views share.
 
-The subclass says which moment is read (`Readable._capture`), and how one key is found in it
-(`Readable._find`).
+A subclass provides the snapshot to read (`Readable._capture`) and point lookups (`Readable._find`).
 """
 
 from __future__ import annotations
@@ -62,10 +61,10 @@ class Readable:
 
         Raises:
             InvalidTypeError: The key is not bytes-like.
-            InvalidArgumentError: It is too long.
+            InvalidArgumentError: The argument is too long.
             ClosedError: The tree, snapshot or transaction was closed.
-            CorruptionError: The file that holds the key or its value is damaged.
-            StorageIOError: It cannot be read.
+            CorruptionError: The file that holds the key or its value is corrupt.
+            StorageIOError: The file cannot be read.
         """
         value = self._find(prefixed_key(self._prefix, key))
         if type(value) is Pending:
@@ -75,7 +74,7 @@ class Readable:
     def __getitem__(self, key: Buffer) -> bytes:
         """Return the value of ``key``.
 
-        Raises as `get`, and NotFoundError, which is a `KeyError`: There is no such key.
+        Raises as `get`, and `NotFoundError` (a `KeyError`) if the key does not exist.
         """
         value = self.get(key)
         if value is None:
@@ -86,7 +85,7 @@ class Readable:
         return self._find(prefixed_key(self._prefix, key)) is not None
 
     def multi_get(self, keys: Iterable[Buffer]) -> list[bytes | None]:
-        """Return the values of many keys, None where there is none, in their order."""
+        """Return the values of ``keys`` in order, with None for each missing key."""
         return [self.get(key) for key in keys]
 
     # -- ranges ------------------------------------------------------------------------------
@@ -102,21 +101,22 @@ class Readable:
     ) -> Scan[Pair]:
         """Return an iterator over the entries with start <= key < stop, in order of the keys.
 
-        The iterator shows the moment of this call, whatever is written meanwhile. It reads each
-        value that it yields. `keys` reads no large value, and a `cursor` only those asked for.
+        The iterator reads a snapshot taken at this call, and loads every value that it yields. To
+        avoid loading large values, use `keys`, or a `cursor`, which loads them on demand.
 
         Args:
             start: First key; None: from the beginning.
             stop: End, exclusive; None: to the end.
-            prefix: Only keys that begin with it; combines with start and stop.
-            reverse: From the greatest key to the least.
-            limit: At most so many entries; None: all.
+            prefix: Only keys with this prefix; combines with start and stop.
+            reverse: Iterate in descending key order.
+            limit: Maximum number of entries, or None for all.
 
         Raises:
-            InvalidTypeError: A bound is not bytes-like, or the limit no int.
+            InvalidTypeError: A bound is not bytes-like, or the limit is not an int.
             InvalidArgumentError: start is after stop, or the limit is negative.
-            ClosedError: The tree is closed. While iterating: it, or the scan, was closed.
-            CorruptionError: While iterating: a block is damaged. It never looks like the end.
+            ClosedError: The tree is closed. Also raised during iteration if the tree or scan is
+                closed.
+            CorruptionError: Iteration reached a corrupt block. A scan never ends silently on error.
         """
         low, high = prefixed_bounds(self._prefix, start, stop, prefix)
         return self._scan(low, high, (reverse, as_limit(limit), True, len(self._prefix)))
@@ -130,7 +130,7 @@ class Readable:
         reverse: bool = False,
         limit: int | None = None,
     ) -> Scan[bytes]:
-        """Return an iterator over keys alone; else as `scan`.
+        """Return an iterator over keys only; otherwise like `scan`.
 
         Values of `Options.raw_value_bytes` and more are not read.
         """
@@ -138,7 +138,7 @@ class Readable:
         return self._scan(low, high, (reverse, as_limit(limit), False, len(self._prefix)))
 
     def _scan(self, low: bytes, high: bytes, shape: Shape) -> Scan[Any]:
-        """Return a scan of [low, high). A subclass may know a shorter way for a few entries."""
+        """Return a scan of [low, high). A subclass may have a fast path for short scans."""
         return Scan(self._capture(low, high), low, high, shape)
 
     def __iter__(self) -> Iterator[bytes]:
@@ -163,7 +163,7 @@ class Readable:
         *,
         prefix: Buffer | None = None,
     ) -> Cursor:
-        """Return a cursor over a range at this moment, before its first entry; raises as `scan`."""
+        """Return a cursor over a snapshot of a range, before the first entry; raises as `scan`."""
         low, high = prefixed_bounds(self._prefix, start, stop, prefix)
         return Cursor(self._capture(low, high), low, high, len(self._prefix))
 
@@ -192,9 +192,9 @@ class Readable:
         *,
         prefix: Buffer | None = None,
     ) -> Estimate:
-        """Return about how many entries and bytes a range has; raises as `scan`.
+        """Estimate the number of entries and bytes in a range; raises as `scan`.
 
-        Cost: no entry is read from a table, an index at most.
+        Cost: reads at most table indexes, never data blocks.
         """
         low, high = prefixed_bounds(self._prefix, start, stop, prefix)
         capture = self._capture(low, high)
@@ -204,12 +204,12 @@ class Readable:
             capture.release.now()
 
     def names(self) -> list[str]:
-        """Return the names of the named trees that hold something, in order; raises as `scan`."""
+        """Return the sorted names of the non-empty named trees; raises as `scan`."""
         found: list[str] = []
         following = FRAME
         while (key := next(self.keys(following, limit=1), None)) is not None:
             name = name_of(key)
-            if name is None:  # somebody's own key, which only begins like ours
+            if name is None:  # an ordinary key that happens to start with 0xff
                 following = successor(key)
             else:
                 found.append(name)
@@ -217,14 +217,14 @@ class Readable:
         return found
 
     def first(self, prefix: Buffer | None = None) -> Pair | None:
-        """Return the entry with the least key (that begins with ``prefix``), or None.
+        """Return the entry with the smallest key (that begins with ``prefix``), or None.
 
         Cost: O(1) blocks, however many keys were deleted in front of it by range.
         """
         return self._edge(*prefixed_bounds(self._prefix, None, None, prefix), last=False)
 
     def last(self, prefix: Buffer | None = None) -> Pair | None:
-        """Return the entry with the greatest key (that begins with ``prefix``), or None."""
+        """Return the entry with the largest key (that begins with ``prefix``), or None."""
         return self._edge(*prefixed_bounds(self._prefix, None, None, prefix), last=True)
 
     def _edge(self, low: bytes, high: bytes, *, last: bool) -> Pair | None:

@@ -1,7 +1,7 @@
-"""Keys under a hidden prefix: views of a part of a tree, and named trees within one.
+"""Key prefixes, which implement prefixed views and named trees.
 
-A named tree is the keys under ``0xff``, its name as UTF-8, ``0xff``. UTF-8 has no byte ``0xff``, so
-no such prefix begins another, and a name can be read off any key.
+A named tree's prefix is ``0xff``, the name in UTF-8, and ``0xff``. UTF-8 never contains ``0xff``,
+so no such prefix is a prefix of another, and the name can be parsed from any key.
 """
 
 from __future__ import annotations
@@ -20,25 +20,25 @@ FRAME = b"\xff"
 
 
 class Divisible(Generic[View]):
-    """A store that offers views of its parts. Subclasses say how one is made."""
+    """Base class for objects that offer prefixed views. Subclasses implement `prefixed`."""
 
     __slots__ = ()
 
     def prefixed(self, prefix: Buffer) -> View:
-        """Return a view of the keys that begin with ``prefix``, which they are without in it.
+        """Return a view of the keys under ``prefix``, with the prefix removed.
 
         Raises:
-            InvalidTypeError: It is not bytes-like.
-            InvalidArgumentError: It is too long.
+            InvalidTypeError: The prefix is not bytes-like.
+            InvalidArgumentError: The argument is too long.
         """
         raise NotImplementedError  # pragma: no cover - each subclass has its own
 
     def named(self, name: str) -> View:
-        """Return the part that is the tree of this name; it need not be created.
+        """Return a view of the named tree, which need not be created first.
 
         Raises:
-            InvalidTypeError: It is no text.
-            InvalidArgumentError: It is empty, or too long for a key.
+            InvalidTypeError: The name is not a str.
+            InvalidArgumentError: The name is empty, or too long for a key.
         """
         return self.prefixed(named_prefix(name))
 
@@ -56,7 +56,7 @@ def named_prefix(name: str) -> bytes:
 
 
 def name_of(key: bytes) -> str | None:
-    """Return the name of the tree to which a key belongs, if it does."""
+    """Return the name of the named tree that contains ``key``, or None."""
     name, frame, _ = key[1:].partition(FRAME)
     if not (key.startswith(FRAME) and name and frame):
         return None
@@ -67,7 +67,7 @@ def name_of(key: bytes) -> str | None:
 
 
 def prefixed_key(prefix: bytes, key: Buffer) -> bytes:
-    """Return the whole key. Raises as `as_key`, if the whole is too long, too."""
+    """Return ``prefix + key``, validating both the key and the result with `as_key`."""
     return as_key(prefix + as_key(key)) if prefix else as_key(key)
 
 

@@ -1,4 +1,4 @@
-"""Scans: iterators over entries or keys that stay right whatever happens to the tree meanwhile.
+"""Scans: iterators over entries or keys that are unaffected by concurrent changes.
 
 A scan works on a view of its own. Each entry costs one step of a C iterator (`itertools.chain` over
 `zip`); our code runs once per slice.
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 Pair = tuple[bytes, bytes]
 
 FEW_ENTRIES = 16
-"""Many readers want no more entries than this, and do not say so."""
+"""Size of the first slice of a scan without a limit, because many callers stop early."""
 
 Entry = TypeVar("Entry")
 """The items of a scan: pairs of key and value, or keys."""
@@ -33,7 +33,7 @@ Entry = TypeVar("Entry")
 class Release:
     """Calls back once: on request, or when its last reference is dropped.
 
-    Thread-safe: of several that tell it to, one takes the callback out of the list.
+    Thread-safe: only one of several concurrent callers can pop the callback.
     """
 
     __slots__ = ("_callback",)
@@ -43,14 +43,14 @@ class Release:
 
     @property
     def done(self) -> bool:
-        """Whether it has called back."""
+        """Whether the callback has run."""
         return not self._callback
 
     def now(self) -> None:
-        """Call back, unless that was done."""
+        """Run the callback, unless it has already run."""
         try:
             callback = self._callback.pop()
-        except (IndexError, AttributeError):  # none yet: a signal's handler raised in `__init__`
+        except (IndexError, AttributeError):  # none yet: a signal handler raised in `__init__`
             return
         callback()
 
@@ -63,15 +63,15 @@ class Sources(Protocol):
     def sources(self, start: bytes, stop: bytes, few: int, *, reverse: bool) -> list[Source]:
         """Return everything that may hold keys of [start, stop), newest first.
 
-        ``few``: how many entries the reader wants at first, or for good.
+        ``few`` is the number of entries that the reader needs initially.
         """
 
     def estimate(self, low: bytes, high: bytes) -> Estimate:
-        """Return about how large [low, high) is."""
+        """Estimate the size of [low, high)."""
 
 
 class Capture(NamedTuple):
-    """One moment of a tree, for one reader.
+    """A snapshot held by one reader.
 
     Attributes:
         view: The view to read.
@@ -89,19 +89,19 @@ class Capture(NamedTuple):
 Shape = tuple[bool, int | None, bool, int]
 """How entries come out of a scan: (reverse, limit, with values, skip).
 
-Reverse: from the greatest key to the least. Limit: the most entries to return, or None. Without
+Reverse: from the largest key to the least. Limit: the most entries to return, or None. Without
 values, large ones are not read. Skip: the length of a prefix that is left out of the keys.
 A named tuple would add a twentieth to the time of a short scan.
 """
 
 
 class Scan(Generic[Entry]):
-    """An iterator over the entries of a range; also a context manager. For one thread at a time.
+    """An iterator over the entries of a range; also a context manager. Not thread-safe.
 
     An exhausted scan closes itself. Closing it early releases its memory and files at once. Further
-    iteration then raises `ClosedError`; a running loop raises it at its next slice. So it does when
-    the tree was closed. An error ends a scan: iterating on raises it again, and never looks like
-    the end of the range.
+    iteration then raises `ClosedError`; a running loop raises it at its next slice. Closing the
+    tree has the same effect. After an error, further iteration raises the error again, so a failure
+    is never mistaken for the end of the range.
     """
 
     __slots__ = ("_iterator", "_pieces", "_release")
@@ -118,7 +118,7 @@ class Scan(Generic[Entry]):
         self._iterator: Iterator[Entry] = chain.from_iterable(self._pieces)
 
     def __iter__(self) -> Iterator[Entry]:
-        """Return the fast iterator underneath: a for loop then runs without our code."""
+        """Return the underlying C iterator, so that a for loop runs no Python code per entry."""
         self._pieces.check()
         return self._iterator
 
@@ -126,7 +126,7 @@ class Scan(Generic[Entry]):
         try:
             return next(self._iterator)
         except StopIteration:
-            self._pieces.check()  # an iterator that has raised looks used up
+            self._pieces.check()  # an iterator that has raised looks exhausted
             raise
 
     def __enter__(self) -> Scan[Entry]:
@@ -136,14 +136,14 @@ class Scan(Generic[Entry]):
         self.close()
 
     def close(self) -> None:
-        """End the scan. Iterating on raises `ClosedError`. Closing twice does nothing."""
+        """Close the scan; further iteration raises `ClosedError`. Closing twice does nothing."""
         self._pieces.end(ClosedError("the scan is closed"))
         self._iterator = chain.from_iterable(self._pieces)
         self._release.now()
 
 
 class _Pieces:
-    """Turns slices into iterators of entries; holds ``release`` as long as it is held itself."""
+    """Turns slices into iterators of entries, and keeps ``release`` alive."""
 
     __slots__ = ("_error", "_release", "_shape", "_slices")
 
@@ -154,7 +154,7 @@ class _Pieces:
         self._error: StorageError | None = None
 
     def check(self) -> None:
-        """Raise the error that ended it, if one did."""
+        """Raise the error that ended the scan, if any."""
         if self._error is not None:
             raise copy(self._error)
 
@@ -201,12 +201,12 @@ def _entries(keys: list[bytes], values: list[Any], shape: Shape) -> Iterator[Any
 
 
 class ShortScan(Scan[Entry]):
-    """A scan whose entries were read already, so that it holds nothing of its tree."""
+    """A scan whose entries are already in memory, so it pins no memtables or files."""
 
     __slots__ = ("_check",)
 
     def __init__(self, entries: Slice, shape: Shape, check: Callable[[], None]) -> None:
-        """``check`` raises if the tree is closed; it is asked before the first entry."""
+        """``check`` raises if the tree is closed; it is called before the first entry."""
         self._iterator = _entries(entries[0], entries[1], shape)
         self._check: Callable[[], None] | None = check
 

@@ -1,8 +1,8 @@
-"""A reader's view: memtables and tables at one moment.
+"""Read views: consistent sets of memtables and tables, and size estimates over them.
 
-`TreeState` is the present: one immutable object, replaced whole under the tree's write lock, so
-that a reader takes it by one attribute load. `View` is one moment: the state, the sequence number,
-and the range deletes of then. A reference to either keeps its tables' files alive.
+`TreeState` is the current state. It is immutable and replaced under the write lock, so a reader
+obtains it with one attribute load. `View` is a snapshot: a state, a sequence number, and the range
+tombstones at that time. A reference to either pins its table files.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from streambus_storage._memtable.memtable import MemTable
 
 SPARE_ENTRIES = 2
-"""Where several sources share a read, each returns this many entries beyond its share."""
+"""If several sources share a read, each returns this many entries beyond its share."""
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -38,8 +38,8 @@ class Reading(NamedTuple):
     """The options for reading sources.
 
     Attributes:
-        few: Entries of each source's first slice; 0: as many as are at hand.
-        reverse: From the greatest key to the least.
+        few: Entries of each source's first slice; 0 for a whole block.
+        reverse: From the largest key to the least.
         keep: Put blocks into the cache.
     """
 
@@ -93,7 +93,7 @@ class Tables:
                             self.holes[meta.number] = holes
 
     def find(self, key: bytes) -> tuple[Table | None, StoredValue]:
-        """Return (table, what it holds) of the newest table that knows ``key``; (None, None)."""
+        """Return the newest table that contains ``key`` and its stored value, or (None, None)."""
         holes = self.holes
         for table in self.level0:
             if table.lower <= key < table.upper:
@@ -143,7 +143,7 @@ class Tables:
         return Source(low, high, lambda: self._chain(chain, low, high, deleted, reading))
 
     def source(self, chain: list[Table], start: bytes, stop: bytes) -> Source:
-        """Return disjoint tables as one source, for compaction: it leaves the cache alone."""
+        """Return disjoint tables as one source, for compaction: blocks are not cached."""
         return self._source(chain, start, stop, [], Reading(keep=False))
 
     def _chain(
@@ -165,13 +165,13 @@ class Tables:
 
 
 class TreeState:
-    """The present of a tree. Immutable.
+    """The current memtables and tables of a tree. Immutable.
 
     Attributes:
         active: The memtable that is written to.
         frozen: Memtables that wait for their flush, newest first.
-        memtables: All of them, newest first.
-        tables: The rest.
+        memtables: The active and frozen memtables, newest first.
+        tables: The tables on disk.
     """
 
     __slots__ = ("active", "frozen", "memtables", "tables")
@@ -184,7 +184,7 @@ class TreeState:
 
 
 class View:
-    """One moment of a tree; see the module. Reading it needs no lock.
+    """A snapshot of a tree, which can be read without a lock.
 
     Attributes:
         sequence: The last visible sequence number; later writes are not seen.
@@ -197,7 +197,7 @@ class View:
         self.sequence = sequence
         self.tables = state.tables
         active = state.active
-        for memtable in state.memtables:  # a reader beside a writer may still fill a frozen one
+        for memtable in state.memtables:  # a secondary instance may still fill a frozen memtable
             memtable.is_numbered = True
         self.memtables = [
             MemView(
@@ -208,7 +208,7 @@ class View:
         ]
 
     def find(self, key: bytes) -> bytes | Pending | None:
-        """Return the value of a key, a large one as `Pending`; None: there is none."""
+        """Return the value of a key, a large one as `Pending`; None if there is none."""
         for memtable, intervals, _ in self.memtables:
             known, value = memtable.at(key, self.sequence, intervals)
             if known:
@@ -219,7 +219,7 @@ class View:
         return Pending(table, found)  # type: ignore[arg-type]  # a table has it, and it is no bytes
 
     def sources(self, start: bytes, stop: bytes, few: int, *, reverse: bool) -> list[Source]:
-        """See `_scan.Sources`."""
+        """See `scan.Sources`."""
         tables = self.tables
         count = bool(self.memtables) + len(tables.level0) + len(tables.levels)
         reading = Reading(few if count == 1 else SPARE_ENTRIES + 2 * few // max(1, count), reverse)
@@ -236,7 +236,7 @@ class View:
         return found
 
     def estimate(self, low: bytes, high: bytes) -> Estimate:
-        """Return about how large [low, high) is."""
+        """Estimate the size of [low, high)."""
         return estimate(self, low, high)
 
     def _memtables_source(self, start: bytes, stop: bytes, reading: Reading) -> Source:
@@ -271,7 +271,7 @@ def resolve(value: Any) -> Any:
 
 
 class Estimate(NamedTuple):
-    """The size of a range, to within some blocks. Overwritten versions count until they are merged.
+    """A range's size, accurate to a few blocks. Overwritten versions count until compacted.
 
     Attributes:
         entries: Number of keys.
@@ -312,7 +312,7 @@ def _in_table(table: Table, low: bytes, high: bytes) -> Estimate:
         return Estimate(alive, meta.weight)
     index = table.index()
     first, last = bisect_left(index.last_keys, low), bisect_left(index.last_keys, high)
-    # A range ends somewhere within its last block: half of it, as a rule.
+    # Assume that the range covers half of its last block.
     inside = sum(index.counts[first:last]) + sum(index.counts[last : last + 1]) // 2
     share = inside / meta.entries
     return Estimate(int(alive * share), int(meta.weight * share))

@@ -1,8 +1,8 @@
-"""A table's blocks as they are stored: compressed, checked, each in its place.
+"""Block framing: compression and checksums.
 
 A block on disk is its payload, then a trailer: one byte for the codec and the xxh3-64 checksum of
 payload and codec. The checksum is seeded with the block's file offset, which detects a read from
-the wrong place. `_data_block` describes the payload of a data block.
+the wrong place. `data_block` describes the payload of a data block.
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ _TRAILER = struct.Struct("<BQ")
 TRAILER_BYTES = _TRAILER.size
 
 INFLATED_BYTES_MAX = 1 << 31
-"""No block is larger; a damaged length must not take the memory of the machine."""
+"""The maximum block size, so that a corrupt length cannot exhaust memory."""
 
 Stored = TypeVar("Stored", bytes, memoryview)
 
 
 class CodecMissingError(StorageError):
-    """A block is compressed and the library that can expand it is not installed."""
+    """The library needed to compress or decompress a block is not installed."""
 
 
 def _cramjam() -> Any:
@@ -41,7 +41,7 @@ def _cramjam() -> Any:
 
 
 def compress(payload: bytes, codec: int) -> tuple[bytes, int]:
-    """Return (bytes to store, codec); the payload itself where compression does not help.
+    """Return (bytes to store, codec); the payload itself if compression does not help.
 
     Raises:
         CodecMissingError: The compression library is not installed.
@@ -79,13 +79,13 @@ def seal(payload: bytes, offset: int, codec: int = CODEC_NONE) -> bytes:
 
 
 def opened(data: Stored, path: str, offset: int) -> tuple[Stored | bytes, int]:
-    """Return the payload of a stored block, checked and expanded, and its size.
+    """Return the payload of a stored block, verified and decompressed, and its size.
 
     An uncompressed block is returned as it is: its trailer follows the payload.
 
     Raises:
-        CorruptionError: It is cut short, its checksum does not match, or it does not expand.
-        CodecMissingError: The library that expands it is not installed.
+        CorruptionError: The block is truncated, fails its checksum, or cannot be decompressed.
+        CodecMissingError: The compression library is not installed.
     """
     size = len(data) - TRAILER_BYTES
     if size < 0:
@@ -106,10 +106,10 @@ def unseal(data: bytes, path: str, offset: int) -> memoryview:
 
 
 def unpack(payload: bytes | memoryview, path: str, offset: int) -> Any:
-    """Decode msgpack of ours.
+    """Decode a msgpack payload.
 
     Raises:
-        CorruptionError: It is not msgpack.
+        CorruptionError: The payload is not valid msgpack.
     """
     try:
         return msgpack.unpackb(payload, use_list=True, strict_map_key=False)

@@ -1,7 +1,7 @@
 """Bloom filters, blocked: one 64-bit word per key, four bits in it.
 
 One hash, one word, one comparison: that is what a pure-Python reader can afford (about 0.25 µs).
-With 10 bits per key about 2 % of the absent keys get through.
+With 10 bits per key the false positive rate is about 2 %.
 
 For a filter of n words and h = xxh3_64(key): the word is ``h mod n``. The bits in it are the four
 6-bit numbers that make up the top 24 bits of h.
@@ -25,7 +25,7 @@ _PAIR = [(1 << (pair & 63)) | (1 << (pair >> 6)) for pair in range(4096)]
 
 
 class Filter:
-    """Says "surely not here" or "perhaps"."""
+    """A Bloom filter, which may give false positives but never false negatives."""
 
     __slots__ = ("words",)
 
@@ -51,7 +51,7 @@ class Filter:
 def build_slices(
     hashes: Sequence[int], bits_per_key: int, slice_keys: int = 1024
 ) -> Iterator[Filter | None]:
-    """Build a filter in slices: yield None after each, and at last the filter."""
+    """Build a filter incrementally: yield None after each slice, and finally the filter."""
     count = max(1, -(-len(hashes) * bits_per_key // 64))
     words = array("Q", bytes(8 * count))  # a fifth of a list's memory: it is written at random
     pair = _PAIR

@@ -1,4 +1,4 @@
-"""Turns one ascending stream of slices into table files, split where they should be.
+"""Splits an ascending stream of entries into table files.
 
 A file ends when it has reached `table_bytes`. It also ends between two partitions, if either is
 large enough for its own file (`partition_bytes`). Splits fall between two keys, and a key has one
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from streambus_storage._options import KeyPartitioner, Options
 
 PIECE_KEYS = 1024
-"""Keys handed to a writer at once: some hundred microseconds of work."""
+"""Keys handed to a writer at once: a few hundred microseconds of work."""
 
 
 def partitions(keys: list[bytes], partitioner: KeyPartitioner) -> Iterator[tuple[int, int]]:
@@ -48,7 +48,7 @@ class TableBuilder:
     """Builds tables from slices. Not thread-safe; ends with `finish` or `abandon`.
 
     Attributes:
-        tables: The finished ones.
+        tables: The completed tables.
     """
 
     def __init__(
@@ -59,7 +59,7 @@ class TableBuilder:
         clean: int,
         tick: Callable[[int], None],
     ) -> None:
-        """Begin without a file.
+        """Initialize the builder; the first file is created on demand.
 
         Args:
             file_system: The file system.
@@ -129,7 +129,7 @@ class TableBuilder:
             self._partition_bytes = 0
 
     def finish(self) -> list[TableMeta]:
-        """Finish the last file; return all tables. Their names are not durable yet.
+        """Finish the last file; return all tables. The directory is not synced yet.
 
         Raises:
             OSError: Writing or syncing failed; call `abandon`.

@@ -1,12 +1,12 @@
 """The block cache: blocks of all tables of a tree, within a limit of bytes.
 
 A table keeps its own blocks in a list, so that a hit costs an index and no hash. The cache only
-decides which block leaves, by the clock algorithm. A hand goes round, spares the blocks that were
-used since it came last, and drops the others.
+chooses which block to evict, using the clock algorithm: the hand skips blocks used since its last
+pass, and evicts the others.
 
-A full cache takes the block of a get or a short scan only when it has been missed repeatedly, as 2Q
-does (Johnson and Shasha, 1994). Most such blocks are not read again in time. Keeping one would drop
-a better block, and makes its read half as dear again.
+A full cache admits the block of a get or a short scan only when it has been missed repeatedly, as
+2Q does (Johnson and Shasha, 1994). Most such blocks are not read again in time. Caching such a
+block would evict a more useful one and make the read 50 % slower.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ if TYPE_CHECKING:
 
 
 MISSES_TO_ENTER = 3
-"""Of uniform reads from four times the cache's size, 2 would keep a third, and 3 a twelfth."""
+"""With uniform reads over four times the cache size, 2 admits 1/3 of misses and 3 admits 1/12."""
 
 History = tuple["array[int]", bytearray]
 """For each block of an owner: `BlockCache.misses` at its last miss, and its misses in a row."""
 
 
 def new_history(blocks: int) -> History:
-    """Return the history of so many blocks that were never missed."""
+    """Return an empty miss history for the given number of blocks."""
     return array("Q", [0]) * blocks, bytearray(blocks)
 
 
@@ -37,9 +37,9 @@ class Cached(Protocol):
     """An entry of the cache.
 
     Attributes:
-        cost: Bytes that it takes.
-        used: Counts the readers that found it there.
-        place: The cache's own note of it.
+        cost: Size in bytes.
+        used: Cache hits since the clock hand last passed.
+        place: The entry's slot in the clock.
     """
 
     cost: int
@@ -48,7 +48,7 @@ class Cached(Protocol):
 
 
 class Place:
-    """Where a cached block is, as the clock's hand finds it."""
+    """A slot in the clock, which identifies a cached block."""
 
     __slots__ = ("cost", "index", "owner")
 
@@ -59,7 +59,7 @@ class Place:
 
 
 class Owner(Protocol):
-    """A table: the place where cached blocks are."""
+    """A table, which holds its own cached blocks."""
 
     blocks: list[Any]
 
@@ -68,13 +68,13 @@ class BlockCache:
     """A clock cache of blocks. Thread-safe; ``_lock`` guards everything but the owners' lists.
 
     Attributes:
-        bytes: Held at present.
+        bytes: The current size.
         bytes_max: The limit.
         misses: Blocks that had to be read; approximate under threads.
     """
 
     def __init__(self, bytes_max: int, remains: Remains | None = None) -> None:
-        """Begin empty; ``remains``: where an owner's blocks are left when it dies."""
+        """Create an empty cache; ``remains`` frees the blocks of garbage-collected tables."""
         self._remains = remains
         self.bytes = 0
         self.bytes_max = bytes_max
@@ -98,10 +98,10 @@ class BlockCache:
         return streak == MISSES_TO_ENTER
 
     def put(self, owner: Owner, index: int, block: Cached, *, evict: bool = True) -> None:
-        """Keep ``block`` at ``owner.blocks[index]``, and let others go to make room.
+        """Cache ``block`` at ``owner.blocks[index]``, evicting other blocks as needed.
 
-        Another form of the same block makes way for it. Without ``evict`` nothing else does: where
-        there is no room left, all stays as it is.
+        The block replaces any other cached form of itself. If ``evict`` is False and the block does
+        not fit, the cache is unchanged.
         """
         with self._lock:
             before = owner.blocks[index]
@@ -121,7 +121,7 @@ class BlockCache:
                 self._evict_one()
 
     def leave(self, blocks: list[Any]) -> None:
-        """Hand over a dying owner's blocks. Called from its destructor: takes no lock."""
+        """Queue an owner's blocks to be freed. Called from its destructor, so it takes no lock."""
         if self._remains is not None:
             self._remains.leave(blocks)
 

@@ -3,7 +3,7 @@
 A payload is the entries, then an index of them; docs/formats/sstable.md describes it. `Packed` is
 the payload undecoded. A lookup finds its entry by the index and decodes nothing else, and a cache
 holds twice as many of them. `Columns` holds some or all entries, decoded by one C call; scans read
-this form. Both answer the same questions in the same way.
+this form. Both have the same interface.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ ENTRY_BYTES = 120
 """Python's overhead for a decoded entry: two bytes headers (66), list slots, allocation."""
 
 WIDE_BYTES = 1 << 16
-"""A payload of this size or more has places of 32 bits in its index, a smaller one of 16."""
+"""Payloads of at least this size use 32-bit offsets in their index; smaller ones use 16 bits."""
 
 _COUNT = struct.Struct("<I")
 _NARROW, _WIDE = struct.Struct("<HH"), struct.Struct("<II")
@@ -45,7 +45,7 @@ _PAIR = b"\x92"
 """The first byte of a msgpack array of two."""
 
 SHORT_BYTES = 256
-"""Keys and values of less are short: see `short_ends`."""
+"""Keys and values below this length are short; see `short_ends`."""
 
 SHORT_HEAD = 0xC4
 SHORT_HEAD_BYTES = 2
@@ -57,7 +57,7 @@ _LOW_BYTE = 0 if sys.byteorder == "little" else 7
 
 
 class RawValue(NamedTuple):
-    """A raw value's location: in its table's file, or in a segment of the log that was kept."""
+    """A raw value's location: in its table's file, or in a WAL segment that was kept."""
 
     offset: int
     length: int
@@ -76,11 +76,11 @@ class Missing:
 
 
 MISSING = Missing()
-"""Returned for a key that is not in a table, which is not the same as one deleted there."""
+"""Returned for a key that is absent from a table, as distinct from a tombstone."""
 
 
 def marks_of(hashes: array[int]) -> bytes:
-    """Return the least byte of each key's hash."""
+    """Return the low byte of each key's hash."""
     return hashes.tobytes()[_LOW_BYTE::8]
 
 
@@ -91,7 +91,7 @@ def encode_entries(
 
     Args:
         keys: Ascending.
-        values: Beside them: bytes, `RawValue`, or None for a deleted key.
+        values: One per key: bytes, `RawValue`, or None for a deleted key.
         marks: The result of `marks_of` for the keys.
         ends: Where each entry ends, if that is known already; see `short_ends`.
     """
@@ -134,12 +134,12 @@ class Columns:
 
     Attributes:
         keys: Ascending.
-        values: Beside the keys: bytes, `RawValue`, or None for a deleted key.
+        values: One per key: bytes, `RawValue`, or None for a deleted key.
         is_plain: All values are bytes: they can be handed on as they are.
         count: The number of entries.
-        cost: Bytes that it takes in a cache.
-        used: Raised by readers that find it, cleared by the cache's clock hand.
-        place: For the cache.
+        cost: Size charged to the cache, in bytes.
+        used: Hit count, cleared by the cache's clock hand.
+        place: The block's slot in the cache's clock.
     """
 
     __slots__ = ("cost", "count", "is_plain", "keys", "place", "used", "values")
@@ -186,13 +186,13 @@ class Columns:
 
 
 class Packed:
-    """A block as it was read.
+    """An undecoded data block.
 
     Attributes:
         count: The number of entries.
-        cost: Bytes that it takes in a cache.
-        used: Raised by readers that find it, cleared by the cache's clock hand.
-        place: For the cache.
+        cost: Size charged to the cache, in bytes.
+        used: Hit count, cleared by the cache's clock hand.
+        place: The block's slot in the cache's clock.
     """
 
     __slots__ = (
@@ -213,7 +213,7 @@ class Packed:
         """Take a checked payload of ``size`` bytes; ``path`` and ``offset`` are for errors.
 
         Raises:
-            CorruptionError: It is too short for the index of its entries.
+            CorruptionError: The payload is too short for the index of its entries.
         """
         (count,) = _COUNT.unpack_from(payload, size - 4) if size > 4 else (0,)
         self._payload = payload
@@ -239,7 +239,7 @@ class Packed:
         """Decode one entry.
 
         Raises:
-            CorruptionError: There is none where the index says.
+            CorruptionError: The indexed offset holds no valid entry.
         """
         start, end = self._pair.unpack_from(self._payload, self._starts + row * self._width)
         try:
@@ -298,7 +298,7 @@ class Packed:
         """Decode the entries from ``begin`` to before ``end``, at least one.
 
         Raises:
-            CorruptionError: They are not keys and values.
+            CorruptionError: The entries are not valid keys and values.
         """
         keys, values, is_plain = self.lists(begin, end)
         return Columns(keys, values, is_plain, self._starts * len(keys) // self.count)
@@ -320,10 +320,10 @@ class Packed:
         return keys, values, True
 
     def _checked(self, keys: list[Any], values: list[Any]) -> list[StoredValue]:
-        """Return the values with places instead of rows of three numbers.
+        """Validate the entries and return the values, with locations converted to `RawValue`.
 
         Raises:
-            CorruptionError: Something is neither key nor value.
+            CorruptionError: A key or value has an invalid type.
         """
         if set(map(type, keys)) != {bytes} or not set(map(type, values)) <= {
             bytes,

@@ -16,7 +16,7 @@ from streambus_storage.errors import CorruptionError, FormatVersionError
 
 TABLE_MAGIC = b"SBUSSST\n"
 TABLE_VERSION = 2
-"""Version 1 has no values in the log, and one of two block layouts: see `_legacy_block`."""
+"""Version 1 has no values in the log, and one of two block layouts: see `legacy_block`."""
 
 _FOOTER = struct.Struct("<QIQIQQI8s")
 _CHECKSUM = struct.Struct("<Q")
@@ -24,7 +24,7 @@ FOOTER_BYTES = _FOOTER.size + _CHECKSUM.size
 
 
 class Footer(NamedTuple):
-    """Where the parts of a table are.
+    """A table's footer: the locations of its index and filter, and its entry counts.
 
     Attributes:
         index_offset: Offset of the index block.
@@ -53,8 +53,8 @@ def decode_footer(data: bytes, path: str, offset: int) -> Footer:
     """Decode the last bytes of a table file; ``offset`` is where they begin.
 
     Raises:
-        CorruptionError: They are not a footer, or a damaged one.
-        FormatVersionError: The table is of an unknown format.
+        CorruptionError: The footer is missing or corrupt.
+        FormatVersionError: The table has an unknown format version.
     """
     if len(data) != FOOTER_BYTES:
         raise CorruptionError(path, offset, "the table's footer is cut short")

@@ -4,9 +4,9 @@ Rules:
 
 - Every block that comes from the disk is checked before it is used.
 - Thread-safe: lazy state is loaded under ``_lock``, and only ever replaced whole.
-- A table lives by reference: versions, snapshots and scans hold it. When the last of them releases
-  it, its file handle is closed. If the table was given up (`give_up`), its number is put on the
-  list of files to be removed.
+- A table is reference-counted: versions, snapshots and scans hold it. When the last of them
+  releases it, its file handle is closed. If the table is obsolete (`give_up`), its file is queued
+  for deletion.
 """
 
 from __future__ import annotations
@@ -48,10 +48,10 @@ if TYPE_CHECKING:
 
 
 SHORT_ROWS = 32
-"""A block of so few entries is decoded at once: that costs little time, and little memory."""
+"""Blocks with at most this many entries are cheap enough to decode immediately."""
 
 ROWS_MAX = 1024
-"""A slice of so many entries, or more, is a whole block, which is decoded once for all."""
+"""A request for at least this many entries decodes the whole block, for all readers to share."""
 
 
 class ValueLocation(NamedTuple):
@@ -60,7 +60,7 @@ class ValueLocation(NamedTuple):
     Attributes:
         path: The file. It stays as long as the tree, or a snapshot, has the value.
         offset: The file offset of the first byte.
-        length: In bytes.
+        length: The value's length in bytes.
     """
 
     path: str
@@ -84,7 +84,7 @@ class Table:
         meta: The manifest's description of the table.
         path: Its file.
         blocks: The blocks that the cache keeps, by their number; managed by the cache.
-        kept: The segment of the log that holds its other values; None: there are none.
+        kept: The WAL segment that holds its other values; None if there are none.
     """
 
     def __init__(
@@ -109,7 +109,7 @@ class Table:
         self.kept = kept
         self._unwanted = unwanted
         self._given_up = False
-        self._held = False  # True: the handle stays, the name may go
+        self._held = False  # True: keep the handle, because the file may be unlinked
         self._open_files = open_files
         self._lock = threading.Lock()
         self._file: ReadFile | None = None
@@ -129,7 +129,7 @@ class Table:
             self.kept.renew_in_child(open_files)
 
     def give_up(self) -> None:
-        """Let the file be removed as soon as nobody reads the table any more."""
+        """Mark the file for deletion once the table has no readers."""
         self._given_up = True
 
     def __del__(self) -> None:
@@ -143,10 +143,10 @@ class Table:
             self._cache.leave(blocks)
 
     def hold(self) -> None:
-        """Open the file now, so that it can be read even after its name is gone.
+        """Open the file now, so that it can be read even after it is unlinked.
 
         Raises:
-            CorruptionError, StorageIOError: It cannot be opened, or is not what it should be.
+            CorruptionError, StorageIOError: The file cannot be opened or is invalid.
         """
         with self._lock:
             self._held = True
@@ -212,7 +212,7 @@ class Table:
         """Return the index, loading it the first time.
 
         Raises:
-            CorruptionError: File, footer or index are damaged.
+            CorruptionError: File, footer or index are corrupt.
             StorageIOError: The file cannot be read.
         """
         if self._index is not None:
@@ -256,11 +256,11 @@ class Table:
         return self._filter
 
     def block(self, number: int, *, keep: bool = True) -> Packed | Columns:
-        """Return a block, from the cache or from the disk; ``keep``: put it there.
+        """Return a block from the cache or from disk; ``keep`` caches a block read from disk.
 
         Raises:
-            CorruptionError: It is damaged.
-            StorageIOError: It cannot be read.
+            CorruptionError: The data is corrupt.
+            StorageIOError: The file cannot be read.
         """
         if self._index is None:
             self.index()
@@ -302,7 +302,8 @@ class Table:
         """Read footer, index and filter from the disk once more; return their size.
 
         Raises:
-            CorruptionError: One of them is damaged now, or a file of the table is missing.
+            CorruptionError: The footer, index or filter is corrupt, or a file of the table is
+                missing.
             StorageIOError: The file cannot be read.
         """
         with self._lock:
@@ -320,7 +321,7 @@ class Table:
         return FOOTER_BYTES + footer.index_length + footer.filter_length
 
     def read_block(self, number: int) -> tuple[Columns, int]:
-        """Read a block from the disk, also where the cache has it; return it and its size.
+        """Read a block from disk, bypassing the cache; return the block and its size.
 
         Raises as `block`.
         """
@@ -332,9 +333,9 @@ class Table:
         return block.rows(0, len(block)), length
 
     def columns(self, number: int, *, keep: bool = True) -> Columns:
-        """Return a block with all its entries decoded; else as `block`.
+        """Return a block with all its entries decoded; otherwise like `block`.
 
-        ``keep`` keeps it so in the cache, if that has room left.
+        With ``keep``, the decoded block is cached if there is free space.
         """
         block = self.block(number, keep=keep)
         if type(block) is Packed:
@@ -344,7 +345,7 @@ class Table:
         return block  # type: ignore[return-value]  # what is not packed is decoded
 
     def get(self, key: bytes) -> StoredValue | Missing:
-        """Return what the table holds for ``key``: a value, a place, None (deleted), `MISSING`."""
+        """Look up ``key``; return bytes, a `RawValue`, None for a tombstone, or `MISSING`."""
         last_keys = self._last_keys
         if last_keys is None:
             last_keys = self.index().last_keys
@@ -362,20 +363,20 @@ class Table:
         return block.get(key)
 
     def edge(self, low: bytes, high: bytes, *, last: bool) -> tuple[bytes, StoredValue] | None:
-        """Return the first (or last) entry in [low, high), with which the table's range overlaps.
+        """Return the first (or last) entry in [low, high), which must overlap the table's range.
 
-        None: there is no key in it.
+        Returns None if the range contains no key.
 
         Raises:
-            CorruptionError: The block that holds the entry is damaged.
-            StorageIOError: It cannot be read.
+            CorruptionError: The block that holds the entry is corrupt.
+            StorageIOError: The file cannot be read.
         """
         last_keys = (self._index or self.index()).last_keys
         if last:
             number = min(bisect_left(last_keys, high), len(last_keys) - 1)
             block = self.block(number)
             at = block.row(high) - 1
-            if at < 0:  # all of it is beyond: so is not the table's first key
+            if at < 0:  # the whole block is past the range, so it cannot be the first block
                 block = self.block(number - 1)
                 at = len(block) - 1
         else:
@@ -387,7 +388,7 @@ class Table:
     def some(self, low: bytes, high: bytes, count: int, *, reverse: bool) -> Slice:
         """Return the first (or last) ``count`` entries of [low, high), ascending; raises as `edge`.
 
-        Fewer mean that there are no more. Values are as in `get`.
+        A shorter result means that the range is exhausted. Values are as in `get`.
         """
         last_keys = (self._index or self.index()).last_keys
         keys: list[bytes] = []
@@ -430,8 +431,8 @@ class Table:
         """Read a raw value and check it.
 
         Raises:
-            CorruptionError: It is damaged.
-            StorageIOError: It cannot be read.
+            CorruptionError: The data is corrupt.
+            StorageIOError: The file cannot be read.
         """
         if raw.segment:
             file: ReadFile | None = self._segment(raw).file()
@@ -447,10 +448,10 @@ class Table:
         return data
 
     def place(self, raw: RawValue) -> ValueLocation:
-        """Return where a raw value lies.
+        """Return the location of a raw value.
 
         Raises:
-            CorruptionError: It is in a segment of the log that is not this table's.
+            CorruptionError: The value refers to a segment that does not belong to this table.
         """
         path = self._segment(raw).path if raw.segment else self.path
         return ValueLocation(path, raw.offset, raw.length)
@@ -472,8 +473,8 @@ class Table:
         """
         last_keys = (self._index or self.index()).last_keys
         first = number = bisect_left(last_keys, stop if reverse else start)
-        # The block that follows may lie under a range delete because it is damaged. It is not read
-        # where the range ends with the block before it.
+        # Do not read the next block if the range ends with the previous one: the next block may be
+        # corrupt and covered by a range tombstone.
         if (
             reverse
             and number
@@ -515,7 +516,7 @@ class Table:
 
 
 class Pending:
-    """A raw value that was not read yet; a merge may still find that nobody wants it."""
+    """A raw value that is read lazily, because a merge may discard it."""
 
     __slots__ = ("raw", "table")
 
@@ -524,5 +525,5 @@ class Pending:
         self.raw = raw
 
     def read(self) -> bytes:
-        """Read it; see `Table.read_raw`."""
+        """Read the value; see `Table.read_raw`."""
         return self.table.read_raw(self.raw)

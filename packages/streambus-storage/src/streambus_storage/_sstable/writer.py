@@ -31,22 +31,22 @@ if TYPE_CHECKING:
     from streambus_storage._value_log import LogPart
 
 RAW_BYTES_PER_BLOCK = 1 << 20
-"""A block's raw values span about this much at most, so that a reader of one is near the next."""
+"""Approximate limit on the raw value bytes per block, which preserves read locality."""
 
 WRITE_BYTES = 1 << 20
-"""Blocks are written when there is so much of them: a system call of some hundred microseconds.
+"""Blocks are buffered up to this size, which takes a few hundred microseconds to write.
 
-A write ten times as large is not interrupted before the scheduler's next tick, 4 ms away perhaps.
-An event loop that has to share the core waits for it.
+A write ten times as large may not be preempted until the next scheduler tick, up to 4 ms later,
+which delays an event loop on the same core.
 """
 
 
 class Piece:
-    """Ascending entries; see `TableWriter.extend`.
+    """Ascending entries with precomputed lengths; see `TableWriter.extend`.
 
     Attributes:
         keys: Ascending.
-        values: Beside the keys.
+        values: One per key.
         key_sizes: The length of each key.
         value_sizes: The length of each value; 0 for a delete.
         has_deletes: A value may be None.
@@ -70,7 +70,7 @@ class Piece:
         return sum(self.key_sizes) + sum(self.value_sizes)
 
     def extend(self, other: Piece) -> None:
-        """Append greater entries."""
+        """Append entries with larger keys."""
         self.keys += other.keys
         self.values += other.values
         self.key_sizes += other.key_sizes
@@ -79,12 +79,12 @@ class Piece:
 
 
 def longest(sizes: list[int]) -> int:
-    """Return the greatest of at least one length."""
+    """Return the maximum of a non-empty list of lengths."""
     return sizes[0] if _are_equal(sizes) else max(sizes)
 
 
 def running_totals(key_sizes: list[int], value_sizes: list[int]) -> Sequence[int]:
-    """Return the length of all keys and values up to each entry, of which there is at least one.
+    """Return the cumulative key and value length at each entry. The lists must not be empty.
 
     Entries of a fixed width need no additions: they give a range.
     """
@@ -127,9 +127,9 @@ class TableWriter:
         self._log: LogPart | None = None
 
     def extend(self, piece: Piece) -> None:
-        """Append entries, at least one, greater than all before.
+        """Append one or more entries whose keys follow all previous keys.
 
-        A value is bytes, None (a delete), or `InLog`: then only its place is written.
+        A value is bytes, None (a delete), or `InLog`: then only its location is written.
 
         Raises:
             OSError: Writing failed; call `abandon`.
@@ -142,7 +142,7 @@ class TableWriter:
         self._write_blocks(final=False)
 
     def _write_blocks(self, *, final: bool) -> None:
-        """Write the waiting entries in blocks; what does not fill one waits on, unless final."""
+        """Write buffered entries as blocks. A partial block stays buffered unless ``final``."""
         raw_least, left = self._options.raw_value_bytes, self._left
         keys, values, sizes = left.keys, left.values, left.value_sizes
         value_bytes_max = longest(sizes)
@@ -193,7 +193,7 @@ class TableWriter:
     def _place_raw(
         self, values: list[Any], parts: list[Buffer], position: int
     ) -> tuple[list[Any], int]:
-        """Move large values out of a block: in front of it, one after the other."""
+        """Write large values before their block, replacing each with its location."""
         placed: list[Any] = []
         least = self._options.raw_value_bytes
         for value in values:

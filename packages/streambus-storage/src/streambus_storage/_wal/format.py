@@ -1,12 +1,12 @@
-"""The bytes of the write-ahead log; docs/formats/wal.md describes them for other languages.
+"""The WAL file format, specified in docs/formats/wal.md.
 
 Rules:
 
 - A record's checksum is seeded with the checksum of its segment's header, which holds a random
-  salt. So a record is valid in its own file only. Recovery searches the remains of a power cut for
+  salt. So a record is valid in its own file only. Recovery searches a torn tail for
   records. Without the salt, a value that holds a copy of another log could pass as a record.
 - Every record carries the sequence number up to which the log was known to be durable when it
-  was written. That is how recovery tells a torn tail from damage: see `_wal_reader`.
+  was written. That is how recovery tells a torn tail from damage: see `_wal.reader`.
 - Sequence numbers are consecutive over all records of all segments.
 
 All integers are little-endian.
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 _FEW_KEYS, _SMALL_BUFFER_BYTES, _BUFFER_BYTES = 4, 1024, 256 * 1024
-"""The first size of a packer's buffer: to allocate the large one slows a batch of few keys."""
+"""Initial packer buffer sizes. Allocating the large buffer would slow down small batches."""
 
 WAL_MAGIC = b"SBUSWAL\n"
 WAL_VERSION = 1
@@ -65,7 +65,7 @@ class WalRecord(NamedTuple):
         sequence: Sequence number of its first operation.
         durable: Sequence number up to which all was durable when it was written.
         keys: Keys in order of operation.
-        values: Beside the keys; None deletes.
+        values: One per key; None deletes.
         ranges: Range deletes with their position among all operations.
         joined: Records that were joined into this one, see `decode_puts`.
     """
@@ -86,7 +86,7 @@ class WalRecord(NamedTuple):
 
     @property
     def last_sequence(self) -> int:
-        """Sequence number of its last operation; of the one before it, for a mark."""
+        """Sequence number of the last operation; for a mark, that of the preceding operation."""
         return self.sequence + len(self.keys) + len(self.ranges) - 1
 
 
@@ -100,8 +100,8 @@ def check_wal_header(data: bytes, segment: int, path: str) -> int:
     """Check the first bytes of a segment's file; return the seed of its records' checksums.
 
     Raises:
-        CorruptionError: They are cut short, damaged, or those of another segment.
-        FormatVersionError: The file is of a later format.
+        CorruptionError: The header is truncated, corrupt, or belongs to another segment.
+        FormatVersionError: The file has a newer format version.
     """
     if len(data) < WAL_HEADER_BYTES:
         raise CorruptionError(path, len(data), "the segment's header is cut short")
@@ -166,9 +166,10 @@ def encode_batch_payload(
 def places_in_batch(
     keys: list[bytes], values: list[bytes | None], least: int
 ) -> list[tuple[int, int]]:
-    """Return for each value of ``least`` bytes or more its position, and its offset in the payload.
+    """Return the index and payload offset of each value of at least ``least`` bytes.
 
-    The payload comes from `encode_batch_payload`. Cost: one look at all lengths, if there is none.
+    The payload comes from `encode_batch_payload`. Cost: one pass over the lengths if no value
+    qualifies.
     """
     if least > VALUE_BYTES_MAX or max(_lengths(values), default=0) < least:
         return []
@@ -240,8 +241,8 @@ def decode_puts(
 ) -> WalRecord | None:
     """Decode a run of puts with consecutive sequence numbers as one record with many keys.
 
-    The fast way through a log of single puts: about a third of the time of `decode_record`.
-    Whatever is not a sound put ends the run, and is left to `decode_record` to judge.
+    This fast path takes about a third of the time of `decode_record`. Anything other than a valid
+    put ends the run, and is left to `decode_record`.
 
     Returns:
         The joined record; None: no run of at least two begins here.
@@ -275,7 +276,7 @@ def decode_puts(
 def _decode_columns(
     payload: bytes,
 ) -> tuple[list[bytes], list[bytes | None], list[RangeOperation]] | None:
-    """Decode a batch, checking its shape: a valid checksum does not make a stranger a friend."""
+    """Decode a batch and validate its structure, which a correct checksum does not guarantee."""
     try:
         columns = msgpack.unpackb(payload, use_list=True)
     except (ValueError, msgpack.UnpackException):

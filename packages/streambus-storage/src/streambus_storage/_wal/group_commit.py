@@ -52,11 +52,11 @@ class GroupCommit:
 
         Args:
             scheduler: Runs the sync worker.
-            durable: Everything up to it is durable.
+            durable: The last durable sequence number.
             unsynced: Returns the last sequence number and the segments that hold unsynced writes,
                 oldest first.
             synced: Called after a sync, under the sync lock, with the sequence it reached.
-            fail: Called with the error that ends it.
+            fail: Called with the error of a failed sync.
         """
         self.durable = durable
         self.syncs = 0
@@ -73,16 +73,16 @@ class GroupCommit:
         self._worker = scheduler.worker("streambus-storage-sync", self._step)
 
     def renew_lock(self) -> None:  # pragma: no cover - in a forked child: not measured
-        """Forget who was syncing: that thread does not exist in a forked child."""
+        """Replace the sync lock in a forked child, where its holder does not exist."""
         self._sync_lock = threading.Lock()
 
     def wait(self, sequence: int, timeout_seconds: float | None = None) -> None:
-        """Return when everything up to ``sequence`` is durable, syncing if need be.
+        """Wait until everything up to ``sequence`` is durable, syncing if necessary.
 
         Raises:
             TreeFailedError: A sync failed, now or before.
-            ClosedError: The tree was closed meanwhile, without a last sync.
-            WaitTimeoutError: Another's sync took longer than the timeout.
+            ClosedError: The tree was closed concurrently, without a last sync.
+            WaitTimeoutError: Another thread's sync took longer than the timeout.
         """
         if self.durable >= sequence:
             return
@@ -125,7 +125,7 @@ class GroupCommit:
     def advance(self, sequence: int, retire: Callable[[], None]) -> None:
         """Note that everything up to ``sequence`` is durable in tables.
 
-        ``retire`` is called under the sync lock: nobody is syncing then.
+        ``retire`` is called under the sync lock, so no sync is in progress.
         """
         with self._sync_lock:
             self.durable = max(self.durable, sequence)
@@ -150,7 +150,7 @@ class GroupCommit:
         return False
 
     def _serve(self, error: StorageError | None) -> None:
-        """Call the waiters whose sequence is durable; with an error, all."""
+        """Run the callbacks whose sequence is durable, or all callbacks if there is an error."""
         while True:
             with self._waiters_lock:
                 if not self._waiters:

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class LogFiles:
-    """The contents of segments, each read once: one is looked into before its turn comes."""
+    """Caches segment contents, because replay looks ahead into later segments."""
 
     def __init__(self, file_system: FileSystem, directory: str) -> None:
         self._file_system = file_system
@@ -32,13 +32,13 @@ class LogFiles:
         self._held.clear()
 
     def hold(self, segments: list[Segment]) -> list[int]:
-        """Open segments beside a writer, so that they can be read after their names are gone.
+        """Open segments now, so that they stay readable if the writer unlinks them.
 
         Records appended from now on are not read.
 
         Returns:
-            Their lengths, newest segment first. They are taken in this order: what an earlier
-            segment lacks, no later one shows.
+            Their lengths, newest segment first. Measuring in this order ensures that the visible
+            records have no gap between segments.
 
         Raises:
             StorageIOError: A file is missing, or cannot be opened.
@@ -58,7 +58,7 @@ class LogFiles:
         """Read up to ``length`` bytes of a held segment, from ``offset`` on.
 
         Raises:
-            StorageIOError: It cannot be read.
+            StorageIOError: The file cannot be read.
         """
         file, size = self._held[segment.number]
         left = max(0, size - offset)
@@ -66,11 +66,11 @@ class LogFiles:
             return file.read(offset, left if length is None else min(length, left))
 
     def get(self, segment: Segment) -> bytes:
-        """Return the content, and keep it.
+        """Return a segment's content and cache it.
 
         Raises:
             CorruptionError: The file is missing.
-            StorageIOError: It cannot be read.
+            StorageIOError: The file cannot be read.
         """
         data = self._contents.get(segment.number)
         if data is None:
@@ -85,7 +85,7 @@ class LogFiles:
         return data
 
     def pop(self, segment: Segment) -> bytes:
-        """Return the content, and keep it no longer; raises as `get`."""
+        """Return a segment's content and remove it from the cache; raises as `get`."""
         data = self.get(segment)
         del self._contents[segment.number]
         return data

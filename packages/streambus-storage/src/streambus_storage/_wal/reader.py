@@ -1,10 +1,10 @@
-"""Reading the write-ahead log back, and telling a torn tail from damage.
+"""WAL replay, which distinguishes a torn tail from corruption.
 
 The possible faults of a log, and their meaning:
 
-- Bytes that are no valid record, and nothing says that they were ever durable: a write that
-  the loss of power interrupted. It is dropped and reported, and with it everything after it
-  (later segments too: replaying them would leave a hole).
+- Invalid bytes with no evidence that they were ever durable are a write torn by power loss. They
+  are dropped and reported, along with everything after them (later segments too: replaying them
+  would leave a hole).
 - Invalid bytes at a place that had been made durable. Either the manifest sealed the segment beyond
   that place, or a later valid record in any segment marks it as durable. That is damage:
   `CorruptionError`.
@@ -42,7 +42,7 @@ class TornTail(NamedTuple):
     Attributes:
         path: The segment.
         offset: Where the last whole record ends.
-        dropped_bytes: How much lay behind it.
+        dropped_bytes: Number of bytes dropped after that offset.
         reason: Why the bytes there are invalid.
     """
 
@@ -59,10 +59,10 @@ class RecoveryReport:
     Attributes:
         segments: Segments replayed.
         records: Records replayed.
-        bytes: Bytes of them.
-        torn: Tails that were dropped: none after an orderly close, one after a loss of power
-            (and one for each later segment that had to go with it).
-        removed: Names of files that belonged to nothing and were removed.
+        bytes: Bytes replayed.
+        torn: Tails that were dropped: none after an orderly close, one after power loss
+            (and one for each later segment that was dropped with it).
+        removed: Names of unreferenced files that were removed.
     """
 
     segments: int = 0
@@ -73,7 +73,7 @@ class RecoveryReport:
 
 
 class Replayed(NamedTuple):
-    """The result of reading the log back.
+    """The result of replaying the WAL.
 
     Attributes:
         memtables: One for each segment that holds writes, oldest first.
@@ -91,7 +91,7 @@ class Replayed(NamedTuple):
 def scan_segment(
     data: bytes, seed: int, next_sequence: int
 ) -> Iterator[WalRecord | tuple[int, str]]:
-    """Yield the valid records of a segment; at last (end, reason), reason "" at a clean end.
+    """Yield a segment's valid records, then (end, reason); the reason is "" at a clean end.
 
     Args:
         data: The file's content, or its sealed part.
@@ -151,7 +151,7 @@ def apply_batch(
 def judge(
     path: str, offset: int, reason: str, last: int, durable: int, sealed: int | None
 ) -> CorruptionError | None:
-    """Decide whether a bad place is damage.
+    """Decide whether invalid bytes are corruption or a torn tail.
 
     Args:
         path: The segment's file.
@@ -159,7 +159,7 @@ def judge(
         reason: Why the bytes there are invalid.
         last: Sequence number of the last good record.
         durable: Newest durable mark in any valid record.
-        sealed: Length that the manifest gives the segment, if it does.
+        sealed: The segment's length according to the manifest, if sealed.
 
     Returns:
         The error, or None: a torn tail.
@@ -179,18 +179,18 @@ def replay(
     flushed: int,
     report: RecoveryReport,
 ) -> Replayed:
-    """Read all live segments back, oldest first.
+    """Replay all live segments, oldest first.
 
     Args:
         files: The log's segments.
-        segments: The live ones by the manifest, in their order.
+        segments: The live segments listed in the manifest, in order.
         flushed: Everything up to this sequence number is in tables.
-        report: Filled in.
+        report: Receives the results.
 
     Raises:
         CorruptionError: A segment is missing, or damaged where it had been durable.
-        FormatVersionError: A segment is of a later format.
-        StorageIOError: One cannot be read.
+        FormatVersionError: A segment has a newer format version.
+        StorageIOError: A segment cannot be read.
     """
     memtables: list[MemTable] = []
     ends: dict[int, int] = {}
@@ -246,7 +246,7 @@ def replay(
 
 
 def _first_sequence(files: LogFiles, segments: list[Segment]) -> int | None:
-    """Return the sequence number of the first operation in ``segments``; None: there is none.
+    """Return the sequence number of the first operation in ``segments``; None if there is none.
 
     If it does not follow the previous sequence number, the end of the earlier log is missing. This
     also detects a cut at a record boundary.

@@ -1,4 +1,4 @@
-"""Salvage a damaged write-ahead log: read all intact records, also after a damaged place."""
+"""Salvages a corrupt WAL by reading all intact records, including those after the corruption."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def salvage_log(
     flushed: int,
     lose: Callable[[CorruptionError | StorageIOError], None],
 ) -> Salvaged:
-    """Read all that is sound in the log.
+    """Read all intact records of the WAL.
 
     Args:
         file_system: The file system.
@@ -83,7 +83,7 @@ def salvage_log(
 
 
 def _next_record(data: bytes, offset: int, seed: int) -> int:
-    """Return where the next sound record begins, or the end of the data."""
+    """Return where the next intact record begins, or the end of the data."""
     at = data.find(RECORD_MAGIC, offset)
     while at >= 0:
         begin = at - 8

@@ -41,17 +41,17 @@ class SegmentWriter:
             options: The tree's options.
             directory: The tree's directory.
             number: The segment's number.
-            room_bytes: How much to set aside for it, if there is so much.
+            room_bytes: Bytes to preallocate, if space is available.
 
         Raises:
-            OSError: That failed; a file may be left, which the next open removes.
+            OSError: Creation failed; a file may be left, which the next open removes.
         """
         header = encode_wal_header(number, options.randomness.getrandbits(32))
         file = options.file_system.create(segment_path(directory, number))
         try:
             file.append(header)
             if room_bytes:
-                with contextlib.suppress(OSError):  # then each append finds room for itself
+                with contextlib.suppress(OSError):  # preallocation is optional
                     file.reserve(room_bytes)
             file.sync()
         except BaseException:
@@ -63,7 +63,7 @@ class SegmentWriter:
         """Make everything appended so far durable. Call under the sync lock.
 
         Raises:
-            OSError: It failed, which is final.
+            OSError: The sync failed and must not be retried.
         """
         size = self.file.size
         if size > self.synced_size:

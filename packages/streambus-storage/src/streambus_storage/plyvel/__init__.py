@@ -1,10 +1,10 @@
-"""The API of plyvel 1.5 on an `LSMTree`: to try your program with it, change one line.
+"""The plyvel 1.5 API on top of `LSMTree`. To port a program, change its import.
 
     from streambus_storage import plyvel
 
 There are differences: the files are not LevelDB's. Keys have 65,535 bytes at most, and are ordered
 as bytes: there are no comparators. Blocks are not compressed, regardless of ``compression``.
-Closing a database beside threads that use it is safe. For new code use `LSMTree` itself: it can do
+Closing a database while other threads use it is safe. For new code use `LSMTree` itself: it can do
 more.
 """
 
@@ -57,7 +57,7 @@ class _Readable(NotAContainer):
         return self.iterator()
 
     def _moment(self) -> _Moment:
-        """Return a snapshot of its own for an iterator."""
+        """Return an independent snapshot for an iterator."""
         entries = self._entries
         return entries.prefixed(b"") if not hasattr(entries, "snapshot") else entries.snapshot()
 
@@ -105,7 +105,7 @@ class _Readable(NotAContainer):
         verify_checksums: bool | None = False,
         fill_cache: bool = True,
     ) -> RawIterator:
-        """Return an iterator that is moved step by step; it is at no entry yet."""
+        """Return a raw iterator, which is invalid until its first seek."""
         del verify_checksums, fill_cache
         return RawIterator(self._moment())
 
@@ -125,7 +125,7 @@ class _Writable(_Readable):
 
     @with_their_errors
     def delete(self, key: Buffer, sync: bool = False) -> None:
-        """Remove ``key``, whether it is there or not."""
+        """Remove ``key`` if it exists."""
         self._entries.delete(key, sync=sync)
 
     def write_batch(
@@ -133,18 +133,18 @@ class _Writable(_Readable):
         transaction: bool = False,
         sync: bool = False,
     ) -> WriteBatch:
-        """Return an empty batch. ``transaction``: a block that raises writes nothing."""
+        """Return an empty batch. With ``transaction``, an exception in its block discards it."""
         prefix = self._entries._prefix
         return WriteBatch(self._root(), prefix, transaction=transaction, sync=sync)
 
     @with_their_errors
     def snapshot(self) -> Snapshot:
-        """Return the entries as they are now; close it when done."""
+        """Return a snapshot; close it when done."""
         return Snapshot(self._entries.snapshot())
 
     @with_their_errors
     def prefixed_db(self, prefix: Buffer) -> PrefixedDB:
-        """Return the keys with a prefix, without it, as a database of their own."""
+        """Return a view of the keys under ``prefix``, with the prefix removed."""
         return PrefixedDB(self._root(), self._entries.prefixed(prefix))
 
 
@@ -168,9 +168,9 @@ class DB(_Writable):
         """Open a database; ``options`` are those of `repair_db`.
 
         Raises:
-            Error: There is none, or there is one and ``error_if_exists``.
-            IOError: It is open already, or the system refused.
-            CorruptionError: A file is damaged.
+            Error: The database does not exist, or exists and ``error_if_exists`` is set.
+            IOError: The database is already open, or a file operation failed.
+            CorruptionError: A file is corrupt.
         """
         self._name = name
         self._entries = LSMTree.open(
@@ -206,16 +206,16 @@ class DB(_Writable):
 
     @with_their_errors
     def compact_range(self, start: Buffer | None = None, stop: Buffer | None = None) -> None:
-        """Bring a range into one level."""
+        """Compact a key range into one level."""
         self._entries.compact(start, stop)
 
     @with_their_errors
     def approximate_size(self, start: Buffer, stop: Buffer) -> int:
-        """Return about how many bytes a range has."""
+        """Return the approximate size of a range in bytes."""
         return self._entries.estimate(start, stop).bytes
 
     def approximate_sizes(self, *ranges: tuple[Buffer, Buffer]) -> list[int]:
-        """Return about how many bytes each of some ranges has."""
+        """Return the approximate size of each range in bytes."""
         return [self.approximate_size(start, stop) for start, stop in ranges]
 
     @with_their_errors
@@ -237,10 +237,10 @@ class DB(_Writable):
 
 
 class PrefixedDB(_Writable):
-    """The keys of a database with one prefix, without it. Made by `DB.prefixed_db`.
+    """A view of the keys under a prefix, with the prefix removed. See `DB.prefixed_db`.
 
     Attributes:
-        db: The whole.
+        db: The underlying database.
     """
 
     _entries: TreeView
@@ -259,7 +259,7 @@ class PrefixedDB(_Writable):
 
 
 class Snapshot(_Readable):
-    """The entries of one moment. Made by `DB.snapshot`."""
+    """A point-in-time view of a database. See `DB.snapshot`."""
 
     _entries: _Moment
 
@@ -277,7 +277,7 @@ class Snapshot(_Readable):
 
 
 class WriteBatch:
-    """Writes that are done together. Made by `DB.write_batch`."""
+    """Writes that are applied atomically. See `DB.write_batch`."""
 
     def __init__(self, db: DB, prefix: bytes, *, transaction: bool, sync: bool) -> None:
         self._db = db
@@ -301,11 +301,11 @@ class WriteBatch:
         self._operations.delete(key)
 
     def clear(self) -> None:
-        """Take everything out."""
+        """Remove all operations."""
         self._all.clear()
 
     def append(self, source: WriteBatch) -> None:
-        """Add what another batch holds, under the same keys."""
+        """Append another batch's operations, with their keys unchanged."""
         self._all.append(source._all)
 
     def approximate_size(self) -> int:
@@ -347,7 +347,7 @@ def _options(
     """Convert plyvel's options to ours, ignoring options that have no meaning here.
 
     Raises:
-        TypeError: One is of a wrong type.
+        TypeError: An option has the wrong type.
         ValueError: The compression is unknown, or there is a comparator.
     """
     del paranoid_checks, block_restart_interval
@@ -372,7 +372,7 @@ def _options(
 
 @with_their_errors
 def repair_db(name: str | os.PathLike[str], **options: Any) -> None:
-    """Make a damaged database open again with all that can be read.
+    """Salvage all readable data so that a corrupt database opens again.
 
     `streambus_storage.repair` does the same, and returns a report of the losses.
 

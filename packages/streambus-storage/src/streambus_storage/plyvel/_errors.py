@@ -1,4 +1,4 @@
-"""The errors of plyvel, for the module `plyvel`, and how ours become theirs."""
+"""Plyvel's exception classes, and the translation of storage errors into them."""
 
 from __future__ import annotations
 
@@ -16,22 +16,22 @@ T = TypeVar("T")
 
 
 class Error(Exception):
-    """Something went wrong that is neither a wrong argument nor a closed database.
+    """The base class of errors other than an invalid argument or a closed database.
 
-    Its ``__cause__`` is the `StorageError` with the facts.
+    Its ``__cause__`` is the underlying `StorageError`.
     """
 
 
 class IOError(Error, OSError):  # noqa: A001 - plyvel's name
-    """The system refused, or another process has the database open."""
+    """A file operation failed, or another process has the database open."""
 
 
 class CorruptionError(Error):
-    """A file is damaged. `repair_db` saves what can be read."""
+    """A file is corrupt. `repair_db` saves what can be read."""
 
 
 class IteratorInvalidError(Error):
-    """A raw iterator is at no entry."""
+    """A raw iterator is not on an entry."""
 
 
 def with_their_errors(function: Callable[P, T]) -> Callable[P, T]:

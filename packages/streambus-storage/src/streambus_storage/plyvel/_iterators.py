@@ -1,7 +1,8 @@
 """The iterators of the module `plyvel`.
 
-An iterator stands between two entries: ``next`` returns the one behind it, `Iterator.prev` the one
-before. It reads by a fast scan until it is moved in another way, and by a cursor from then on.
+An iterator is positioned between two entries: ``next`` returns the following entry, and
+`Iterator.prev` the preceding entry. The iterator uses a fast scan until the first seek or `prev`,
+and a cursor afterwards.
 """
 
 from __future__ import annotations
@@ -83,19 +84,19 @@ class Iterator(NotAContainer):
 
     @with_their_errors
     def seek_to_start(self) -> None:
-        """Move to the least key of the range."""
+        """Move to the smallest key of the range."""
         self._placed().first()
 
     @with_their_errors
     def seek_to_stop(self) -> None:
-        """Move behind the greatest key of the range."""
+        """Move past the largest key of the range."""
         cursor = self._placed()
         cursor.last()
         cursor.next()
 
     @with_their_errors
     def seek(self, target: Buffer) -> None:
-        """Move before the least key of the range that is not less than ``target``."""
+        """Move before the smallest key of the range that is not less than ``target``."""
         self._placed().seek(target)
 
     def _entry(self, key: bytes, value: bytes | None) -> Any:
@@ -105,7 +106,7 @@ class Iterator(NotAContainer):
         return value
 
     def _step(self, *, back: bool) -> Any:
-        """Return the entry before or behind the place of the iterator, and go over it."""
+        """Step over the previous or next entry, and return it."""
         cursor = self._placed()
         if back and not cursor.prev():
             cursor.next()  # back to where it was: before the first entry
@@ -118,7 +119,7 @@ class Iterator(NotAContainer):
         return entry
 
     def _placed(self) -> Cursor:
-        """Return a cursor at the entry behind the place of the iterator, if there is one."""
+        """Return a cursor on the entry after the iterator's position, if there is one."""
         if self._cursor is not None:
             return self._cursor
         cursor = self._cursor = self._moment.cursor(**self._bounds)
@@ -135,7 +136,7 @@ class Iterator(NotAContainer):
 
 
 class RawIterator:
-    """An iterator that is moved step by step, as LevelDB's own. Made by `DB.raw_iterator`."""
+    """A LevelDB-style iterator that is moved explicitly. See `DB.raw_iterator`."""
 
     def __init__(self, moment: Snapshot) -> None:
         self._moment = moment
@@ -175,7 +176,7 @@ class RawIterator:
 
     @with_their_errors
     def seek(self, target: Buffer) -> None:
-        """Move to the least key that is not less than ``target``."""
+        """Move to the smallest key that is not less than ``target``."""
         self._cursor.seek(target)
 
     @with_their_errors
@@ -183,7 +184,7 @@ class RawIterator:
         """Move to the next entry.
 
         Raises:
-            IteratorInvalidError: The iterator is at no entry.
+            IteratorInvalidError: The iterator is not on an entry.
         """
         self._valid().next()
 

@@ -1,6 +1,6 @@
-"""Simulated doors: test your own crash safety without a disk, a thread or a clock.
+"""A simulated environment for testing crash safety without real disks, threads or clocks.
 
-Start here: `SimulatedWorld` puts the four doors together from one seed.
+Start here: `SimulatedWorld` builds a file system, scheduler, clock and RNG from one seed.
 
     from streambus_storage import LSMTree
     from streambus_storage.testing import SimulatedWorld
@@ -12,9 +12,9 @@ Start here: `SimulatedWorld` puts the four doors together from one seed.
     after = world.power_cut("drop")          # another world: the disk as it is after the cut
     assert dict(LSMTree.open("/db", after.options()).scan()) == {b"safe": b"1"}
 
-The doors one by one: `SimulatedFileSystem` loses, reorders and tears unsynced data, fills up, fails
-any call on request and damages bytes. `SimulatedScheduler` runs background work inline and in a
-chosen order. `SimulatedClock` moves only when told. `random_source` derives independent random
+Each part also works alone. `SimulatedFileSystem` loses, reorders and tears unsynced data, fills up,
+fails any call on request and damages bytes. `SimulatedScheduler` runs background work inline and in
+a chosen order. `SimulatedClock` moves only when told. `random_source` derives independent random
 streams from one seed. The same seed gives the same trace, always.
 """
 

@@ -1,4 +1,4 @@
-"""A clock that moves only when told."""
+"""A manually advanced clock."""
 
 from __future__ import annotations
 
@@ -24,18 +24,18 @@ class SimulatedClock:
         self._read = read
 
     def now(self) -> float:
-        """The present time in seconds."""
+        """The current time in seconds."""
         return self._now if self._read is None else self._read()
 
     def advance(self, seconds: float) -> bool:
-        """Move forward by ``seconds`` (0 or more); False if the clock belongs to somebody else."""
+        """Move forward by ``seconds`` (0 or more); False if the clock is driven externally."""
         return self.advance_to(self.now() + seconds)
 
     def advance_to(self, moment: float) -> bool:
         """Move forward to ``moment``; a moment in the past changes nothing.
 
         Returns:
-            False if the clock belongs to somebody else, and was not moved.
+            False if the clock is driven externally, and was not moved.
         """
         if self._read is not None:
             return False

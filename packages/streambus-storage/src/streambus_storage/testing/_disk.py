@@ -1,4 +1,4 @@
-"""A disk in memory that behaves as badly as the contract of the file-system door allows.
+"""An in-memory disk with the worst behaviour that the `FileSystem` contract allows.
 
 Theory of operation. Files know which of their bytes are durable (`_inode`). Names are changed at
 once for the process, and entered into a journal; `sync_directory` moves a directory's entries from
@@ -35,9 +35,9 @@ Buffer = bytes | bytearray | memoryview
 
 
 class PowerCut(BaseException):
-    """The power went, as asked by `SimulatedFileSystem.cut_at`: nothing reaches this disk again.
+    """A power cut scheduled by `SimulatedFileSystem.cut_at`. All later disk calls raise it too.
 
-    A BaseException, so that no ``except Exception`` of the program under test outlives it.
+    It derives from BaseException so that ``except Exception`` in the tested code cannot catch it.
     """
 
 
@@ -51,11 +51,11 @@ class SimulatedFileSystem:
 
     Attributes:
         calls: how many calls of each kind were made.
-        call_count: how many in all; the number of the last `Call`.
+        call_count: the total number of calls, which is the number of the last `Call`.
         on_call: is called with every call before it takes effect, and may raise, inspect the disk
             and make a `power_cut`.
         trace: every call in order, if set to a list.
-        used_bytes: content of all files that have a name, and the room set aside for them.
+        used_bytes: content of all files that have a name, and their preallocated space.
     """
 
     def __init__(self, *, capacity_bytes: int | None = None) -> None:
@@ -71,7 +71,7 @@ class SimulatedFileSystem:
         self._faults: list[Fault] = []
         self._cut_at: int | None = None
 
-    # Faults, cuts and damage: what a test asks for.
+    # Fault injection.
 
     @property
     def room_bytes(self) -> int | None:
@@ -99,7 +99,7 @@ class SimulatedFileSystem:
         return fault
 
     def heal(self) -> None:
-        """Take back every fault and every cut that is still to come."""
+        """Cancel all faults and any scheduled power cut."""
         self._faults.clear()
         self._cut_at = None
 
@@ -108,16 +108,16 @@ class SimulatedFileSystem:
         self._cut_at = number
 
     def power_cut(self, source: random.Random, mode: CutMode = "random") -> SimulatedFileSystem:
-        """The disk as it is found when the power has gone now and come back.
+        """Return a copy of the disk as it would be after a power cut now.
 
         Args:
             source: the random source that decides which data is lost.
             mode: the fate of unsynced bytes and names. ``"drop"``: all lost. ``"keep"``: all
                 kept, as if only the process had died. ``"torn"``: each file is cut at a random
                 byte after its durable part. ``"blocks"``: each sector of 512 bytes is kept or
-                zero. ``"garbage"``: the same with random bytes for zeros. In these three the
-                unsynced name changes that are kept are the first so many. ``"random"``: every
-                file its own mode, and any subset of the name changes.
+                zero. ``"garbage"``: the same with random bytes for zeros. These three modes keep a
+                random prefix of the unsynced name changes. ``"random"``: every file gets its own
+                mode, and any subset of the name changes.
 
         Returns:
             Another disk: everything on it durable, no lock, no fault, no limit, no open file.
@@ -147,10 +147,10 @@ class SimulatedFileSystem:
         return after
 
     def process_kill(self) -> SimulatedFileSystem:
-        """The disk as the next process finds it when only this one has died.
+        """Return a copy of the disk as it would be after a process crash now.
 
-        Everything written is there, and unsynced data is still unsynced: a `power_cut` of the
-        answer may lose it. Use this to test that a recovery does not serve unsynced data.
+        Everything written is there, and unsynced data is still unsynced: a `power_cut` of the copy
+        may lose it. Use this to test that a recovery does not serve unsynced data.
 
         Returns:
             Another disk: no lock, no fault, no open file; the same limit.
@@ -213,7 +213,7 @@ class SimulatedFileSystem:
         return bytes(self._file(path).data)
 
     def damage(self, path: str, offset: int, data: bytes) -> None:
-        """Put other bytes into a file, behind everybody's back; they are durable."""
+        """Durably overwrite bytes of a file, to simulate silent corruption."""
         file = self._file(path)
         content, before = bytearray(file.data), file.room_bytes
         content[offset : offset + len(data)] = data
@@ -222,18 +222,18 @@ class SimulatedFileSystem:
         file.synced = max(file.synced, min(len(content), offset + len(data)))
 
     def flip_bit(self, path: str, offset: int, bit: int = 0) -> None:
-        """Turn one bit (0 to 7) of one byte over."""
+        """Flip one bit (0 to 7) of one byte."""
         self.damage(path, offset, bytes((self._file(path).data[offset] ^ (1 << bit),)))
 
     def shorten(self, path: str, length: int) -> None:
-        """Cut a file off after ``length`` bytes, durably."""
+        """Durably truncate a file to ``length`` bytes."""
         file = self._file(path)
         before = file.room_bytes
         file.data = file.data[:length]
         self.used_bytes += file.room_bytes - before
         file.synced = min(file.synced, length)
 
-    # The door.
+    # The `FileSystem` interface.
 
     def create(self, path: str) -> SimulatedAppendFile:
         """See `FileSystem.create`."""
@@ -379,10 +379,10 @@ class SimulatedFileSystem:
             raise BlockingIOError(errno.EAGAIN, os.strerror(errno.EAGAIN), path)
         return SimulatedFileLock(node)
 
-    # For its files, and inside.
+    # Internals, also used by the file handles.
 
     def enter(self, kind: str, path: str) -> Fault | None:
-        """Count a call, show it to any observer, and return the fault that strikes it."""
+        """Count a call, notify any observer, and return the fault to inject, if any."""
         self.calls[kind] += 1
         self.call_count += 1
         if self._cut_at is not None and self.call_count >= self._cut_at:

@@ -1,4 +1,4 @@
-"""Which call fails, how, and with what effect: the torture of a simulated disk."""
+"""Fault injection for the simulated disk: which calls fail, and with what effect."""
 
 from __future__ import annotations
 
@@ -27,14 +27,14 @@ KINDS = (
     "sync_directory",
     "lock",
 )
-"""Every kind of call. Closing and releasing cannot fail: there is nothing one could do then."""
+"""All call kinds. Close and release never fail, because a caller could not handle that."""
 
 INFALLIBLE = frozenset({"exists"})
-"""Kinds that are counted and can be cut at, and never fail: nor do they in reality."""
+"""Kinds that never fail, as on a real system. They are still counted and can trigger a cut."""
 
 
 class Call(NamedTuple):
-    """One call as it enters the disk."""
+    """One call to the simulated disk."""
 
     number: int
     """Counted from 1 over all kinds."""
@@ -57,7 +57,7 @@ class Fault:
         path: only paths that contain this.
         effect: the effect that the call has despite failing. ``"none"``: nothing. ``"partial"``: a
             part of an append is in the file. ``"done"``: the call took full effect, and only its
-            answer was lost. ``"lost"``: a failing sync drops the unsynced bytes for good while they
+            result was lost. ``"lost"``: a failing sync drops the unsynced bytes for good while they
             stay readable, and the next sync "succeeds" (ext4, XFS and btrfs do this).
     """
 

@@ -41,7 +41,7 @@ class File:
         return max(len(self.data), self.reserved)
 
     def reserve(self, length: int) -> int:
-        """Set room aside, or give it back; return by how much the file's room grew."""
+        """Reserve or release space; return the change in disk usage."""
         before = self.room_bytes
         self.reserved = length
         return self.room_bytes - before
@@ -53,7 +53,7 @@ class File:
         return self.data
 
     def write(self, offset: int, data: bytes | bytearray | memoryview) -> int:
-        """Put bytes at ``offset`` (at most the length); return by how much its room grew."""
+        """Write at ``offset``, at most the file's length; return the change in disk usage."""
         content = self.own()
         before = len(content)
         if offset == before:
@@ -94,7 +94,7 @@ class File:
         return made
 
     def after_cut(self, source: random.Random, mode: str) -> File:
-        """The file as a power cut leaves it: durable to the last byte that is left."""
+        """Return the file as it would be after a power cut; all surviving bytes are durable."""
         data = self.data
         if self.synced >= len(data):
             left = self.share()
@@ -182,7 +182,7 @@ class NameChange:
         return NameChange(gone=place(self.gone), made=place(self.made), node=node)
 
     def apply(self, durable: dict[int, dict[str, Node]]) -> None:
-        """Carry the change out on durable names, which are found by the directory's id."""
+        """Apply the change to the durable names, which are keyed by directory id."""
         if self.gone is not None:
             names = durable.get(id(self.gone[0]), self.gone[0].durable)
             names.pop(self.gone[1], None)

@@ -93,7 +93,7 @@ class SimulatedScheduler:
         self._workers: list[_SimulatedWorker] = []
         self._depth = 0
 
-    # The door.
+    # The `Scheduler` interface.
 
     def worker(self, name: str, step: Step) -> _SimulatedWorker:
         """Register an activity; it sleeps until its first wake."""
@@ -106,11 +106,11 @@ class SimulatedScheduler:
         return self.clock.now()
 
     def pause(self, seconds: float) -> None:
-        """Let virtual time pass; other workers do not run inside somebody's step."""
+        """Advance virtual time. Other workers do not run during a step."""
         self.clock.advance(seconds)
 
     def wait(self, condition: Callable[[], bool], timeout_seconds: float | None = None) -> bool:
-        """Run pending steps until the condition holds; virtual time jumps where nothing is due.
+        """Run pending steps until the condition holds; virtual time jumps if nothing is due.
 
         Raises:
             DeadlockError: if the condition is false, nothing is pending and there is no timeout.

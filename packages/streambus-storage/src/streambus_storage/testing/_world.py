@@ -1,4 +1,4 @@
-"""The four doors from one seed, and their state after a power cut."""
+"""A simulated disk, scheduler, clock and RNG, derived from one seed."""
 
 from __future__ import annotations
 
@@ -34,13 +34,13 @@ class SimulatedWorld:
         self._salts = random_source(seed, "storage")
 
     def options(self, **others: Any) -> Options:
-        """Options with this world's doors; ``others`` are passed on to `Options`."""
+        """Return `Options` that use this simulation; ``others`` are additional options."""
         return Options(
             file_system=self.disk, scheduler=self.scheduler, randomness=self._salts, **others
         )
 
     def power_cut(self, mode: CutMode = "random", *, seed: int | None = None) -> SimulatedWorld:
-        """The same machine after the power went and came back: no process, no lock, a new clock.
+        """Return the machine as it would be after a power cut, with no locks and a new clock.
 
         This world is not changed, so one run can be cut at every call.
 
@@ -53,7 +53,7 @@ class SimulatedWorld:
         return SimulatedWorld(seed, disk=disk, eagerness=self.scheduler.eagerness)
 
     def process_kill(self) -> SimulatedWorld:
-        """The same machine after the process alone has died; see the disk's `process_kill`."""
+        """Return the machine after a process crash; see the disk's `process_kill`."""
         return SimulatedWorld(
             self.random.getrandbits(32),
             disk=self.disk.process_kill(),
