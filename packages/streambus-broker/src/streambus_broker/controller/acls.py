@@ -47,7 +47,7 @@ class Acl(NamedTuple):
     permission_type: int
 
     def __str__(self) -> str:
-        """Describe the ACL for a person."""
+        """Format the ACL for display."""
         permission = "allow" if self.permission_type == ALLOW else "deny"
         pattern = "prefix " if self.pattern_type == PREFIXED else ""
         return (
@@ -110,6 +110,6 @@ class Acls:
                     yield from self._by_pattern.get((*key, PREFIXED, each[:length]), ())
 
     def without_allowed(self, user: str) -> Acls:
-        """Drop the ACLs that allow this user something; those that deny stay."""
+        """Drop the user's ALLOW ACLs, and keep the DENY ACLs."""
         dropped = (USER_PREFIX + user, ALLOW)
         return Acls(acl for acl in self._all if (acl.principal, acl.permission_type) != dropped)

@@ -1,4 +1,4 @@
-"""The authorizer of both ports, the console and the schema registry. Pure.
+"""ACL and grant checks for both ports, the console and the schema registry. Pure.
 
 Rules:
 
@@ -36,7 +36,7 @@ OPERATIONS = {
     "alter_configs": a.ALTER_CONFIGS,
     "idempotent_write": a.IDEMPOTENT_WRITE,
 }
-"""The operations that are exactly one of Kafka's."""
+"""The operations that map to exactly one Kafka operation."""
 _COMBINED = {
     ("manage", "topic"): (a.CREATE, a.DELETE, a.ALTER, a.ALTER_CONFIGS),
     ("manage", "group"): (a.READ, a.DELETE),
@@ -62,7 +62,7 @@ _IMPLIED_BY = {
 
 
 def right_for(operation: str, kind: str) -> str:
-    """The operation of grants that includes this one; grants are coarser than ACLs."""
+    """Map an ACL operation to the grant operation that includes it; grants are coarser."""
     if operation in ("describe_configs", "inspect"):
         return "describe"
     if kind == "cluster" and operation in ("alter", "alter_configs"):

@@ -1,8 +1,8 @@
-"""The backup setting of a cluster, and the restore of saved metadata into an empty one. Pure.
+"""Backup configuration, and the restore of saved metadata into an empty cluster. Pure.
 
-Partitions keep their ids after a restore, because the coordination log speaks of them by id. So a
+Partitions keep their ids after a restore, because the coordination log refers to them by id. So a
 cluster that has had topics of its own cannot be restored into. Leader epochs, and ids of producers
-and schemas, begin above all that the saved cluster can have given out before it was lost.
+and schemas, start above any value that the saved cluster can have allocated before it was lost.
 
 Running clients make a new cluster create its coordination log at once. If that is the first topic,
 it gets partition ids that no other cluster uses, and a restore replaces it.
@@ -29,22 +29,22 @@ if TYPE_CHECKING:
     from streambus_broker.controller.state import ClusterState
 
 EPOCHS_AHEAD = 100_000
-"""Commands that the saved cluster can have carried out after the moment that is restored."""
+"""An upper bound on the commands that the saved cluster applied after the restore point."""
 PRODUCERS_AHEAD = 1_000_000
-"""Producer ids that the saved cluster can have given out since that moment."""
+"""An upper bound on the producer ids allocated after the restore point."""
 SCHEMAS_AHEAD = 100_000
-"""Schema ids that it can have given out since then; serializers that still run have cached them."""
+"""An upper bound on the schema ids allocated after the restore point; serializers cache them."""
 
 _SPARE_LEVEL = 3
 _RANGE_IDS, _RANGES = math.lcm(*range(1, 17)) << 12, 1 << 20
-"""Ranges of partition ids. Placement rotates with the id, and begins alike in each range."""
+"""Ranges of partition ids. Placement rotates with the id, and starts identically in each range."""
 _SOURCE = "backup "
 _WRITERS_MAX = 8
-"""Recent writer ids that are kept for a place: their manifests may still be on their way."""
+"""Recent writer ids kept per repository: their manifests may still be in flight."""
 
 
 def set_backup(state: ClusterState, command: c.SetBackup) -> Changes:
-    """Begin a backup, change how it is made, or end it."""
+    """Start, reconfigure or stop the backup."""
     del state
     if not command.url:
         return Changes(backup=())
@@ -54,7 +54,7 @@ def set_backup(state: ClusterState, command: c.SetBackup) -> Changes:
 
 
 def add_writer(state: ClusterState, command: c.AddBackupWriter) -> Changes:
-    """Note a writer id. The id of the last manifest stays, however many later ids write nothing."""
+    """Record a writer id. The writer of the last manifest is never evicted."""
     recent = state.backup_writers.get(command.url, ())[-_WRITERS_MAX:]
     kept = (command.follows,) if command.follows and command.follows not in recent else ()
     writers = {command.url: (*kept, *recent, command.writer)}
@@ -62,21 +62,21 @@ def add_writer(state: ClusterState, command: c.AddBackupWriter) -> Changes:
 
 
 def source_of(time_ms: int, topic: str = "") -> str:
-    """The `imported_from` of topics that are restored as they were at a moment.
+    """The `imported_from` value of topics that are restored to a restore point.
 
     Args:
-        time_ms: The moment.
+        time_ms: The restore point.
         topic: The saved name of a single topic, which may get another name; empty for a cluster.
     """
     return f"{_SOURCE}{time_ms} {topic}".rstrip()
 
 
 def other_moment(source: str, wanted: str) -> str | None:
-    """Return the moment of the restore in progress, in `--at` format; None if it is the wanted one.
+    """Return the running restore's point in `--at` format; None if it is the requested point.
 
     Args:
         source: The `imported_from` of a topic that still waits for records.
-        wanted: The `imported_from` of the restore that is asked for.
+        wanted: The `imported_from` of the requested restore.
     """
     time_ms, wanted_ms = (each.removeprefix(_SOURCE).partition(" ")[0] for each in (source, wanted))
     if time_ms == wanted_ms or not source.startswith(_SOURCE) or not time_ms.isdecimal():
@@ -85,13 +85,13 @@ def other_moment(source: str, wanted: str) -> str | None:
 
 
 def moment_text(time_ms: int) -> str:
-    """Write a moment as `--at` takes it."""
+    """Format a restore point for `--at`."""
     moment = dt.datetime.fromtimestamp(time_ms / 1000, dt.UTC).replace(tzinfo=None)
     return moment.isoformat(" ", "milliseconds") + "Z"
 
 
 def marked(state: ClusterState, time_ms: int) -> bytes:
-    """Encode saved metadata, with each topic tagged by the moment: two restores must not mix."""
+    """Encode saved metadata. Topics are tagged with the restore point, so restores cannot mix."""
     marked = type(state)()
     marked.load(state.encode())
     for name, topic in state.topics.items():
@@ -102,7 +102,7 @@ def marked(state: ClusterState, time_ms: int) -> bytes:
 
 
 def is_restoring(state: ClusterState) -> bool:
-    """Whether a cluster that had groups is being restored; its logs do not end yet."""
+    """Whether a cluster that had groups is being restored; its logs are still incomplete."""
     topic = state.topics.get(COORDINATION_TOPIC)
     return topic is not None and bool(topic.overrides.get("importing"))
 
@@ -132,11 +132,11 @@ def _has_had_topics(state: ClusterState, saved: ClusterState) -> bool:
 
 
 def restore(state: ClusterState, command: c.Restore) -> Changes:
-    """Take over saved metadata; topics take restored records alone, until they are opened.
+    """Install saved metadata. Topics accept only restored records until they are opened.
 
     Raises:
-        RefusedError: This cluster has had topics or schemas of its own, a restore to another moment
-            was begun, or the metadata cannot be read.
+        RefusedError: This cluster has had topics or schemas of its own, a restore to another
+            restore point was begun, or the metadata cannot be read.
     """
     if not command.metadata:
         return _open(state, command.topics)
@@ -146,7 +146,7 @@ def restore(state: ClusterState, command: c.Restore) -> Changes:
     except ValueError as exc:
         raise RefusedError(ErrorCode.INVALID_REQUEST, f"the saved metadata: {exc}") from exc
     if _is_begun(state, saved):
-        return Changes()  # begun before, and interrupted
+        return Changes()  # an interrupted restore is being resumed
     has_schemas = state.schemas.records not in ({}, saved.schemas.records)
     if _has_had_topics(state, saved) or has_schemas:
         raise RefusedError(
@@ -166,7 +166,7 @@ def restore(state: ClusterState, command: c.Restore) -> Changes:
         raise RefusedError(ErrorCode.NOT_ENOUGH_REPLICAS, "no broker can take partitions now")
     epoch = saved.index + saved.cluster.epochs_from + EPOCHS_AHEAD
     topics = tuple(_restored(topic, epoch, loads) for topic in saved.topics.values())
-    # Everything else of the saved state comes along, whatever later releases add to it.
+    # All other saved state is restored too, including fields that later releases add.
     saved.topics = {topic.name: topic for topic in topics}
     next_id = saved.cluster.next_partition_id
     if state.topics:  # the ids of the replaced coordination log are never reused
@@ -206,7 +206,7 @@ def _is_begun(state: ClusterState, saved: ClusterState) -> bool:
     """Whether the topics match the saved topics and still wait for their records.
 
     Raises:
-        RefusedError: They wait for a restore to a different moment.
+        RefusedError: They wait for a restore to another restore point.
     """
     for name, topic in saved.topics.items():
         here = state.topics.get(name)
@@ -228,7 +228,7 @@ def _restored(topic: TopicRecord, epoch: int, loads: list[placement.Load]) -> To
     places = placement.place(len(topic.partitions), factor, loads, topic.partitions[0].partition_id)
     overrides = {**topic.overrides, "importing": True}
     if int(overrides.get("min_insync_replicas", -1)) > factor:
-        del overrides["min_insync_replicas"]  # nothing could be written here
+        del overrides["min_insync_replicas"]  # the topic would not be writable here
     return replace(
         topic,
         partitions=tuple(
@@ -241,7 +241,7 @@ def _restored(topic: TopicRecord, epoch: int, loads: list[placement.Load]) -> To
 
 
 def _open(state: ClusterState, names: tuple[str, ...]) -> Changes:
-    """Open restored topics for everybody."""
+    """Open restored topics to clients."""
     opened = []
     for name in names:
         topic = state.topics.get(name)

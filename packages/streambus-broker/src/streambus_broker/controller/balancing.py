@@ -75,7 +75,7 @@ def _keeps_racks(
 
 
 def _hand_on_one(planned: dict[Where, tuple[int, ...]], sites: Mapping[int, str | int]) -> bool:
-    """Hand one preferred leadership on, along the shortest chain that evens the counts."""
+    """Transfer one preferred leadership, along the shortest chain that evens the counts."""
     counts = dict.fromkeys(sites, 0)
     led: dict[int, list[Where]] = {each: [] for each in sites}
     for where, replicas in planned.items():

@@ -10,19 +10,19 @@ NOBODY = -1
 
 
 class BrokerRecord(NamedTuple):
-    """One broker.
+    """The metadata of one broker.
 
     Attributes:
-        broker_id: Its number.
-        epoch: Position in the metadata log of its last registration; names the registration.
-        incarnation: Random bytes of the running process. Brokers show them to each other, clients
-            never see them.
-        storage_id: Identity of its data directory, drawn when that was made.
+        broker_id: The broker's id.
+        epoch: The metadata log index of the last registration, which it identifies.
+        incarnation: Random bytes of the running process. Brokers exchange them; clients never see
+            them.
+        storage_id: Identity of its data directory, generated when the directory was created.
         host: The host at which clients and brokers reach it.
         port: The port at which clients and brokers reach it.
         rack: Its rack; None if it has none.
-        fenced: Its registration is over: it leads nothing and is not counted on.
-        leaving: It is shutting down in good order; ends with the next registration.
+        fenced: The registration has ended: the broker leads nothing and counts as dead.
+        leaving: The broker is shutting down gracefully; cleared by the next registration.
         maintenance: An operator keeps leadership and new replicas away from it.
         replaced_by: The broker that takes over from it; NOBODY for none.
         vote: Whether it should be a metadata voter; None leaves its role as it is.
@@ -31,8 +31,8 @@ class BrokerRecord(NamedTuple):
         read_only: It has reported that its storage refuses writes. It leads only if no other
             replica can, and leaves the in-sync sets that can spare it. Cleared after a successful
             trial write.
-        kafka_host: Where Kafka's clients reach it.
-        kafka_port: The port for Kafka's clients; 0 where it does not listen for them.
+        kafka_host: The host advertised to Kafka clients.
+        kafka_port: The port for Kafka clients; 0 without a Kafka listener.
     """
 
     broker_id: int
@@ -55,31 +55,31 @@ class BrokerRecord(NamedTuple):
 
     @property
     def leads(self) -> bool:
-        """Whether it may be made a leader."""
+        """Whether the broker is eligible for leadership."""
         return not (self.fenced or self.leaving or self.maintenance or self.read_only)
 
     @property
     def leads_at_need(self) -> bool:
-        """Whether it may lead as a last resort, so that consumers can at least read."""
+        """Whether the broker may lead as a last resort, so that consumers can at least read."""
         return not (self.fenced or self.leaving or self.leads)
 
     @property
     def keeps_up(self) -> bool:
-        """Whether it may be counted on to be in sync."""
+        """Whether the broker can be expected to stay in sync."""
         return not (self.fenced or self.leaving or self.read_only)
 
     @property
     def takes_replicas(self) -> bool:
-        """Whether new replicas may be placed on it, once it lives."""
+        """Whether new replicas may be placed on the broker once it is alive."""
         return not self.maintenance and self.replaced_by == NOBODY
 
     def row(self) -> list[Any]:
-        """As a list for msgpack."""
+        """Encode the record as a list for msgpack."""
         return list(self)
 
     @classmethod
     def from_row(cls, row: Any) -> Self:
-        """Read the output of `row`; fields of a later version are left out.
+        """Decode the output of `row`; fields of a later version are omitted.
 
         Raises:
             TypeError: The row is not a broker record.

@@ -1,11 +1,11 @@
-"""The level of a cluster: which commands and formats its brokers may use. Pure.
+"""The cluster version ("level"), which gates the commands and formats in use. Pure.
 
-An upgrade has two steps. First every broker gets the new release, one after the other, and the
-cluster stays at its level: so each may go back. Then the level is raised, once every broker has it.
-From then on releases that lack it are refused.
+An upgrade has two steps. First a rolling restart installs the new release. The level is unchanged,
+so each broker can still be downgraded. Then the level is raised, once every broker supports it.
+From then on, releases that do not support the level are refused.
 
 Source: CockroachDB's cluster version, and etcd-io/etcd#11689 (members of mixed versions that
-differed in silence).
+diverged silently).
 """
 
 from __future__ import annotations
@@ -28,10 +28,10 @@ def highest(state: ClusterState) -> int:
 
 
 def check_rise(state: ClusterState, level: int) -> None:
-    """Check that the cluster may go to a level.
+    """Check that the cluster can be raised to a level.
 
     Raises:
-        RefusedError: It is lower than the present one, or a broker lacks it.
+        RefusedError: The level is below the current level, or a broker does not support it.
     """
     present = state.cluster.level
     if level < present:

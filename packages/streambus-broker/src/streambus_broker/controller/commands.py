@@ -3,8 +3,9 @@
 ``[version, kind, field, ...]`` as msgpack; kinds are never reused, fields are added at the end with
 a default. A command carries everything that its outcome depends on beside the state itself.
 
-A release that meets a command or a field that it does not know cannot continue. So both name the
-level that brought them, and are proposed only once the cluster is at that level (`levels`).
+A release that meets a command or a field that it does not know cannot continue. So each declares
+the level that introduced it, and is proposed only once the cluster is at that level
+(`cluster_version`).
 """
 
 from __future__ import annotations
@@ -21,19 +22,19 @@ if TYPE_CHECKING:
 
 FORMAT_VERSION = 1
 LEVEL_MIN, LEVEL_MAX = 1, 3
-"""The levels of metadata that this release takes part in. The first command or field after a
-release raises the newest. The oldest rises when a release stops reading what an earlier one wrote.
+"""The range of metadata levels that this release supports. The first new command or field after a
+release raises the maximum. The minimum rises when a release drops support for an old format.
 """
 
 _CommandT = TypeVar("_CommandT")
 KINDS: dict[int, type[Any]] = {}
 LEVEL_OF: dict[type[Any], int] = {}
 LATER_FIELDS: dict[type[Any], tuple[Any, ...]] = {}
-"""The fields of each command that a later level brought; the last ones of it."""
+"""The trailing fields of each command that later levels introduced."""
 
 
 def level_of_field(command: type[Any], name: str) -> int:
-    """The level that brought one of a command's later fields."""
+    """The level that introduced one of a command's later fields."""
     [level] = (each.metadata["level"] for each in LATER_FIELDS[command] if each.name == name)
     return int(level)
 
@@ -67,7 +68,7 @@ def _kind(number: int, *, level: int = 1) -> Callable[[type[_CommandT]], type[_C
 
     Args:
         number: The number that identifies this kind of command.
-        level: The level of the cluster that it needs.
+        level: The cluster level that the command requires.
     """
 
     def register(command: type[_CommandT]) -> type[_CommandT]:
@@ -86,11 +87,11 @@ def _kind(number: int, *, level: int = 1) -> Callable[[type[_CommandT]], type[_C
 
 @_kind(1)
 class FormCluster:
-    """Give a new cluster its id; later ones change nothing.
+    """Set the id of a new cluster; repeating the command has no effect.
 
     Attributes:
         cluster_id: Random text.
-        level: The initial level: the newest that the founding release supports.
+        level: The initial level: the newest that the bootstrapping release supports.
     """
 
     cluster_id: str
@@ -99,14 +100,14 @@ class FormCluster:
 
 @_kind(2)
 class RegisterBroker:
-    """A broker begins a registration.
+    """Register a broker.
 
     Attributes:
-        level_min: The oldest level of metadata that its release takes part in.
-        level_max: The newest such level. A broker that shares none with another one is refused.
+        level_min: The oldest level of metadata that its release supports.
+        level_max: The newest supported level. The range must overlap every other broker's.
         alone: Whether it is the only metadata voter; then the duplicate check is skipped.
-        kafka_host: Where Kafka's clients reach it.
-        kafka_port: The port for Kafka's clients; 0 where it does not listen for them.
+        kafka_host: The host advertised to Kafka clients.
+        kafka_port: The port for Kafka clients; 0 without a Kafka listener.
         is_older_copy: Whether its data directory is known to have lost records: it lacks the noted
             stamp (`NoteStamp`), or it was repaired.
         short_logs: The ids of the partitions whose other in-sync replicas have more records;
@@ -114,7 +115,7 @@ class RegisterBroker:
         stopped_cleanly: The incarnation whose clean stop its data directory records, if any.
         stamp: A stamp to note, as by `NoteStamp`; 0 for none.
         unknown_id_max: The highest partition id in its data directory, if the metadata has not
-            given that id out; else 0.
+            allocated that id; else 0.
         repaired_ends: (partition id, end offset) of the repaired logs of a cluster's only broker.
     """
 
@@ -156,7 +157,7 @@ class FenceBroker:
 
 @_kind(4)
 class LeaveBroker:
-    """A broker is about to shut down: elect others first."""
+    """Move leadership away from a broker that is about to shut down."""
 
     broker_id: int
     epoch: int
@@ -164,7 +165,7 @@ class LeaveBroker:
 
 @_kind(5)
 class SetMaintenance:
-    """Keep leadership and new replicas away from a broker, or no longer."""
+    """Set or clear maintenance mode, which keeps leadership and new replicas off a broker."""
 
     broker_id: int
     on: bool
@@ -181,14 +182,14 @@ class SetReadOnly:
 
 @_kind(6)
 class RemoveBroker:
-    """Forget a broker that holds nothing."""
+    """Remove a broker that holds no replicas."""
 
     broker_id: int
 
 
 @_kind(7)
 class AlterInSync:
-    """A leader asks for another in-sync set.
+    """A leader's request to shrink or expand the in-sync replica set (ISR).
 
     Attributes:
         members: (broker, its epoch as the leader knows it). A broker that has registered again may
@@ -206,9 +207,9 @@ class AlterInSync:
 
 @_kind(16)
 class AlterInSyncs:
-    """A leader asks for other in-sync sets of many of its partitions, each judged by itself.
+    """A leader's request to change the ISRs of many partitions, each validated separately.
 
-    It is answered by a list: for each an error code, 0 for granted.
+    The result is a list with one error code per partition, 0 for success.
 
     Attributes:
         leader: The broker that leads them.
@@ -316,14 +317,14 @@ class ReportTopicDefaults:
 
 @_kind(60, level=2)
 class SetLevel:
-    """Raise the level of the cluster. There is no way back to a release that lacks it."""
+    """Raise the cluster level. This rules out a downgrade to a release without that level."""
 
     level: int
 
 
 @_kind(18)
 class AlterGrants:
-    """Change what a user was granted: each grant is (role, kind, pattern)."""
+    """Change a user's grants: each grant is (role, kind, pattern)."""
 
     user: str
     add: tuple[tuple[str, ...], ...]
@@ -360,11 +361,11 @@ class RevokeCertificates:
 
 @_kind(24)
 class AlterQuota:
-    """Change how much a user, a role or everybody may use of each broker.
+    """Change the per-broker quota of a user or a role, or the default quota.
 
     Attributes:
-        holder: Whose limits: a name, ``role:NAME`` or ``*``.
-        limits: (limit, its new value); None takes one back.
+        holder: A user name, ``role:NAME`` or ``*``.
+        limits: (limit, its new value); None removes the limit.
     """
 
     holder: str
@@ -373,7 +374,7 @@ class AlterQuota:
 
 @_kind(23)
 class NoteAudit:
-    """Remember the newest entry of a broker's audit log, which then cannot vanish unnoticed.
+    """Record the newest entry of a broker's audit log, so that its removal is detected.
 
     Attributes:
         broker_id: The broker that keeps the audit log.
@@ -388,7 +389,7 @@ class NoteAudit:
 
 @_kind(40)
 class SetPassword:
-    """Add a user with a password, or give one another password.
+    """Add a user with a password, or change a user's password.
 
     Attributes:
         user: The name.
@@ -436,7 +437,7 @@ class AddJoinToken:
         token_id: The id by which the token is looked up.
         digest: The hash of its secret.
         brokers: The broker ids that may use it.
-        now_ms: The time, milliseconds since 1970; tokens that have ended are forgotten.
+        now_ms: The time, milliseconds since 1970; expired tokens are dropped.
         ends_ms: When the token expires, milliseconds since 1970.
     """
 
@@ -454,7 +455,7 @@ class UseJoinToken:
     Attributes:
         token_id: The token's id.
         broker_id: The joining broker.
-        key: A hash that stands for the broker's key.
+        key: A hash of the broker's key.
         now_ms: The time, milliseconds since 1970.
     """
 
@@ -470,11 +471,12 @@ class ChangeSchemas:
 
     Attributes:
         revision: The revision that the decision was based on; at any other, nothing changes.
-        records: Schemas in their new form, as `schemas.SchemaRecord`.
-        subjects: Subjects in their new form, as `schemas.SubjectRecord`; None for one to forget.
-        next_id: The id of the next new schema; 0 for as before.
-        compatibility: The rule of all subjects without one; empty for as before.
-        mode: The mode of all subjects without one; empty for as before.
+        records: Schemas with their new values, as `schemas.SchemaRecord`.
+        subjects: Subjects with their new values, as `schemas.SubjectRecord`; None removes a
+            subject.
+        next_id: The id of the next new schema; 0 for no change.
+        compatibility: The default compatibility rule; empty for no change.
+        mode: The default mode; empty for no change.
     """
 
     revision: int
@@ -497,7 +499,7 @@ class CreateTopic:
     """Create a topic.
 
     Attributes:
-        name: Its name.
+        name: The topic's name.
         topic_id: 16 bytes that no other topic has.
         partitions: The number of partitions.
         replication_factor: Replicas of each partition.
@@ -505,7 +507,8 @@ class CreateTopic:
         partitions_max: How many partitions all topics together may have.
         first_partition_id: The id of its first partition if it is the cluster's first topic; 0 for
             the next free id.
-        grows: Whether the topic gets more replicas when the cluster has grown (`growing`).
+        grows: Whether the topic gets more replicas when the cluster has grown
+            (`replication_growth`).
     """
 
     name: str
@@ -523,7 +526,7 @@ class AlterTopic:
     """Change a topic.
 
     Attributes:
-        name: Its name.
+        name: The topic's name.
         partitions: The new number of partitions; -1 for no change.
         overrides: Settings to set, already typed.
         reset: Settings to reset to their defaults.
@@ -542,7 +545,7 @@ class DeleteTopic:
     """Delete a topic.
 
     Attributes:
-        name: Its name.
+        name: The topic's name.
         topic_id: The id that it must have; empty for any.
     """
 
@@ -591,8 +594,8 @@ class SetLink:
     """Create, change or delete a link.
 
     Attributes:
-        link: Its name.
-        revision: Its present revision; 0 where it does not exist.
+        link: The link's name.
+        revision: Its current revision; 0 if it does not exist.
         record: Its new form, as `LinkRecord`; None deletes it.
     """
 
@@ -613,7 +616,7 @@ class CopyTopic:
         source_id: Its id in the source.
         generation: See `CopyRecord`.
         partitions: How many partitions the source has.
-        replication_factor: Replicas of each partition of a new topic; 0 where it has to exist.
+        replication_factor: Replicas of each partition of a new topic; 0 if the topic must exist.
         settings: The source's settings, already typed.
         partitions_max: How many partitions all topics together may have.
         forks: For a reversal, where the source's partitions ended at their promotion.
@@ -728,7 +731,7 @@ _KIND_OF = {command: kind for kind, command in KINDS.items()}
 
 
 def level_needed(command: Command) -> int:
-    """The least level of a cluster whose brokers can all read this command."""
+    """The lowest cluster level at which every broker can read this command."""
     level = LEVEL_OF[type(command)]
     for each in LATER_FIELDS[type(command)]:
         if getattr(command, each.name) != each.default:
@@ -737,7 +740,7 @@ def level_needed(command: Command) -> int:
 
 
 def brought_by(level: int) -> list[str]:
-    """The commands and fields that a level brought, for documents."""
+    """The commands and fields that a level introduced, for the documentation."""
     kinds = [kind.__name__ for kind, since in LEVEL_OF.items() if since == level]
     return kinds + [
         f"{kind.__name__}.{each.name}"

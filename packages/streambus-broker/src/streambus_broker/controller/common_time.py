@@ -1,11 +1,11 @@
 """The time that a majority of brokers agrees on, so that one wrong clock deletes nothing. Pure.
 
 A broker that starts under a wrong clock has nothing to compare it with. So every keepalive carries
-its broker's time, and the answer carries the median of all brokers' times. Retention by age uses
-the earlier of the two. Before the first answer it deletes nothing.
+its broker's time, and the response carries the median of all brokers' times. Retention by age uses
+the earlier of the two. Before the first response it deletes nothing.
 
-A clock is kept as its distance from this machine's steady clock, so it continues between two
-keepalives. The time that a keepalive travels makes a clock late, never early.
+A clock is kept as its offset from this machine's monotonic clock, so it continues between two
+keepalives. Network delay makes a clock late, never early.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class CommonTime:
         return bool(known) and known[len(known) // 2] - known[(len(known) - 1) // 2] > _TIE_MS
 
     def left(self) -> None:
-        """This broker is not the controller any more."""
+        """Reset the controller's state when this broker steps down."""
         self._ahead_ms.clear()
 
     # --- every broker --------------------------------------------------------------------------
@@ -64,6 +64,6 @@ class CommonTime:
         return None if self._agreed_ahead_ms is None else self._agreed_ahead_ms + int(now_s * 1000)
 
     def earlier_ms(self, own_ms: int, now_s: float) -> int | None:
-        """The earlier of the own time and the common one; None while that is not known."""
+        """The earlier of the local and the common time; None while the common time is unknown."""
         common_ms = self.now_ms(now_s)
         return None if common_ms is None else min(own_ms, common_ms)

@@ -1,4 +1,4 @@
-"""The cluster at a glance: members, and partitions that need attention. Pure, over the metadata."""
+"""A summary of the cluster: its members, and the partitions that need attention. Pure."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def problem_of(record: PartitionRecord, living: set[int], min_in_sync: int) -> s
 
 
 def troubles(state: ClusterState) -> Iterator[PartitionTrouble]:
-    """Every partition that needs attention; mere moves come last, because answers are cut."""
+    """Every partition that needs attention. Reassignments come last: responses are truncated."""
     living, moves = state.living, []
     for topic in state.topics.values():
         for number, record in enumerate(topic.partitions):

@@ -5,14 +5,14 @@ replicas). No acknowledged record is lost while fewer than min_insync_replicas r
 ``tests/models/election.pml`` checks these rules:
 
 - Every member of the in-sync set was given every committed record. A member is *proven* while its
-  process runs on, and after a clean stop. After any other start it is *unproven*, until it has
-  caught up with a leader. A replica that is known to have lost records leaves the set.
+  process keeps running, and after a clean stop. After any other start it is *unproven*, until it
+  has caught up with a leader. A replica that is known to have lost records leaves the set.
 - A live, proven member leads, in the order of the replicas; so the preferred one comes first.
 - Without one, the logs of min_insync_replicas members are compared, or of all if they are fewer.
   One of these logs is complete, so the greatest has every committed record. No timer ends the wait.
 - A member leaves the set only if min_insync_replicas proven members remain. Nothing more is
-  committed while the last ones are away, because they count and do not respond.
-- A broker whose storage takes no writes leads only while no other replica can: consumers can still
+  committed while the last members are down, because they still count and do not respond.
+- A broker whose storage refuses writes leads only while no other replica can: consumers can still
   read from it. The same holds for a broker that an operator keeps from leading.
 - Every change raises the partition epoch; every change of leader raises the leader epoch.
 """
@@ -39,7 +39,7 @@ class Electable(NamedTuple):
 
     Attributes:
         able: Brokers that may be made leaders.
-        spare: Living brokers that lead only if no ``able`` broker can.
+        spare: Live brokers that lead only if no ``able`` broker can.
     """
 
     able: Collection[int]
@@ -52,7 +52,7 @@ class Electable(NamedTuple):
 
     @classmethod
     def of(cls, brokers: Iterable[BrokerRecord]) -> Self:
-        """Judge brokers by their records."""
+        """Classify brokers by their records."""
         known = list(brokers)
         return cls(
             {each.broker_id for each in known if each.leads},
@@ -83,7 +83,7 @@ def choose_leader(
         record: The partition.
         electable: The brokers that may lead.
         logs: The logs of its members, reported since ``record`` last changed.
-        min_in_sync: The min_insync_replicas in force; it matters only with ``logs``.
+        min_in_sync: The min_insync_replicas in effect; it matters only with ``logs``.
 
     Returns:
         The broker, or NO_LEADER if no live replica has proof.
@@ -146,7 +146,7 @@ def without_proof(record: PartitionRecord, broker_id: int) -> PartitionRecord:
 
 
 def keep_led(record: PartitionRecord, electable: Electable) -> PartitionRecord:
-    """Choose another leader where the present one is not able (any more)."""
+    """Elect another leader if the current leader is no longer eligible."""
     leads = record.leader in record.in_sync
     if leads and record.leader in electable.able:
         return record
@@ -154,17 +154,17 @@ def keep_led(record: PartitionRecord, electable: Electable) -> PartitionRecord:
     if leader == record.leader == NO_LEADER:
         return record
     if leads and record.leader in electable.spare and leader in electable.spare:
-        return record  # nobody is better
+        return record  # there is no better candidate
     return with_leader(record, leader)
 
 
 def let_go(record: PartitionRecord, gone: Collection[int], min_in_sync: int) -> PartitionRecord:
-    """Take brokers that cannot keep up out of the in-sync set, except the current leader."""
+    """Remove brokers that cannot keep up from the ISR, except the current leader."""
     return shrink(record, [each for each in gone if each != record.leader], min_in_sync)
 
 
 def shrink(record: PartitionRecord, gone: Collection[int], min_in_sync: int) -> PartitionRecord:
-    """Take brokers out of the in-sync set as far as its minimum allows."""
+    """Remove brokers from the ISR, as far as min_insync_replicas allows."""
     stay = [each for each in record.in_sync if each not in gone]
     if len(stay) == len(record.in_sync):
         return record
@@ -192,7 +192,7 @@ def with_in_sync(record: PartitionRecord, in_sync: Collection[int]) -> Partition
 
 
 def min_in_sync_of(record: PartitionRecord, overrides: dict[str, int | bool | str]) -> int:
-    """The minimum in force: the topic's setting, or a majority of the replicas.
+    """The minimum in effect: the topic's setting, or a majority of the replicas.
 
     A setting above the number of replicas means all of them. During a move, the smaller of the old
     and the new number counts: a higher minimum would refuse writes until a copy is complete.

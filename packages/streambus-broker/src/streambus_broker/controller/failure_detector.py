@@ -1,11 +1,11 @@
-"""The controller's failure detector: keepalives against a clock. Pure.
+"""The controller's failure detector, based on keepalive deadlines. Pure.
 
-A new controller knows nothing, and gives every broker the whole time-out from its own start. Its
-predecessor was silent already, and gets a part of it.
+A new controller has no history, and gives every broker the full timeout from its own start. The
+previous controller has already been silent, and gets only part of the timeout.
 
-A broker is *suspected* when its connection broke and nobody listens at its address any more. A
-process that died leaves that behind. A broker that is paused or cut off never does: it may still
-believe that it leads (`lease`). A suspected broker has a short time left to send a keepalive.
+A broker is *suspected* when its connection broke and its address refuses connections. That
+indicates a dead process. A paused or partitioned broker is never suspected: it may still believe
+that it leads (`lease`). A suspected broker has a short time left to send a keepalive.
 """
 
 from __future__ import annotations
@@ -42,11 +42,11 @@ class Living:
         return True
 
     def is_silent(self, broker_id: int) -> bool:
-        """Whether this controller has had no keepalive from it, and so has granted it no lease."""
+        """Whether the broker has sent this controller no keepalive, and so has no lease from it."""
         return broker_id not in self._heard
 
     def suspect(self, broker_id: int, now_s: float, left_s: float | None = None) -> None:
-        """Give a broker that is likely dead only ``left_s`` to be heard; default `suspect_s`."""
+        """Shorten a suspected broker's deadline to ``left_s``; by default to `suspect_s`."""
         ends_s = self._ends_s.get(broker_id)
         if ends_s is not None:
             left_s = self.suspect_s if left_s is None else left_s
@@ -57,7 +57,7 @@ class Living:
 
         Args:
             living: The epoch of each registered broker. A new epoch starts a new timeout.
-            now_s: The time.
+            now_s: The current time in seconds.
         """
         if living == self._epochs:
             return
@@ -93,13 +93,13 @@ class Living:
         return True
 
     def spare(self, broker_id: int, now_s: float) -> None:
-        """Undo `end` after the fencing was refused: the broker has `suspect_s` to be heard."""
+        """Undo `end` after a refused fencing: the broker has `suspect_s` to send a keepalive."""
         self._ending.discard(broker_id)
         if broker_id in self._ends_s:
             self._ends_s[broker_id] = now_s + self.suspect_s
 
     def clear(self) -> None:
-        """This broker is not the controller any more."""
+        """Drop all deadlines when this broker steps down as the controller."""
         self._ends_s.clear()
         self._epochs.clear()
         self._ending.clear()

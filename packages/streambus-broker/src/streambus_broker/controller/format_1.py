@@ -172,7 +172,7 @@ def _create_topic(state: ClusterState, command: c.CreateTopic) -> Changes:
 
 def _alter_topic(state: ClusterState, command: c.AlterTopic) -> Changes:
     topic = state.topic(command.name)
-    # New partitions got as many replicas as the first one, those that were leaving it included.
+    # New partitions got as many replicas as partition 0, including replicas being removed.
     counted = with_partitions(topic, {0: topic.partitions[0]._replace(removing=())})
     changes = topics.alter(replace(state, topics=state.topics | {topic.name: counted}), command)
     [altered] = changes.topics

@@ -8,8 +8,8 @@ Rules:
   prefix.
 - A role has grants as a user has. It is granted to users, and is deleted with its last grant.
 - The user ``admin`` needs no grant, so a change of grants cannot lock out all users.
-- A user who may manage another one can take that user's place. So only administrators manage one
-  another.
+- A user who may manage another user can impersonate that user. So only administrators may manage
+  administrators.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     Grants = Mapping[str, tuple["Grant", ...]]
 
 ADMIN = "admin"
-"""A user who may do everything, and the right that makes others such users."""
+"""The name of the superuser, and of the permission that makes a user an administrator."""
 ROLE = "role:"
 """The name prefix of roles."""
 _ALLOWS = {
@@ -45,12 +45,12 @@ _FOR = {
     "write": ("topic", "transaction", "subject"),
     "manage": ("topic", "group", "transaction", "user", "subject"),
 }
-"""The kinds of resource to which each of these rights can apply."""
+"""The kinds of resource to which each of these permissions can apply."""
 _EVERYWHERE = ("monitor", "operate", "audit", ADMIN)
 _SEEN = ("cluster", "topic", "group", "transaction", "subject")
 """The kinds of resource that ``monitor`` and ``operate`` cover."""
 SOME_TOPIC = "some topic"
-"""A kind of resource: whichever topic the caller was granted this for."""
+"""A kind of resource that matches if the caller has the permission on any topic."""
 _INNER = "__"
 """The prefix of internal topics; a grant covers them only if it names the prefix."""
 _HOLDER = re.compile(rf"(?:{ROLE})?[A-Za-z0-9._-]{{1,100}}")
@@ -73,7 +73,7 @@ class Grant(NamedTuple):
     pattern: str = ""
 
     def __str__(self) -> str:
-        """Write it as `parse_grant` reads it."""
+        """Format the grant as `parse_grant` reads it."""
         if not self.kind:
             return self.right
         prefix = "" if self.kind == "topic" else f"{self.kind}:"
@@ -130,7 +130,7 @@ def parse_grant(text: str) -> Grant:
 def altered(
     before: Grants, holder: str, add: Iterable[tuple[str, ...]], remove: Iterable[tuple[str, ...]]
 ) -> dict[str, tuple[Grant, ...]]:
-    """Return all grants after a change of one user or role; raises as `alter`."""
+    """Return all grants after a change of one user or role; raises as `security.alter_grants`."""
     if not is_holder(holder):
         raise RefusedError(ErrorCode.INVALID_REQUEST, f"{holder!r:.300} is no name of a user")
     held = dict.fromkeys(before.get(holder, ()))
@@ -168,7 +168,7 @@ def _check_role(grants: Grants, holder: str, grant: Grant) -> None:
 
 
 def held_by(grants: Grants, user: str) -> Iterator[Grant]:
-    """Everything that a user was granted, also by way of roles."""
+    """All grants of a user, including those inherited from roles."""
     for grant in grants.get(user, ()):
         if grant.right.startswith(ROLE):
             yield from grants.get(grant.right, ())

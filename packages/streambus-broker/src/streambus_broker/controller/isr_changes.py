@@ -1,4 +1,4 @@
-"""How the controller decides requests to change in-sync sets, and comparisons of logs. Pure.
+"""The controller's handlers for ISR shrink and expand requests, and for elections by log. Pure.
 
 One command carries the requests for many partitions. A restarted broker rejoins thousands of
 in-sync sets at once, and each command costs a round of the metadata quorum.
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 def alter(state: ClusterState, command: c.AlterInSync) -> Changes:
-    """Judge one request.
+    """Validate one ISR change, and compute its effects.
 
     Raises:
         RefusedError: An epoch is stale, or the requested set is invalid.
@@ -54,7 +54,7 @@ def alter_many(state: ClusterState, command: c.AlterInSyncs) -> Changes:
 
 
 def elect_by_logs(state: ClusterState, command: c.ElectByLogs) -> Changes:
-    """Elect the greatest of enough logs, for each partition that is unchanged since the reports."""
+    """Elect the most up-to-date log of each unchanged partition with enough reported logs."""
     electable = state.electable()
     changed: dict[str, dict[int, PartitionRecord]] = {}
     for name, number, partition_id, partition_epoch, logs in command.compared:
@@ -111,6 +111,6 @@ def _altered(state: ClusterState, command: c.AlterInSync, electable: Electable) 
     done = reassignment.finish(altered, electable, topic.overrides)
     if done.leader in electable.able:
         return done
-    # It led because nobody else was in sync.
+    # The broker led only because no other replica was in sync.
     stuck = [each.broker_id for each in state.brokers.values() if each.read_only]
     return election.let_go(election.keep_led(done, electable), stuck, minimum)

@@ -2,10 +2,10 @@
 
 Rules:
 
-- The metadata holds the hash of a token's secret, and for which brokers the token is.
-- Each of these brokers may use it for one key. So it can ask again where the answer was lost, and
-  nobody else can ask in its place.
-- A token ends by the clock of the broker that made it or was asked; the commands carry the time.
+- The metadata holds the hash of a token's secret, and the ids of the brokers that may use it.
+- Each of these brokers may use it for one key. So the broker can retry after a lost response, and
+  cannot be impersonated.
+- Expiry uses the clock of the broker that creates or checks the token; the commands carry the time.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ def use(state: ClusterState, command: UseJoinToken) -> Changes:
     """Record that a broker joins with a token, whose secret was checked.
 
     Raises:
-        RefusedError: The token has ended, is not for this broker, or was used with another key.
+        RefusedError: The token has expired, is not for this broker, or was used with another key.
     """
     token = state.join_tokens.get(command.token_id)
     if token is None or token.ends_ms <= command.now_ms:

@@ -2,19 +2,19 @@
 
 A broker that was paused or cut off cannot know that others were elected in its place. So it leads
 only within a *lease*. The lease ends before any other broker can be elected. A broker whose lease
-is over refuses every request that waited in its sockets.
+has expired refuses every request that waited in its sockets.
 
-- The controller counts a broker's silence from the moment when its keepalive *came*. The broker
+- The controller counts a broker's silence from the moment when its keepalive *arrived*. The broker
   counts its lease from the moment when it *sent* that keepalive, which is earlier.
-- A new controller gives every broker the whole time-out from its own start. The former controller
-  may still answer keepalives meanwhile. So a grant ends one time-out after the last moment at which
+- A new controller gives every broker the whole timeout from its own start. The former controller
+  may still answer keepalives meanwhile. So a grant ends one timeout after the last moment at which
   a majority is known to have followed that controller. No successor was elected before that moment.
-- The controller's own lease is half as long, and its successor waits so long before it fences it.
-- Time-outs may differ between brokers. Each reports its own in the metadata, and uses no longer
-  lease. A new controller with a shorter time-out waits for the reported one before it fences.
-- Clocks only measure how much time has passed on one machine. They may run apart by `DRIFT`.
+- The controller's own lease is half as long, and its successor waits that long before it fences it.
+- Timeouts may differ between brokers. Each reports its own in the metadata, and caps its lease
+  accordingly. A new controller with a shorter timeout waits for the reported one before it fences.
+- Clocks only measure how much time has passed on one machine. They may drift apart by `DRIFT`.
 
-All times are seconds of a steady clock: it never jumps, and continues while the machine sleeps.
+All times are seconds of a monotonic clock: it never jumps, and continues while the machine sleeps.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ import math
 DRIFT = 0.1
 """How much faster one broker's clock may run than another's, as a fraction of a lease."""
 CONTROLLER_SHARE = 0.5
-"""The controller's own lease, as a share of the time-out; its successor waits as long."""
+"""The controller's own lease, as a share of the timeout; its successor waits as long."""
 NEVER_S = -math.inf
 
 
@@ -32,7 +32,7 @@ class Lease:
     """One broker's lease.
 
     Attributes:
-        until_s: When it ends; `NEVER_S` before the first keepalive was answered.
+        until_s: When the lease expires; `NEVER_S` before the first keepalive was answered.
     """
 
     __slots__ = ("until_s",)
@@ -50,7 +50,7 @@ class Lease:
         self.until_s = min(self.until_s, now_s + left_s * (1 - DRIFT))
 
     def ended(self) -> None:
-        """The controller says that this broker's registration is over."""
+        """Revoke the lease: the controller has ended this broker's registration."""
         self.until_s = NEVER_S
 
     def holds(self, now_s: float) -> bool:
@@ -85,9 +85,9 @@ class Office:
         self._confirmed_s = NEVER_S
 
     def holds(self, now_s: float) -> bool:
-        """Whether it may fence brokers. A controller that was paused has missed keepalives."""
+        """Whether the controller may fence brokers; after a pause it has missed keepalives."""
         return now_s < self._confirmed_s + self.own_lease_s
 
     def grant_s(self, now_s: float) -> float:
-        """How long a broker whose keepalive came now may act as a leader; 0 for not at all."""
+        """The lease duration to grant for a keepalive that arrives now; 0 for no lease."""
         return max(0.0, self._confirmed_s + self.timeout_s - now_s)

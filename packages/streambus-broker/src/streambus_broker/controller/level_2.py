@@ -2,7 +2,7 @@
 
 Logs of those levels are replayed, and brokers of their release apply the same commands during an
 upgrade. So this must compute exactly what that release does. It trusts a returning broker unless
-the broker reports a loss; `election` has the present rule.
+the broker reports a loss; `election` has the current rule.
 """
 
 from __future__ import annotations

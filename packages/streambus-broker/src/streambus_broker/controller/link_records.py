@@ -20,7 +20,7 @@ FOLLOWING = "following"
 DRAINING = "draining"
 """The link closes the source's topics to producers, and copies their last records."""
 SEALED = "sealed"
-"""Leaders copy no more. Each topic is promoted as soon as its ends are committed."""
+"""Leaders have stopped copying. Each topic is promoted once its end offsets are committed."""
 PROMOTED = "promoted"
 """Producers may write here."""
 REWINDING = "rewinding"
@@ -44,7 +44,7 @@ class LinkRecord(NamedTuple):
         cluster_id: The source cluster's id; brokers of any other cluster are refused.
         brokers: The addresses that the source's brokers advertised last.
         state: The link's state; the module's docstring lists the states.
-        revision: Rises with each change, also from one link to the next of its name.
+        revision: Rises with each change, even if the link is re-created.
     """
 
     source: str
@@ -76,8 +76,8 @@ class Cut(NamedTuple):
         first_epoch: The leader epoch that began with the cut.
         common_offset: Both clusters had the same records below it; at least ``offset``.
         shortens: Whether the log was longer than ``offset``.
-        record_count: How many records lay behind ``common_offset``.
-        file: Which broker keeps these records, in which file; empty where there were none.
+        record_count: How many records came after ``common_offset``.
+        file: Which broker keeps these records, in which file; empty if there were none.
         common_file: The broker and the file that keep the records between ``offset`` and
             ``common_offset``.
     """
@@ -103,8 +103,8 @@ class CopyRecord(NamedTuple):
         forks: Where each partition ended at a promotion: the source's while this copy rewinds, its
             own once it is promoted.
         cuts: How a reversal has truncated partitions, by their numbers.
-        cleaned: Up to where the source had compacted partitions when their copying began.
-            A partition that was empty then has 0: its copy must not miss the first records.
+        cleaned: The offset up to which the source had compacted partitions when their copying
+            began. A partition that was empty then has 0: its copy must not miss the first records.
             An empty partition that waits for an import has no entry.
     """
 

@@ -94,7 +94,7 @@ def change_copy(state: ClusterState, command: c.ChangeCopy) -> Changes:
 
 
 def cut_copy(state: ClusterState, command: c.CutCopy) -> Changes:
-    """Void the tail of a partition, and begin a leader epoch for the records that replace it.
+    """Discard a partition's tail, and start a leader epoch for the records that replace it.
 
     Raises:
         RefusedError: The partition is cut already, or has had another leader since it was saved.
@@ -109,7 +109,7 @@ def cut_copy(state: ClusterState, command: c.CutCopy) -> Changes:
 
 
 def alter_topic(state: ClusterState, command: AlterTopic) -> Changes:
-    """Alter a topic for a client. Only its link shapes a copy; without one it may be opened.
+    """Alter a topic for a client. A copy is changed only by its link, or opened if it has none.
 
     Raises:
         RefusedError: A link copies the topic, another cluster's link has closed it first, or as

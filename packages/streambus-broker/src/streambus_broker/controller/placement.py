@@ -1,4 +1,4 @@
-"""Where new replicas go: spread over racks first, then over brokers, by their load. Pure.
+"""Replica placement: spread over racks first, then over brokers by load. Pure.
 
 Every choice takes the least loaded broker. Ties are broken by broker id, rotated by one for each
 partition, so that equal brokers take turns.
@@ -43,8 +43,8 @@ def measure(
     """Count each broker's replicas and preferred leaderships.
 
     Args:
-        brokers: Number and rack of each broker that may be chosen, and whether it lives.
-        assignments: The replicas of every partition there is, preferred leader first.
+        brokers: Id and rack of each broker that may be chosen, and whether it is alive.
+        assignments: The replicas of every existing partition, preferred leader first.
     """
     ordered = sorted(brokers, key=lambda each: each[0])
     loads = {broker_id: Load(broker_id, rack, able) for broker_id, rack, able in ordered}

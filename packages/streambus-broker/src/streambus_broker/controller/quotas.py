@@ -1,7 +1,7 @@
-"""How much users may ask of a broker: rates by name, by role, and for everybody else. Pure.
+"""Quotas: rate limits per user, per role and by default. Pure.
 
-A quota belongs to the name that a certificate or a login has proved, never to what a client calls
-itself. Each broker enforces it separately.
+A quota applies to the authenticated user, never to the client id. Each broker enforces it
+separately.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     Quotas = Mapping[str, Mapping[str, int]]
 
 EVERYBODY = "*"
-"""Every user without a quota of its own or by a role; the user ``admin`` is exempt."""
+"""The default quota, for users without a user or role quota; ``admin`` is exempt."""
 NO_LIMIT = -1
 
 
@@ -53,7 +53,7 @@ def parse_quota(values: Mapping[str, str | None]) -> tuple[tuple[str, int | None
     """Parse a user's text into the limits of a command; None removes a limit.
 
     Raises:
-        RefusedError: A limit is unknown, or its value does not fit.
+        RefusedError: A limit is unknown, or its value is invalid.
     """
     try:
         return tuple(
@@ -65,7 +65,7 @@ def parse_quota(values: Mapping[str, str | None]) -> tuple[tuple[str, int | None
 
 
 def alter(state: ClusterState, command: AlterQuota) -> Changes:
-    """Change the limits of a user, a role or everybody.
+    """Change the quota of a user or a role, or the default quota.
 
     Raises:
         RefusedError: The holder's name is invalid.
@@ -83,7 +83,7 @@ def alter(state: ClusterState, command: AlterQuota) -> Changes:
 
 
 def quota_of(quotas: Quotas, grants: Grants, user: str) -> dict[str, int]:
-    """The limits in force for a user: its own, then the widest of its roles, then everybody's."""
+    """A user's effective limits: the user's own, else the highest of its roles, else the default."""
     roles = [grant.right for grant in grants.get(user, ()) if grant.right.startswith(ROLE)]
     found: dict[str, int] = {}
     for key in settings_of(Quota):

@@ -1,4 +1,4 @@
-"""Moving a partition to other brokers, step by step: pure functions over its record.
+"""Partition reassignment, as pure functions over the partition's record.
 
 The replicas become the union of old and new ones, the new ones in front. The new replicas copy in
 the background, and join the in-sync set when they have caught up. Once all of them are in it, the
@@ -6,8 +6,8 @@ old replicas leave at once, and the leader moves if it was one of them. Until th
 cancel the move, which drops the new replicas.
 
 No step leaves fewer than min_insync_replicas in the in-sync set: committed records would be on too
-few disks. The move waits for more replicas before it completes. An operator's order that would
-leave too few is refused. So is an order that would drop live replicas and leave too few live ones:
+few disks. The move waits for more replicas before it completes. An operator's request that would
+leave too few is refused. So is a request that would drop live replicas and leave too few live ones:
 a dead replica may still be in the in-sync set.
 """
 
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 
 def check_target(target: tuple[int, ...], brokers: Collection[int]) -> None:
-    """Refuse an assignment that makes no sense.
+    """Validate a target assignment.
 
     Raises:
         RefusedError: The target is empty, names a broker twice, or names an unknown broker.
@@ -56,7 +56,7 @@ def begin(
     """Move to ``target``; a reassignment that is in progress is redirected.
 
     Raises:
-        RefusedError: That would drop a replica without which too few are in sync, or too few live.
+        RefusedError: The move would leave too few in-sync replicas, or too few live replicas.
     """
     old = settled(record)
     adding = tuple(each for each in target if each not in old)

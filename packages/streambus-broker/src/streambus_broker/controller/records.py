@@ -1,7 +1,6 @@
 """The cluster's metadata: immutable records and their stored form (msgpack arrays).
 
-A field added later stands at the end and has a default, so that a newer broker reads what an older
-one wrote.
+New fields are appended and have defaults, so that a newer broker can read older records.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ class PartitionRecord(NamedTuple):
         leader: Broker that leads it; -1 while there is none.
         leader_epoch: Rises with every change of leader, and when a topic is re-created.
         in_sync: Replicas that have everything up to the high watermark.
-        partition_epoch: Rises with every change of the record; requests to change it name it.
+        partition_epoch: Rises with every change of the record; change requests must carry it.
         adding: Replicas that a reassignment adds; they are among ``replicas``.
         removing: Replicas that leave when the added ones are in sync; they are among ``replicas``
             too.
@@ -58,12 +57,13 @@ class TopicRecord:
     """One topic.
 
     Attributes:
-        name: Its name.
-        topic_id: 16 random bytes: a topic created again under the same name has others.
+        name: The topic's name.
+        topic_id: 16 random bytes: a re-created topic gets a new id.
         partitions: Its partitions, by number.
         overrides: Settings that differ from the broker's defaults, already typed.
         copy: Which topic of another cluster it copies, or once copied; None for an original.
-        grows: Whether the topic gets more replicas when the cluster has grown (`growing`).
+        grows: Whether the topic gets more replicas when the cluster has grown
+            (`replication_growth`).
     """
 
     name: str
@@ -112,12 +112,13 @@ class ClusterRecord(NamedTuple):
     """The cluster-wide part of the metadata.
 
     Attributes:
-        cluster_id: Random text that keeps strangers out; empty until the cluster is formed.
+        cluster_id: A random id that keeps other clusters' brokers out; empty until the cluster is
+            formed.
         next_partition_id: The id that the next new partition will have.
-        level: Which commands and formats the brokers may use (`levels`).
+        level: Which commands and formats the brokers may use (`cluster_version`).
         epochs_from: The base for leader epochs of new partitions. After a restore it is above all
             epochs of the saved cluster.
-        skipped_ids: (first, last) of partition ids that lost metadata had given out. Brokers keep
+        skipped_ids: (first, last) of partition ids that lost metadata had allocated. Brokers keep
             the records under these ids, and no new partition gets one.
     """
 
@@ -132,7 +133,7 @@ class ClusterRecord(NamedTuple):
         return partition_id < self.next_partition_id and not self.has_skipped(partition_id)
 
     def has_skipped(self, partition_id: int) -> bool:
-        """Whether lost metadata may have given out this id."""
+        """Whether lost metadata may have allocated this id."""
         return any(first <= partition_id <= last for first, last in self.skipped_ids)
 
 
@@ -141,7 +142,7 @@ class BackupRecord(NamedTuple):
 
     Attributes:
         url: The backup's folder or bucket.
-        keep_ms: How far back one can restore; -1 for to the beginning.
+        keep_ms: How long restore points are retained; -1 for no limit.
         throttle_bytes_per_s: Each broker's upload limit; -1 for no limit.
     """
 
@@ -151,12 +152,12 @@ class BackupRecord(NamedTuple):
 
 
 class JoinToken(NamedTuple):
-    """One token.
+    """A token with which new brokers join the cluster.
 
     Attributes:
         digest: The hash of its secret.
         ends_ms: When it expires, milliseconds since 1970.
-        keys: Broker → hash of the key that it has come with; empty until then.
+        keys: Broker → hash of the key that it joined with; empty until then.
     """
 
     digest: bytes

@@ -1,6 +1,6 @@
-"""Brokers come and go: registered, fenced, leaving, in maintenance, read-only, removed. Pure.
+"""The broker lifecycle: registration, fencing, shutdown, maintenance, read-only, removal. Pure.
 
-A registration is refused in three cases. The broker of this id still lives elsewhere, or with
+A registration is refused in three cases. A broker with this id is alive at another address, or with
 another directory. The broker was removed. Its release shares no level with the others'. A refused
 registration changes nothing.
 """
@@ -26,7 +26,7 @@ def register(state: ClusterState, index: int, command: c.RegisterBroker) -> Chan
     """Begin a broker's registration.
 
     Raises:
-        RefusedError: It is refused; see the module.
+        RefusedError: See the module's docstring.
     """
     known = state.brokers.get(command.broker_id)
     if known is None and state.removed.get(command.broker_id) == command.storage_id:
@@ -116,7 +116,7 @@ def note_stamp(state: ClusterState, command: c.NoteStamp) -> Changes:
     """Remember the stamp of a broker's data directory.
 
     Raises:
-        RefusedError: Its registration is over.
+        RefusedError: Its registration has ended.
     """
     broker = state.registered_broker(command.broker_id, command.epoch)
     return Changes(stamps=state.stamps | {broker.broker_id: command.stamp})
@@ -125,8 +125,8 @@ def note_stamp(state: ClusterState, command: c.NoteStamp) -> Changes:
 def _check_single(known: BrokerRecord, command: c.RegisterBroker) -> None:
     """Refuse a broker whose node id belongs to another live broker.
 
-    A broker that was killed and started again is let in at once: it has the same directory and
-    address. A broker with a new address waits until its former registration is over.
+    A broker that was killed and started again is admitted at once: it has the same directory and
+    address. A broker with a new address waits until its former registration has ended.
     """
     other_disk = known.storage_id != command.storage_id
     moved = (known.host, known.port) != (command.host, command.port)
@@ -142,7 +142,7 @@ def _check_single(known: BrokerRecord, command: c.RegisterBroker) -> None:
 
 
 def _check_levels(state: ClusterState, command: c.RegisterBroker) -> None:
-    """Refuse a release that shares no level with one of the others'."""
+    """Refuse a broker whose range of levels does not overlap another broker's."""
     for each in state.brokers.values():
         if each.broker_id == command.broker_id:
             continue
@@ -159,17 +159,17 @@ def fence(state: ClusterState, command: c.FenceBroker) -> Changes:
     """End a broker's registration.
 
     Raises:
-        RefusedError: It is over already.
+        RefusedError: The registration has already ended.
     """
     broker = state.registered_broker(command.broker_id, command.epoch)
     return _without(state, broker._replace(fenced=True))
 
 
 def leave(state: ClusterState, command: c.LeaveBroker) -> Changes:
-    """Let a broker hand over before its shutdown.
+    """Transfer a broker's leaderships before it shuts down.
 
     Raises:
-        RefusedError: Its registration is over.
+        RefusedError: Its registration has ended.
     """
     broker = state.registered_broker(command.broker_id, command.epoch)
     return _without(state, broker._replace(leaving=True))
@@ -191,7 +191,7 @@ def _without(state: ClusterState, broker: BrokerRecord) -> Changes:
 
 
 def maintain(state: ClusterState, command: c.SetMaintenance) -> Changes:
-    """Keep leadership and new replicas away from a broker, or no longer.
+    """Set or clear maintenance mode, which keeps leadership and new replicas off a broker.
 
     Raises:
         RefusedError: There is no such broker.
@@ -212,7 +212,7 @@ def set_read_only(state: ClusterState, command: c.SetReadOnly) -> Changes:
     from now on has to wait for it.
 
     Raises:
-        RefusedError: Its registration is over.
+        RefusedError: Its registration has ended.
     """
     known = state.registered_broker(command.broker_id, command.epoch)
     broker = known._replace(read_only=command.on)
@@ -232,10 +232,10 @@ def set_read_only(state: ClusterState, command: c.SetReadOnly) -> Changes:
 
 
 def remove(state: ClusterState, command: c.RemoveBroker) -> Changes:
-    """Forget a broker that holds nothing.
+    """Remove a broker that holds no replicas.
 
     Raises:
-        RefusedError: There is no such broker, or it holds something.
+        RefusedError: There is no such broker, or it still holds replicas.
     """
     broker = state.broker(command.broker_id)
     held = [

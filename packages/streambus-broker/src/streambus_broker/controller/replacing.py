@@ -1,12 +1,12 @@
-"""One broker takes everything over from another: pure functions over the metadata.
+"""Broker replacement: moves all replicas and the vote to another broker. Pure.
 
 A replacement moves every replica of the old broker to the new one. The new broker gets the same
-place among a partition's replicas, so preferred leadership goes along. Where the new broker holds
-the partition already, a third one takes the replica. The old broker is marked, and gets no new
+place among a partition's replicas, so preferred leadership moves too. If the new broker holds the
+partition already, a third one takes the replica. The old broker is marked, and gets no new
 replicas.
 
 Once the old broker holds nothing, the controller gives its vote to the new one and removes it (see
-`votes`). Until then an operator can call the replacement off: moves that are not finished go back.
+`votes`). Until then an operator can cancel the replacement, which reverts unfinished moves.
 """
 
 from __future__ import annotations
@@ -37,11 +37,11 @@ class Move(NamedTuple):
 
 
 def plan(state: ClusterState, old_id: int, new_id: int) -> list[Move]:
-    """Plan a new place for every replica of a broker.
+    """Choose a target for every replica of a broker.
 
     Raises:
-        RefusedError: One of the two is unknown, the new one cannot take replicas, or a partition
-            that it holds already finds no other broker.
+        RefusedError: Either broker is unknown, the new broker cannot accept replicas, or it already
+            holds a partition and no third broker is available.
     """
     old, new = state.broker(old_id), state.broker(new_id)
     if old_id == new_id:
@@ -60,7 +60,7 @@ def plan(state: ClusterState, old_id: int, new_id: int) -> list[Move]:
     for name, number, record in held_by(state, old_id):
         now = reassignment.target_of(record)
         if old_id not in now:
-            continue  # it is on its way out already
+            continue  # the replica is already being removed
         if new_id not in now:
             target = tuple(new_id if each == old_id else each for each in now)
         else:
@@ -110,7 +110,7 @@ def cancelled(state: ClusterState, old_id: int) -> list[Move]:
 
 
 def cancel(state: ClusterState, command: c.CancelReplace) -> Changes:
-    """Call a replacement off.
+    """Cancel a replacement.
 
     Raises:
         RefusedError: As `cancelled`.

@@ -5,7 +5,8 @@ created with it, and the coordination log, would still depend on the first broke
 
 Rules:
 
-- These topics grow once three voters are alive: a smaller cluster stops with any voter anyway.
+- These topics grow once three voters are alive: a smaller cluster cannot survive the loss of a
+  voter anyway.
 - They get the replication factor of new topics, but at most one replica per live voter.
 - A topic is skipped while it is being reassigned, or if any partition has enough replicas.
 - A topic stops growing once its replication factor or its assignment has been set.

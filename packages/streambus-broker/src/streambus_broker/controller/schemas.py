@@ -1,11 +1,10 @@
-"""The schemas that records name, as the cluster keeps them. Pure.
+"""The schema registry's state in the cluster metadata. Pure.
 
 Rules:
 
-- An id stands for one schema for ever. It is never given to another one, whatever is deleted:
-  records carry ids, and are read years later.
+- A schema id is never reused, even after a deletion: records carry ids, and are read years later.
 - The brokers' registry (`streambus_broker.schemas`) interprets a request and proposes the change.
-  The change names the revision that it was decided on. Where another change came first, nothing is
+  The change names the revision that it was decided on. If another change came first, nothing is
   done, and the registry decides again.
 - So every broker applies the same changes, whichever release decided them.
 """
@@ -26,7 +25,7 @@ READWRITE = "READWRITE"
 ID_MAX = 2**31 - 1
 """Records carry an id in four signed bytes."""
 _REFERENCE_BYTES = 100
-"""What a reference takes beside its two names."""
+"""The memory overhead of a reference, in addition to its two names."""
 
 
 class Reference(NamedTuple):
@@ -49,8 +48,9 @@ class SchemaRecord(NamedTuple):
     Attributes:
         schema_id: The id.
         kind: ``AVRO``, ``JSON`` or ``PROTOBUF``.
-        digest: Hash of its normal form: equal schemas have the same, however they are written.
-        text: The schema as it was registered; empty once it is deleted for good.
+        digest: Hash of its normal form: equal schemas have the same digest, however they are
+            written.
+        text: The schema as it was registered; empty once it is deleted permanently.
         references: Other schemas that it uses.
         more: Fields that are kept for clients and mean nothing to the broker: a JSON object, or
             nothing.
@@ -65,7 +65,7 @@ class SchemaRecord(NamedTuple):
 
     @property
     def size_bytes(self) -> int:
-        """About the memory that its text, references and kept fields take."""
+        """The approximate memory size of the text, references and extra fields."""
         size = len(self.text) + len(self.more)
         for each in self.references:
             size += len(each.name) + len(each.subject) + _REFERENCE_BYTES
@@ -91,9 +91,8 @@ class SubjectRecord(NamedTuple):
 
     Attributes:
         versions: Its versions, by number.
-        next_version: The number of the next one; those of deleted versions do not come again.
-        compatibility: The compatibility rule for new versions; empty where the registry's rule
-            counts.
+        next_version: The next version number; numbers of deleted versions are not reused.
+        compatibility: The compatibility rule for new versions; empty if the registry's rule counts.
         mode: The subject's write mode; empty to use the registry's mode.
     """
 
@@ -104,7 +103,7 @@ class SubjectRecord(NamedTuple):
 
     @property
     def living(self) -> tuple[VersionRecord, ...]:
-        """Those versions that are not deleted."""
+        """The versions that are not deleted."""
         return tuple(each for each in self.versions if not each.deleted)
 
 
@@ -145,7 +144,7 @@ class Schemas:
         self.ids.setdefault(record.digest, record.schema_id)
 
     def put_subject(self, name: str, subject: SubjectRecord | None) -> None:
-        """Add, change or, with None, forget a subject."""
+        """Add or change a subject; None removes it."""
         before = self.subjects.pop(name, None)
         for each in before.versions if before else ():
             self.uses.get(each.schema_id, set()).discard(name)
@@ -172,7 +171,7 @@ class Schemas:
 
     @classmethod
     def from_row(cls, row: Sequence[Any]) -> Schemas:
-        """Read the output of `row`."""
+        """Decode the output of `row`."""
         made = cls()
         made.revision, made.next_id, made.compatibility, made.mode, records, subjects = row[:6]
         for each in records:
@@ -183,7 +182,7 @@ class Schemas:
 
 
 def record_from(row: Sequence[Any]) -> SchemaRecord:
-    """Read a schema's record; fields that a later release has added are left out."""
+    """Read a schema's record; fields that a later release has added are omitted."""
     schema_id, kind, digest, text, references, more = row[:6]
     return SchemaRecord(
         schema_id, kind, digest, text, tuple(map(Reference._make, references)), more
@@ -191,7 +190,7 @@ def record_from(row: Sequence[Any]) -> SchemaRecord:
 
 
 def subject_from(row: Sequence[Any]) -> SubjectRecord:
-    """Read a subject's record; fields that a later release has added are left out."""
+    """Read a subject's record; fields that a later release has added are omitted."""
     versions, next_version, compatibility, mode = row[:4]
     return SubjectRecord(
         tuple(map(VersionRecord._make, versions)), next_version, compatibility, mode

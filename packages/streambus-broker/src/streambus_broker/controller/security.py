@@ -55,7 +55,7 @@ def alter_acls(state: ClusterState, command: AlterAcls) -> Changes:
 
 
 def set_password(state: ClusterState, command: SetPassword) -> Changes:
-    """Add a user, or give one another password.
+    """Add a user, or change a user's password.
 
     Raises:
         RefusedError: The name is invalid, taken or unknown; or the keys are not valid SCRAM keys.
@@ -88,7 +88,7 @@ def alter_credentials(state: ClusterState, command: AlterCredentials) -> Changes
 
 
 def remove_user(state: ClusterState, command: RemoveUser) -> Changes:
-    """Remove a user with password, grants and the ACLs that allow.
+    """Remove a user's password, grants and ALLOW ACLs.
 
     Raises:
         RefusedError: No user has this name.

@@ -30,11 +30,11 @@ REPLICATION_FACTOR_MAX = 3
 
 
 LEVEL = "level"
-"""The level of the cluster, shown and raised as a setting; it is no setting of a broker."""
+"""The cluster level, which is shown and raised like a setting; it is not a broker setting."""
 
 
 def _as_broker(key: str) -> Any:
-    """The same setting of a single broker: its default and range hold here too."""
+    """Declare a cluster setting with the default and range of the matching broker setting."""
     _, default, facts = settings_of(BrokerConfig)[key]
     return setting(
         default, facts.help, minimum=facts.minimum, maximum=facts.maximum,
@@ -86,7 +86,7 @@ def parse_cluster_settings(
     """Parse a user's text into the settings of a command.
 
     Raises:
-        RefusedError: A setting is unknown, or its value does not fit.
+        RefusedError: A setting is unknown, or its value is invalid.
     """
     parsed: list[tuple[str, int | str | None]] = []
     try:
@@ -106,10 +106,10 @@ def level_of_setting(key: str) -> int:
 
 
 def parse_level(value: str | None) -> int:
-    """The level of the cluster that a user asks for.
+    """Parse a requested cluster level.
 
     Raises:
-        RefusedError: It is no whole number.
+        RefusedError: The value is not an integer.
     """
     if value is None or not value.isdecimal() or len(value) > 9:
         raise RefusedError(

@@ -1,7 +1,7 @@
 """When to take a snapshot of the metadata, which shortens its log. Pure.
 
-The size of the log alone would be a late signal. A command that a broker came or went takes a few
-bytes, and changes every partition that the broker holds. A starting broker replays all those
+The size of the log alone would be a late signal. A command that registers or fences a broker takes
+a few bytes, and changes every partition that the broker holds. A starting broker replays all those
 changes. So a snapshot is also taken when the log holds more changes of partitions than there are
 partitions. Reading the state is less work from then on than replaying its history.
 """
@@ -13,5 +13,5 @@ CHANGES_MIN = 500
 
 
 def worth_a_snapshot(changes: int, partitions: int) -> bool:
-    """Whether to take a snapshot, after so many changes of partitions since the last one."""
+    """Whether a snapshot is due, given the partition changes since the last snapshot."""
     return changes >= max(CHANGES_MIN, partitions)

@@ -36,7 +36,7 @@ SNAPSHOT_VERSION = 1
 
 
 class Placed(NamedTuple):
-    """A partition and where it belongs."""
+    """A partition record with its topic and partition number."""
 
     topic: TopicRecord
     number: int
@@ -44,35 +44,35 @@ class Placed(NamedTuple):
 
 
 class Changes(NamedTuple):
-    """A command's changes to the metadata, and its answer.
+    """A command's changes to the metadata, and its result.
 
     Attributes:
-        topics: Topics in their new form.
+        topics: Topics with their new values.
         deleted: Names of deleted topics.
-        cluster: The cluster record in its new form; None where it is unchanged.
-        brokers: Brokers in their new form.
+        cluster: The cluster record in its new form; None if it is unchanged.
+        brokers: Brokers with their new values.
         removed: Ids of removed brokers.
-        next_producer_id: The first id not yet handed out; None where unchanged.
-        settings: The settings of the cluster; None where unchanged.
-        topic_defaults: The defaults of topic settings; None where unchanged.
-        grants: The grants of all users and roles; None where unchanged.
-        acls: All ACLs; None where unchanged. They always come with a new ``grants`` object, whose
+        next_producer_id: The first id not yet handed out; None if unchanged.
+        settings: The settings of the cluster; None if unchanged.
+        topic_defaults: The defaults of topic settings; None if unchanged.
+        grants: The grants of all users and roles; None if unchanged.
+        acls: All ACLs; None if unchanged. They always come with a new ``grants`` object, whose
             identity invalidates cached authorizations.
-        quotas: All quotas; None where unchanged.
-        revoked: For each owner, the time before which its certificates are revoked; None where
+        quotas: All quotas; None if unchanged.
+        revoked: For each owner, the time before which its certificates are revoked; None if
             unchanged.
-        audited: The newest known entry of each broker's audit log; None where unchanged.
-        stamps: The newest stamp of each broker's data directory; None where unchanged.
-        users: Everybody with a password; None where unchanged.
-        join_tokens: The tokens with which new brokers may join; None where unchanged.
+        audited: The newest known entry of each broker's audit log; None if unchanged.
+        stamps: The newest stamp of each broker's data directory; None if unchanged.
+        users: The users that have a password; None if unchanged.
+        join_tokens: The tokens with which new brokers may join; None if unchanged.
         schemas: The change of the schemas; None if there is none.
         restored: The whole new state after a restore. The other attributes say which parts changed.
-        backup: The backup of the cluster, or nothing where it has none; None where unchanged.
-        backup_writers: The writer ids of each backup's place; None where unchanged.
-        links: The links to other clusters, by name; None where unchanged.
-        truncations: The possible losses of all partitions; None where unchanged.
+        backup: The backup of the cluster, or nothing if it has none; None if unchanged.
+        backup_writers: The writer ids of each backup repository; None if unchanged.
+        links: The links to other clusters, by name; None if unchanged.
+        truncations: The possible losses of all partitions; None if unchanged.
         answer: The result for the proposer; any value that msgpack can encode.
-        warnings: Sentences that an operator must see.
+        warnings: Warnings for the operator.
     """
 
     topics: tuple[TopicRecord, ...] = ()
@@ -121,18 +121,18 @@ class ClusterState:
         settings: Settings of the whole cluster that differ from the brokers' own.
         topic_defaults: The defaults of topic settings, and the flags that they come from.
         grants: The grants of each user and role.
-        acls: The ACLs that Kafka's clients have created.
-        users: Everybody with a password.
+        acls: The ACLs that Kafka clients have created.
+        users: The users that have a password.
         join_tokens: The tokens with which new brokers may join.
         removed: The storage id of each removed broker. It cannot rejoin with that data directory.
         quotas: The per-broker quotas of users and roles, and the default quota.
-        revoked: Owner → second since 1970; certificates that were made before are refused.
+        revoked: Owner → second since 1970; certificates issued earlier are refused.
         audited: For each broker, the number and hash of the newest audit entry that it has
             reported.
         stamps: For each broker, the newest stamp that is durable in its data directory.
         schemas: The contents of the schema registry.
-        backup: Where the cluster is backed up to; None for nowhere.
-        backup_writers: For each place of a backup, the recent ids under which this cluster wrote.
+        backup: The backup configuration; None if there is no backup.
+        backup_writers: For each backup repository, the recent ids under which this cluster wrote.
         links: The links by which this cluster copies topics of others, by name.
         truncations: Where partitions may have lost committed records, by partition id.
         index: Position in the log of the last command.
@@ -162,7 +162,7 @@ class ClusterState:
     index: int = 0
     changed_index: int = field(default=0, compare=False)
 
-    # --- questions -----------------------------------------------------------------------------
+    # --- queries -------------------------------------------------------------------------------
 
     @property
     def partition_count(self) -> int:
@@ -206,10 +206,10 @@ class ClusterState:
         return election.Electable.of(brokers.values())
 
     def broker(self, broker_id: int) -> BrokerRecord:
-        """A broker.
+        """Look up a broker by id.
 
         Raises:
-            RefusedError: It is unknown.
+            RefusedError: The broker is unknown.
         """
         broker = self.brokers.get(broker_id)
         if broker is None:
@@ -219,10 +219,10 @@ class ClusterState:
         return broker
 
     def registered_broker(self, broker_id: int, epoch: int) -> BrokerRecord:
-        """The broker, if ``epoch`` names its present registration.
+        """The broker, if ``epoch`` names its current registration.
 
         Raises:
-            RefusedError: It is unknown, or the registration is over.
+            RefusedError: The broker is unknown, or the registration has ended.
         """
         broker = self.brokers.get(broker_id)
         if broker is None or broker.epoch != epoch or broker.fenced:
@@ -233,10 +233,10 @@ class ClusterState:
         return broker
 
     def broker_asking(self, broker_id: int, epoch: int, incarnation: bytes) -> BrokerRecord:
-        """The broker that made a request, if that names its present registration.
+        """The broker that made a request, if that names its current registration.
 
         Raises:
-            RefusedError: The registration is over (STALE_BROKER_EPOCH), or not known here yet
+            RefusedError: The registration has ended (STALE_BROKER_EPOCH), or not known here yet
                 (OFFSET_NOT_AVAILABLE). In the second case the broker has to retry: registering
                 again would cost it its leaderships.
         """
@@ -251,10 +251,10 @@ class ClusterState:
         return broker
 
     def topic(self, name: str) -> TopicRecord:
-        """A topic.
+        """Look up a topic by name.
 
         Raises:
-            RefusedError: There is none.
+            RefusedError: It does not exist.
         """
         topic = self.topics.get(name)
         if topic is None:
@@ -262,10 +262,10 @@ class ClusterState:
         return topic
 
     def partition(self, topic: str, number: int) -> PartitionRecord:
-        """A partition.
+        """Look up a partition by topic and number.
 
         Raises:
-            RefusedError: There is none.
+            RefusedError: It does not exist.
         """
         known = self.topic(topic)
         if not 0 <= number < len(known.partitions):
@@ -277,13 +277,13 @@ class ClusterState:
         return known.partitions[number]
 
     def min_in_sync(self, topic: TopicRecord, number: int) -> int:
-        """The min_insync_replicas in force for a partition."""
+        """The min_insync_replicas in effect for a partition."""
         return election.min_in_sync_of(topic.partitions[number], topic.overrides)
 
     # --- changes -------------------------------------------------------------------------------
 
     def adopt(self, changes: Changes) -> None:
-        """Apply the changes that `judge` returned."""
+        """Apply the changes that `state_machine.judge` returned."""
         if changes.restored is not None:
             self.become(changes.restored)
             return
@@ -331,7 +331,7 @@ class ClusterState:
         if changes.next_producer_id is not None:
             self.next_producer_id = changes.next_producer_id
 
-    # --- parts ---------------------------------------------------------------------------------
+    # --- helpers -------------------------------------------------------------------------------
 
     def loads(self) -> list[placement.Load]:
         """The loads of the brokers that may take new replicas, including dead ones."""

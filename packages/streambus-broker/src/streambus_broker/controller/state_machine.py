@@ -40,10 +40,10 @@ if TYPE_CHECKING:
 
 
 def judge(state: ClusterState, index: int, command: Command) -> Changes:
-    """Judge the command at ``index`` of the log; the state stays as it is.
+    """Validate the command at ``index`` of the log; return its changes without applying them.
 
     Raises:
-        RefusedError: It cannot be carried out.
+        RefusedError: The command is invalid in this state.
     """
     if isinstance(command, c.RegisterBroker):
         return registration.register(state, index, command)
@@ -54,7 +54,7 @@ def plan(state: ClusterState, command: Any) -> Changes:
     """Compute a command's changes without applying them; for dry runs.
 
     Raises:
-        RefusedError: It could not be carried out.
+        RefusedError: The command would be refused.
     """
     return judge(state, state.index + 1, command)
 
@@ -125,7 +125,7 @@ def _elect(state: ClusterState, command: c.ElectLeaders) -> Changes:
         if record.leader >= 0 and leader not in electable.able:
             return record
         if record.leader in electable.able and leader != record.replicas[0]:
-            return record  # not the preferred one: moving would gain nothing
+            return record  # not the preferred leader: moving would gain nothing
         elected += 1
         led = election.with_leader(record, leader)
         return reassignment.finish(led, electable, placed.topic.overrides)
@@ -164,10 +164,10 @@ def _note_audit(state: ClusterState, command: c.NoteAudit) -> Changes:
 
 
 def _change_schemas(state: ClusterState, command: c.ChangeSchemas) -> Changes:
-    """Judge a change of the schemas; the answer tells whether it was made.
+    """Validate a schema change; the result says whether it was applied.
 
     Raises:
-        RefusedError: An id would mean another schema than before.
+        RefusedError: An id would be reused for a different schema.
     """
     schemas = state.schemas
     if command.revision != schemas.revision:
@@ -185,7 +185,7 @@ def _report_topic_defaults(state: ClusterState, command: c.ReportTopicDefaults) 
     """Apply a broker's report.
 
     Raises:
-        RefusedError: The broker's registration is over.
+        RefusedError: The broker's registration has ended.
     """
     broker = state.registered_broker(command.broker_id, command.epoch)
     report = Report(broker.storage_id, dict(command.flags), command.timeout_ms)

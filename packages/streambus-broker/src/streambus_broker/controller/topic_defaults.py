@@ -2,10 +2,10 @@
 
 Every broker reports its flags. The rules:
 
-- The brokers that found a cluster, or that are its members when it reaches level 3, decide the
+- The brokers that bootstrap a cluster, or that are its members when it reaches level 3, decide the
   first defaults. A broker that joins later, or returns with a new disk, changes nothing.
 - When a broker restarts with a changed flag, that default is decided again from all brokers' flags.
-- Where the flags differ, the value that keeps and accepts most records wins. So a shorter retention
+- If the flags differ, the value that keeps and accepts most records wins. So a shorter retention
   applies once every broker has it. Settings without such an order change only by agreement; while
   the brokers have never agreed, each broker uses its own flag.
 - A cluster setting of the same name overrides all flags.
@@ -92,7 +92,7 @@ class TopicDefaults(NamedTuple):
         Args:
             broker_id: The broker that reports.
             report: Its flags.
-            members: The cluster's present brokers and voters.
+            members: The cluster's current brokers and voters.
         """
         present = {broker_id, *members}
         reports = dict(self.reports) or dict.fromkeys(sorted(present), _AWAITED)
@@ -122,7 +122,7 @@ NO_DEFAULTS = TopicDefaults({}, {})
 
 
 def _common(key: str, values: Collection[Value]) -> Value | None:
-    """The value that serves all of these; None if there is none."""
+    """Reconcile the brokers' values of a setting; None if they cannot be reconciled."""
     if key in _LARGER_KEEPS_MORE:
         return max(values, key=lambda value: math.inf if value == -1 else int(value))
     return next(iter(values)) if len(set(values)) == 1 else None

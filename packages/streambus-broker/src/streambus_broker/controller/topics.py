@@ -1,4 +1,4 @@
-"""Topics are created, altered and deleted; their replicas are placed. Pure.
+"""Handlers that create, alter and delete topics, and place their replicas. Pure.
 
 The command carries the random choices (topic ids) and the limits of the broker that proposed it. So
 every broker reaches the same state.
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from streambus_broker.controller import commands as c
     from streambus_broker.controller.state import ClusterState
 
-TOPIC_NAME_CHARACTERS_MAX = 249  # as Kafka, so that names move over unchanged
+TOPIC_NAME_CHARACTERS_MAX = 249  # as in Kafka, so that migrated topics keep their names
 PARTITIONS_PER_TOPIC_MAX = 10_000
 _FIRST_EPOCH_MAX = 1 << 30  # half of the range of an epoch
 _FLOOR_LEVEL = 3  # from this level on, brokers keep a floor of free space
@@ -28,7 +28,7 @@ _TOPIC_NAME = re.compile(r"[A-Za-z0-9._-]+")
 
 
 def create(state: ClusterState, command: c.CreateTopic) -> Changes:
-    """Create a topic; the same command carried out twice creates one.
+    """Create a topic. The command is idempotent.
 
     Raises:
         RefusedError: The name, the number of partitions or the replication factor is invalid, or
@@ -40,7 +40,7 @@ def create(state: ClusterState, command: c.CreateTopic) -> Changes:
         state = replace(state, cluster=cluster)
     known = state.topics.get(command.name)
     if known is not None and known.topic_id == command.topic_id:
-        return Changes()  # the answer to the first command was lost
+        return Changes()  # the response to the first command was lost
     if known is not None:
         raise RefusedError(
             ErrorCode.TOPIC_EXISTS,
@@ -152,9 +152,9 @@ def _new_partitions(
 ) -> tuple[PartitionRecord, ...]:
     """Place new partitions by rack and load, on live brokers where there are enough.
 
-    A broker that is away for a moment may get a replica too. It copies the records when it returns.
+    A broker that is temporarily down may get a replica too. It copies the records when it returns.
 
-    Leader epochs begin with the command's place in the metadata log. So a re-created topic has
+    Leader epochs begin with the command's index in the metadata log. So a re-created topic has
     higher epochs than the deleted one, and its consumers notice the change.
     """
     loads = state.loads()

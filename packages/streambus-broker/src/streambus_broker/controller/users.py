@@ -6,8 +6,8 @@ Rules:
 - Each SCRAM mechanism has its own credential. The one that was set last checks plaintext passwords.
 - An unknown name gets fake keys, the same at every broker and on every attempt. So a login does not
   reveal which users exist.
-- A removed user loses the grants and the ACLs that allow, too. Another user of that name begins
-  with nothing.
+- A removed user loses the grants and ALLOW ACLs too. A new user of the same name starts without
+  permissions.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 
 class Users(NamedTuple):
-    """Everybody with a password.
+    """The users that have a password.
 
     Attributes:
         secret: Random bytes from which the fake keys of unknown users are derived.
@@ -71,7 +71,7 @@ class Users(NamedTuple):
 
     @classmethod
     def from_row(cls, row: list[object]) -> Users:
-        """Read the output of `row`."""
+        """Decode the output of `row`."""
         secret, passwords = row[:2]
         assert isinstance(secret, bytes)
         assert isinstance(passwords, dict)

@@ -4,19 +4,19 @@ Rules:
 
 - A broker that should vote becomes a voter once it follows the metadata closely; until then it is a
   learner, which counts in no majority.
-- A voter that came back with another disk has forgotten its votes. Where the others are a majority
+- A voter that came back with another disk has forgotten its votes. If the others are a majority
   without it, it becomes a learner. It becomes a voter again when it has caught up.
-- A learner that came back with another disk is taken out of the group, and in again. Otherwise a
+- A learner that came back with another disk is removed from the group and added again. Otherwise a
   broker that was removed, and rejoined before the group had dropped it, would never count as
   reachable.
 - Every registered broker is made a member. A broker that rejoined during its removal may have been
   dropped from the group after it registered.
-- A cluster with fewer than three voters gives votes to learners, as soon as that makes three.
-  Brokers that an operator has demoted are left out.
-- No step leaves voters of whom a majority cannot be reached.
+- A cluster with fewer than three voters promotes learners as soon as it can reach three. Brokers
+  that an operator has demoted are omitted.
+- Every step leaves a reachable majority of voters.
 - The successor of a replaced broker takes its vote, in one change of the group. Then the replaced
   broker is removed. The successor also inherits a vote that the replaced broker still waits for.
-- A controller that is being replaced hands control over first. Where no other voter could take it,
+- A controller that is being replaced transfers leadership first. If no other voter could take it,
   the successor gets a vote beside the controller before that.
 """
 
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 VOTERS_MIN = 3
 """The fewest voters that survive the loss of one."""
 LAG_ENTRIES_MAX = 100
-"""Entries of the metadata that a learner may lack when it becomes a voter: moments, not minutes."""
+"""The most metadata entries that a learner may lag behind when it is promoted."""
 
 
 class Step(NamedTuple):
@@ -56,7 +56,7 @@ NOTHING = Step()
 
 
 def answers(status: Status, node_id: int) -> bool:
-    """Whether a member can be reached, and counts."""
+    """Whether a member is reachable and counts towards a majority."""
     known = status.members.get(NodeId(node_id))
     if known is None:
         return node_id == status.node_id
@@ -64,7 +64,7 @@ def answers(status: Status, node_id: int) -> bool:
 
 
 def lag(status: Status, node_id: int) -> int:
-    """Entries of the metadata that a member lacks; -1 where that is not known."""
+    """Entries of the metadata that a member lacks; -1 if that is not known."""
     if node_id == status.node_id:
         return 0
     known = status.members.get(NodeId(node_id))
@@ -91,7 +91,7 @@ def pending(state: ClusterState, status: Status, broker: BrokerRecord) -> str | 
     if broker.replaced_by != NOBODY:
         leaders = [record.leader for _, _, record in held_by(state, number)]
         left = f"{len(leaders)} partitions left" if leaders else "to be removed"
-        if offline := leaders.count(NO_LEADER):  # nobody can copy those
+        if offline := leaders.count(NO_LEADER):  # offline partitions cannot be copied
             left += f", {offline} of them offline (see `streambus cluster check`)"
         return f"replaced by {broker.replaced_by}: {left}"
     known = status.members.get(number)
@@ -150,7 +150,7 @@ def _wish(status: Status, broker: BrokerRecord) -> Step:
             return Step(command=c.SetVote(number, wanted=True))
         return _unless_harmful(status, Change(ChangeKind.LEARNER, number))
     if known is not None and known.foreign and number in membership.learners:
-        return _unless_harmful(status, Change(ChangeKind.REMOVE, number))  # and taken in again
+        return _unless_harmful(status, Change(ChangeKind.REMOVE, number))  # re-added later
     if broker.vote and number in membership.learners and _is_near(status, number):
         return _unless_harmful(status, Change(ChangeKind.VOTER, number))
     if broker.vote is False and number in membership.voters:
@@ -181,11 +181,11 @@ def _replace(state: ClusterState, status: Status, old: BrokerRecord) -> Step:
             changes.append(Change(ChangeKind.VOTER, successor))
         if number == status.node_id:
             handing = _hand_over(status, number)
-            # The only voter that answers needs a second one first.
+            # The only reachable voter needs a second voter first.
             return handing if handing != NOTHING else _unless_harmful(status, *changes[1:])
         return _unless_harmful(status, *changes)
     if number == status.node_id:
-        return NOTHING  # it leads no more as soon as that is committed
+        return NOTHING  # it steps down once the change is committed
     if old.vote and heir is not None and not heir.vote:  # as after the loss of a voter's disk
         return Step(command=c.SetVote(successor, wanted=True))
     return Step(command=c.RemoveBroker(number))
@@ -213,7 +213,7 @@ def _unless_harmful(status: Status, *changes: Change) -> Step:
 
 
 def _hand_over(status: Status, leaver: NodeId) -> Step:
-    """Give control to the voter that has most of the log."""
+    """Transfer leadership to the voter with the most up-to-date log."""
     found: list[tuple[int, NodeId]] = []
     for each in status.membership.voters:
         known: MemberStatus | None = status.members.get(each)

@@ -1,6 +1,6 @@
 """The controller's work: track keepalives, grant leases, fence brokers, balance leaders.
 
-Nothing here ends the broker. A failed step is retried in the next round.
+No failure here stops the broker. A failed step is retried in the next round.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from streambus_broker.quorum.metadata import MetadataQuorum
 
 KEEPALIVE_S = 0.2
-"""The longest pause between two keepalives; most go with Raft's, every 0.15 s."""
+"""The longest interval between keepalives; most are sent with Raft's heartbeats, every 0.15 s."""
 REQUEST_TIMEOUT_S = 1.0
 _LOOK_S_MIN = 0.05
 _STEP_S = 0.5
@@ -51,8 +51,8 @@ class Control:
         quorum: The metadata quorum.
 
     Attributes:
-        living: When each broker was last heard of, while this broker is the controller.
-        office: When a majority last confirmed this broker as the controller.
+        living: When each broker was last heard from, while this broker is the controller.
+        leadership: When a majority last confirmed this broker as the controller.
         elections: Preferred leaders that this broker restored as the controller.
     """
 
@@ -74,12 +74,12 @@ class Control:
         self._due = asyncio.Event()
 
     def look_now(self) -> None:
-        """Look at the brokers at once: the quorum's leader has changed, or a broker has died."""
+        """Check the brokers now: the quorum's leader has changed, or a broker has died."""
         self._due.set()
 
     @property
     def is_only_broker(self) -> bool:
-        """Whether this cluster has no other broker, which would need to hear of this one."""
+        """Whether this is the cluster's only broker, so that no keepalives are needed."""
         return self._quorum.is_alone and len(self._node.state.brokers) <= 1
 
     async def confirm(self) -> float | None:
@@ -100,9 +100,10 @@ class Control:
     async def _known_in_office_s(self, term: int) -> float:
         """Return the last time at which a majority followed this controller, in this term.
 
-        Usually the answers to Raft's own heartbeats tell. This asks the majority explicitly in two
-        cases: those answers are older than a broker's keepalive may be, or the term has just begun.
-        In the second case everything that earlier controllers decided is applied here afterwards.
+        Usually the responses to Raft's own heartbeats are enough. This asks the majority explicitly
+        in two cases: those responses are older than a broker's keepalive may be, or the term has
+        just begun. In the second case everything that earlier controllers decided is applied here
+        afterwards.
 
         Raises:
             TimeoutError, RaftError: No majority confirms it.
@@ -117,7 +118,7 @@ class Control:
         return now_s
 
     def keepalive_came(self, call: Call, request: KeepaliveRequest) -> KeepaliveResponse:
-        """KEEPALIVE: another broker says that it lives, and is granted its lease."""
+        """Handle KEEPALIVE: record that a broker is alive, and grant its lease."""
         del call
         node = self._node
         if not self._quorum.is_controller:
@@ -144,7 +145,7 @@ class Control:
         return UNKNOWN_MS if time.is_tied(brokers) else time.agreed_ms(brokers, now_s)
 
     def process_gone(self, broker_id: int) -> None:
-        """A broker's connection broke, and nobody listens at its address: it is likely dead."""
+        """Suspect a broker whose connection broke and whose address refuses connections."""
         record = self._node.state.brokers.get(broker_id)
         if record is not None:
             self._gone_in[broker_id] = record.epoch
@@ -154,7 +155,7 @@ class Control:
             self._due.set()
 
     async def run(self) -> None:
-        """Do the controller's work while this broker is the controller, for ever."""
+        """Do the controller's work while this broker is the controller, forever."""
         node, quorum = self._node, self._quorum
         balanced_s = stepped_s = node.steady_s()
         while True:
@@ -210,8 +211,8 @@ class Control:
     def _suspect_at_first(self, now_s: float) -> None:
         """Shorten the timeout of brokers that are likely dead when this controller starts.
 
-        A broker that this controller has heard of is exempt: it has come back, and has a lease from
-        this controller.
+        A broker that this controller has heard from is exempt: it has come back, and has a lease
+        from this controller.
         """
         for gone in self._quorum.transport.gone:
             record = self._node.state.brokers.get(gone)
@@ -223,12 +224,12 @@ class Control:
             return
         if self._quorum.nobody_was_sure_between(former, self._term):
             # The predecessor was silent for an election timeout, and holds a controller's short
-            # lease at most. If another controller had been in office between the two, that one
-            # could have granted the predecessor an ordinary lease, which lasts longer.
+            # lease at most. If another controller had led between the two, that one could have
+            # granted the predecessor an ordinary lease, which lasts longer.
             self.living.suspect(broker_id, now_s, self.office.own_lease_s)
 
     def _watch_removed(self, now_s: float) -> None:
-        """Note since when removed brokers have not been heard of."""
+        """Note since when removed brokers have not been heard from."""
         status = self._quorum.server.metrics().status
         away = {
             each
@@ -259,7 +260,7 @@ class Control:
             except RefusedError as error:
                 self.living.spare(broker_id, node.steady_s())
                 self._complain(broker_id, error)
-            except UncertainError as error:  # it may yet happen: no lease meanwhile
+            except UncertainError as error:  # the fencing may still commit: grant no lease
                 self._complain(broker_id, error)
 
     def _may_have_longer_lease(self, record: BrokerRecord, now_s: float) -> bool:

@@ -35,7 +35,7 @@ class Finalizing:
         self._since_s = None
 
     async def look(self, now_s: float) -> None:
-        """Raise the level, if it is time; where that fails, the next look tries again."""
+        """Raise the level if it is due; the next call retries a failure."""
         node = self._node
         level = min(highest(node.state), LEVEL_MAX)
         if level <= node.state.cluster.level:

@@ -2,7 +2,8 @@
 
 The state machine of level 2 trusts a returning broker unless the broker reports a loss
 (`controller.level_2`). Without these two reports, a cluster would be less safe during the upgrade
-than before it. Both take silence for health. Delete this module when `LEVEL_MIN` reaches 3.
+than before it. Both assume that nothing was lost if there is no evidence. Delete this module when
+`LEVEL_MIN` reaches 3.
 """
 
 from __future__ import annotations

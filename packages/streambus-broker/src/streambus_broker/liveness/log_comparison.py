@@ -1,7 +1,7 @@
 """The controller compares the logs of a partition that has no live, proven member.
 
 It asks the live members where their logs end, and proposes the responses. The state machine elects
-the greatest log (`controller.election`).
+the most up-to-date log (`controller.election`).
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class LogComparison:
         self._waiting: list[Placed] = []
 
     async def look(self) -> float | None:
-        """Compare the logs of all partitions that wait for it; return the seconds to rest."""
+        """Compare the logs of all partitions that wait for it; return the seconds to wait."""
         node, state = self._node, self._node.state
         if not self._quorum.is_controller:
             return _REST_S
@@ -64,7 +64,7 @@ class LogComparison:
                 compared.append(
                     (topic.name, number, record.partition_id, record.partition_epoch, ends)
                 )
-        with contextlib.suppress(RefusedError, UncertainError):  # retried at the next look
+        with contextlib.suppress(RefusedError, UncertainError):  # retried at the next check
             for first in range(0, len(compared), _ELECTED_AT_ONCE):
                 command = ElectByLogs(tuple(compared[first : first + _ELECTED_AT_ONCE]))
                 count = await self._quorum.propose(command)
@@ -130,7 +130,7 @@ async def ask_ends(
 async def tell_ends(
     node: Node, quorum: MetadataQuorum, request: ReplicaEndsRequest
 ) -> ReplicaEndsResponse:
-    """REPLICA_ENDS. With the asker's metadata applied, no replica follows a deposed leader."""
+    """REPLICA_ENDS. With the sender's metadata applied, no replica follows a deposed leader."""
     if node.state.index < request.metadata_index and not await quorum.catch_up(REQUEST_TIMEOUT_S):
         return ReplicaEndsResponse(ErrorCode.NO_QUORUM, quorum.why_no_quorum(), (), ())
     if node.storage.is_final:

@@ -1,6 +1,6 @@
 """What a registration says about the broker's data directory: proof of a clean stop, or a loss.
 
-A stopping broker writes its incarnation behind all its records. The tree recovers a prefix of its
+A stopping broker writes its incarnation after all its records. The tree recovers a prefix of its
 writes, so a directory with the registered incarnation has everything that the broker acknowledged.
 Any other directory is unproven (`controller.election`).
 """
@@ -41,7 +41,7 @@ async def with_losses(
     """Add to a registration what the data directory proves, and what it is known to have lost.
 
     Raises:
-        RefusedError: The present metadata cannot be learnt now; a retry may succeed.
+        RefusedError: The current metadata cannot be fetched now; a retry may succeed.
     """
     is_only_member = quorum.is_alone and not quorum.membership.learners
     is_intact = not (node.repaired.ids or quorum.vote_floor.is_log_short)

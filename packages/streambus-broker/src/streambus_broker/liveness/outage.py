@@ -1,4 +1,4 @@
-"""Logs when this broker is out of its cluster for a while, and when it is back."""
+"""Logs when this broker drops out of its cluster, and when it rejoins."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ if TYPE_CHECKING:
 
 LOOK_S = 1.0
 PATIENCE_S = 5.0
-"""Elections and restarts take less than this, and should raise no alarm."""
+"""Elections and restarts take less than this, and should raise no alert."""
 
 
 def why_apart(node: Node, quorum: MetadataQuorum) -> str | None:
-    """Why a broker that works cannot take its part in the cluster, or None."""
+    """Why this running broker cannot participate in the cluster, or None."""
     if quorum.full is not None:
         return f"no room for metadata: {quorum.full}"
     if not quorum.has_quorum:
@@ -36,7 +36,7 @@ class Outage:
     """Logs the start and the end of each outage.
 
     Args:
-        problem: Gives why this broker cannot take its part now, or None.
+        problem: Returns why this broker cannot participate now, or None.
         logger: Logs once when an outage has lasted ``PATIENCE_S``, and once when it is over.
         clock: Seconds, monotonic.
     """
@@ -54,7 +54,7 @@ class Outage:
         self._told = False
 
     def look(self) -> None:
-        """Look whether something has changed."""
+        """Check whether an outage has started or ended."""
         problem, now_s = self._problem(), self._clock()
         if problem is None:
             if self._told and self._since_s is not None:

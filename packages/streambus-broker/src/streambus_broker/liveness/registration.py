@@ -1,6 +1,6 @@
 """This broker's registration: it registers, sends keepalives, and leads within its lease.
 
-Failures are retried. A permanent refusal, such as a duplicate node id, ends the broker with its
+Failures are retried. A permanent refusal, such as a duplicate node id, stops the broker with its
 reason.
 """
 
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
 _PAUSE_S = 0.05
 _EARLY_SHARE = 0.6
-"""From this share of the usual pause on, a keepalive may be sent."""
+"""A keepalive may be sent early, after this fraction of the usual interval."""
 _DUPLICATE_PATIENCE = 4
 """How many timeouts a duplicate node id is tolerated: it may be this broker's previous process."""
 
@@ -50,11 +50,11 @@ def _founding(random: Random) -> c.FormCluster:
 
 
 class DuplicateBrokerError(BrokerError):
-    """Another live broker of the cluster has this node id; give each its own."""
+    """Another live broker has this node id; give each broker a unique id."""
 
 
 class IncompatibleReleaseError(BrokerError):
-    """This broker's release and another one's share no level of metadata; upgrade the older."""
+    """Two brokers' releases have no metadata level in common; upgrade the older broker."""
 
 
 class RemovedBrokerError(BrokerError):
@@ -100,12 +100,12 @@ class Registration:
         self._early_s = 0.0
 
     async def run(self) -> None:
-        """Keep this broker's registration, for ever.
+        """Keep this broker's registration, forever.
 
         Raises:
             DuplicateBrokerError: Another broker has this node id.
             IncompatibleReleaseError: Its release is too far from the others'.
-            RemovedBrokerError: This one was removed from the cluster.
+            RemovedBrokerError: This broker was removed from the cluster.
         """
         node = self._node
         if self._quorum.is_alone and self._quorum.controller is None:
@@ -116,7 +116,7 @@ class Registration:
             if is_removed or self._quorum.transport.was_removed:
                 raise RemovedBrokerError(node.config.node_id)
             if self._quorum.is_controller:
-                # Even without a registration of its own: other brokers lead by its grants.
+                # Needed even while unregistered: other brokers depend on this controller's leases.
                 await self._lead_by_office()
             if node.me is None and not node.closing and not self._storage_failed():
                 await self._try_to_register()
@@ -169,15 +169,15 @@ class Registration:
             raise DuplicateBrokerError(detail)
 
     async def _look_around(self) -> None:
-        """Ask the other brokers whether they know this one, another one under its id, or neither.
+        """Ask the other brokers whether this broker was removed, or its id is used by another.
 
         The metadata quorum may have given this broker's place to another one, or removed it while
-        it was away. It cannot hear of that: it gets no log any more, and its proposals reach no
-        leader.
+        it was away. The broker cannot learn that from Raft: it receives no more entries, and its
+        proposals reach no leader.
 
         Raises:
             DuplicateBrokerError: The cluster has another live broker with this id.
-            RemovedBrokerError: This one was removed.
+            RemovedBrokerError: This broker was removed.
         """
         node = self._node
         for link in self._quorum.transport.links():
@@ -209,7 +209,7 @@ class Registration:
     def _find_controller(self, found: DescribeClusterResponse) -> None:
         """Learn the address of a controller that joined or moved while this broker was away.
 
-        The metadata log has that address. But the controller sends its log only after an answer.
+        The metadata log has that address. But the controller sends its log only after a response.
         """
         known = self._node.state.brokers.get(found.controller)
         for each in found.members:
@@ -219,7 +219,7 @@ class Registration:
                 )
 
     async def _tell_address(self, controller: int) -> None:
-        """Name this broker's new address: it cannot register before the controller reaches it."""
+        """Announce this broker's new address: it cannot register until the controller reaches it."""
         link = self._quorum.transport.link(controller)
         if link is not None:
             request = AlterMemberRequest("moved", self._node.config.node_id, *self._node.advertised)
@@ -234,7 +234,7 @@ class Registration:
     def _was_removed(self, found: DescribeClusterResponse) -> bool:
         """Whether the cluster has removed this broker since it registered with this directory.
 
-        The answer counts only if the other broker has applied the metadata at least up to that
+        The response counts only if the other broker has applied the metadata at least up to that
         registration. A broker that has never registered was not removed: it joins only now.
         """
         number = self._node.config.node_id
@@ -302,7 +302,7 @@ class Registration:
             return
         if not answer.error and node.me is me:
             node.common_time.told(answer.time_ms, node.steady_s())
-            told = answer.lease_ms >= 0  # a controller of an earlier version does not say
+            told = answer.lease_ms >= 0  # an older controller sends no lease duration
             lease_s = min(answer.lease_ms / 1000 if told else math.inf, self._lease_s_max)
             # Ignore the grant if this broker has become the controller meanwhile: its successor
             # would not wait for a lease that long.
@@ -315,9 +315,10 @@ class Registration:
                 await self._reregister()
 
     async def _look_if_alone(self) -> None:
-        """While no controller can be reached, ask the others now and then: see `_look_around`.
+        """While no controller can be reached, ask the others periodically: see `_look_around`.
 
-        A broker that was removed while it was cut off would believe in its registration for ever.
+        A broker that was removed while it was cut off would otherwise consider itself registered
+        forever.
         """
         now_s = self._node.steady_s()
         if now_s >= self._look_at_s and self._node.lapsed():
@@ -347,18 +348,18 @@ class Registration:
         lives = node.me is not None and not self._storage_failed()
         heard = lives and control.living.heard(node.config.node_id, known_s)
         if self._quorum.is_alone:
-            self._use_lease(known_s, math.inf)  # there is nobody who could lead instead
+            self._use_lease(known_s, math.inf)  # no other broker could lead
         elif heard:
             self._use_lease(known_s, self._lease_s_max * CONTROLLER_SHARE)
 
     def another_votes(self) -> None:
-        """Lead by an ordinary lease from now on: another broker is about to get a vote."""
+        """Switch to a finite lease: another broker is about to become a voter."""
         self.lease.shortened(self._node.steady_s(), self._control.office.own_lease_s)
         self._node.leads_until_s = self.lease.until_s
         self._due.set()  # to renew the lease in time
 
     async def watch_office(self) -> None:
-        """Act at once when the controller changes, for ever.
+        """React to every change of the controller, until cancelled.
 
         A broker that becomes the controller shortens its own lease, and has a majority confirm it:
         before that it can fence no broker. Every other broker sends the new controller a keepalive.
@@ -381,7 +382,7 @@ class Registration:
             return  # the next round tries again
 
     async def leave(self) -> None:
-        """Hand leadership over before a shutdown; give up when nobody answers."""
+        """Transfer leadership before a shutdown; give up if the quorum does not respond."""
         me = self._node.me
         if me is None or not self._quorum.has_quorum:
             return

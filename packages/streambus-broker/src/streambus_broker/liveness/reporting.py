@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from streambus_broker.quorum.metadata import MetadataQuorum
 
 REPORT_S = 0.1
-_REST_S = 60.0  # a change of the metadata ends the rest
+_REST_S = 60.0  # a metadata change wakes the job earlier
 
 
 class DefaultsReporter:

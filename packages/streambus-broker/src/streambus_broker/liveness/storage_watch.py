@@ -1,12 +1,12 @@
-"""Whether this broker's storage takes writes, and what that means for its leadership.
+"""Whether this broker's storage accepts writes, and what that means for its leadership.
 
 A leader whose storage refuses writes can only refuse its producers, while its followers may have
 room. The disk may be nearly full or hang, files may have vanished, the log may have stopped, or the
 state of producers may be unreadable. Such a broker tells the metadata quorum (SetReadOnly), which
 elects other leaders. It continues as a follower that falls behind.
 
-The broker finds out by itself when there is room again: it writes as much as a batch may have. If
-that succeeds and writes fail again soon after, it tries less often.
+The broker detects recovery with a trial write of the maximum batch size. If that succeeds and
+writes fail again soon after, it tries less often.
 
 A merge in the background may find damage. The broker treats that like any other damage. Otherwise
 the merge would keep failing, and the tree would eventually refuse records.
@@ -95,10 +95,10 @@ class StorageWatch:
         self._sync: int | None = None
         self._looks = 0
         self._learns_s = self._checks_s = -math.inf
-        self._starts: dict[int, int] | None = None  # of the logs, while free space is low
+        self._starts: dict[int, int] | None = None  # log starts, while free space is low
 
     async def look(self) -> float | None:
-        """See whether storage takes writes; tell the metadata quorum where that has changed.
+        """Check whether storage accepts writes, and report a change to the metadata quorum.
 
         Returns:
             Seconds until the next check is needed; None while something is wrong or being synced.
@@ -184,7 +184,7 @@ class StorageWatch:
         return bool(unlearnt)
 
     def _try(self) -> None:
-        """Write something, have it synced, and delete it."""
+        """Write, sync and delete a trial value."""
         node, tree = self._node, self._node.store.tree
         size_bytes = min(_TRIAL_BYTES_MAX, node.config.memtable_bytes // 4)
         failures = node.storage.error_count

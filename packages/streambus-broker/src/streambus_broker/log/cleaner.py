@@ -3,12 +3,12 @@
 A batch is one entry of the tree, so cleaning is ``put`` of a smaller batch, or ``delete``. Readers
 have their snapshots. An interrupted run is repeated, with the same result.
 
-Older records go before newer ones, and deletions last of all. So a key that was deleted does not
-come back at any moment.
+Older records are removed before newer records, and tombstones last. So a deleted key never
+reappears.
 
 Records of aborted transactions are removed, and supersede nothing. Records of committed ones become
-plain records. Only then are the markers removed, together with deletions. A replica with records of
-a transaction and without its marker would wait for the marker for ever (KAFKA-14055).
+plain records. Only then are the markers removed, together with tombstones. A replica with records
+of a transaction and without its marker would wait for the marker forever (KAFKA-14055).
 """
 
 from __future__ import annotations
@@ -55,16 +55,17 @@ _PART_SLICES = 20
 _BATCH_COST = 20  # for a batch's header, its lookup and its write
 _BYTES_PER_RECORD = 500  # this many bytes cost as much as one record
 _ASIDE_COST = 2_000
-"""A batch that costs more is worked on by a thread: no slice can be shorter than a batch."""
+"""A more expensive batch is processed in a thread: a slice cannot split a batch."""
 _RANGE_BATCHES = 128
-"""For more neighbours than that, one range delete costs less than a delete for each."""
+"""Above this many adjacent batches, a range delete is cheaper than single deletes."""
 
 
 T = TypeVar("T")
 Work = Callable[[], Any]
 Run: TypeAlias = Generator[Work | None, Any, T]
-"""Yields None after each slice, for others to have their turn, or work for a thread. The caller
-runs that work, and sends back its result."""
+"""Yields None after each slice to let other tasks run, or yields work for a thread. The caller runs
+that work, and sends back its result.
+"""
 
 
 def clean(tree: LSMTree, log: PartitionLog) -> Run[None]:
@@ -73,8 +74,8 @@ def clean(tree: LSMTree, log: PartitionLog) -> Run[None]:
     The caller ends it (``close``) when the log is truncated, reset or no longer held.
 
     Raises:
-        StorageError: The tree cannot be read or written; the run can be begun again.
-        BatchError: A batch is damaged; it stays as it is.
+        StorageError: The tree cannot be read or written; the run can be retried.
+        BatchError: A batch is corrupt; it stays as it is.
     """
     while (stop := log.compaction.mark(log.high_watermark).clean_to) > log.compaction.cleaned_to:
         last = LastOffsets()
@@ -105,7 +106,7 @@ def clean(tree: LSMTree, log: PartitionLog) -> Run[None]:
 
 
 class _Found(NamedTuple):
-    """One batch as it lies in the tree."""
+    """One batch as stored in the tree."""
 
     key: bytes
     value: bytes | memoryview
@@ -118,7 +119,7 @@ class _Found(NamedTuple):
         return _BATCH_COST + records + length // _BYTES_PER_RECORD
 
     def open(self) -> Columns:
-        """Verify the batch's checksum and decode it. So no damage gets a new, valid checksum."""
+        """Verify and decode the batch, so that corrupt data never gets a new, valid checksum."""
         return decode_columns(memoryview(self.value)[TOTALS_BYTES:])
 
 
@@ -150,7 +151,7 @@ def _position(tree: LSMTree, log: PartitionLog, offset: int) -> int:
 
 
 def _do(batch: _Found, work: Work) -> Run[Any]:
-    """Do some work on a batch, here or, if it is a large one, in a thread."""
+    """Process a batch inline, or in a thread if it is large."""
     if batch.cost <= _ASIDE_COST:
         return work()
     return (yield work)
@@ -172,7 +173,7 @@ def _note(tree: LSMTree, log: PartitionLog, last: LastOffsets, stop: int) -> Run
                 cost = 0
                 yield None
         if position == before:
-            break  # nothing more is there
+            break  # no more batches
     return stop
 
 
@@ -208,7 +209,7 @@ def _save(tree: LSMTree, log: PartitionLog) -> Run[None]:
 class _Sweep:
     """Removes from a part of a log the records that ``judge`` does not keep, and old marks.
 
-    With ``forgets``, transaction markers are removed. Otherwise they stay, and count as deletions.
+    With ``forgets``, transaction markers are removed. Otherwise they stay, and count as tombstones.
 
     Attributes:
         kept_bytes: Bytes of the batches that stay.
@@ -236,7 +237,7 @@ class _Sweep:
         self._cost = 0  # work done in the current slice
 
     def run(self, position: int, stop: int) -> Run[None]:
-        """Go over the batches from one offset to another."""
+        """Compact the batches between two offsets."""
         while position < stop:
             before = position
             for found in _part(self._tree, self._log, position, stop):
@@ -246,7 +247,7 @@ class _Sweep:
                 if self._cost >= SLICE_COST:
                     yield from self._flush()
             if position == before:
-                break  # nothing more is there
+                break  # no more batches
         self._delete_gone(batch_key(self._log.partition_id, stop))
         yield from self._flush()
 

@@ -2,9 +2,9 @@
 
 Compaction keeps the last record of each key. The leader decides how far, and says so by a *mark*, a
 control batch in the partition's own log (``docs/formats/batch.md``). Once the mark is committed
-every replica carries it out. So replicas end up equal, although each does it in its own time.
+every replica applies it. So replicas converge, although they compact independently.
 
-A mark orders two things:
+A mark specifies two things:
 
 - Below ``clean_to`` only the last record of each key stays.
 - Below ``forget_to`` deletions (tombstones: records without a value) are removed too.
@@ -33,8 +33,9 @@ _CONTROL = int(BatchFlags.CONTROL)
 _KEY = b"compact"
 _VERSION = 1
 _HISTORY_PARTS = 16
-"""Marks are remembered in steps of this part of `delete_retention_ms`: so a mark is small, and
-deletions stay so much longer at most."""
+"""The mark history divides `delete_retention_ms` into this many steps. That keeps marks small, and
+retains tombstones for at most one extra step.
+"""
 
 DIRTY_BYTES_MIN = 16 * 1024
 DIRTY_SHARE = 0.15
@@ -42,12 +43,12 @@ DIRTY_SHARE = 0.15
 
 
 class Mark(NamedTuple):
-    """An order to compact, as the log holds it.
+    """A compaction instruction, as stored in the log.
 
     Attributes:
         offset: The mark's offset in the log.
         clean_to: Below this offset only the last record of each key stays.
-        forget_to: Below this offset deletions go, too.
+        forget_to: Below this offset tombstones are removed too.
         history: ``(time_ms, clean_to)`` of marks up to this one, the oldest first.
     """
 
@@ -65,7 +66,7 @@ class Compaction(NamedTuple):
 
     Attributes:
         marks: The newest committed mark, and those after it, in the order of the log.
-        cleaned_to: Up to where each key has one record only.
+        cleaned_to: The offset up to which each key has one record only.
         forgetting_to: Below this offset, deletions may have been removed.
         forgotten_to: Below this offset, all deletions have been removed.
         deletions: How many deletions there are below ``cleaned_to``.
@@ -83,13 +84,13 @@ class Compaction(NamedTuple):
     clean_bytes: int = 0
 
     def mark(self, high_watermark: int) -> Mark:
-        """The mark to be carried out: the newest that is committed; NO_MARK for none."""
+        """The mark to apply: the newest committed mark, or NO_MARK."""
         return next(
             (each for each in reversed(self.marks) if each.offset < high_watermark), NO_MARK
         )
 
     def is_due(self, high_watermark: int) -> bool:
-        """Whether there is something to do on this broker."""
+        """Whether this replica has a compaction to run."""
         mark = self.mark(high_watermark)
         return mark.clean_to > self.cleaned_to or mark.forget_to > self.forgotten_to
 
@@ -119,7 +120,7 @@ NO_COMPACTION = Compaction()
 
 
 def decode_compaction(data: bytes | memoryview) -> Compaction:
-    """Read the output of `Compaction.encode`.
+    """Decode the output of `Compaction.encode`.
 
     Raises:
         ValueError: The data is not a compaction state.
@@ -132,7 +133,7 @@ def decode_compaction(data: bytes | memoryview) -> Compaction:
 
 
 def is_control(header: BatchHeader) -> bool:
-    """Whether a batch is an order to brokers, and holds no records for consumers."""
+    """Whether a batch is a control batch, which holds no records for consumers."""
     return bool(header.flags & _CONTROL)
 
 
@@ -153,7 +154,7 @@ def read_mark(batch: bytes | memoryview) -> tuple[Mark, bytes] | None:
     """Read a mark and its producer state; None for a control batch of another kind.
 
     Raises:
-        BatchError: Its columns are damaged.
+        BatchError: Its columns are corrupt.
     """
     columns = decode_columns(batch, verify=False)
     if columns.header.producer_id >= 0 or columns.keys != [_KEY] or columns.values[0] is None:
@@ -166,11 +167,11 @@ def read_mark(batch: bytes | memoryview) -> tuple[Mark, bytes] | None:
 
 
 def check_mark(batch: bytes | memoryview) -> None:
-    """Check a control batch from outside: a log with a senseless mark cannot be recovered.
+    """Validate an imported control batch: a log with an invalid mark cannot be recovered.
 
     Raises:
-        ValueError: It is a mark that no leader has made.
-        BatchError: Its columns are damaged.
+        ValueError: The mark is invalid.
+        BatchError: Its columns are corrupt.
     """
     try:
         found = read_mark(batch)
@@ -190,11 +191,11 @@ def check_mark(batch: bytes | memoryview) -> None:
 
 
 class Copies:
-    """Decides which followers may keep their logs after the leader has removed deletions.
+    """Decides which followers may keep their logs after the leader has removed tombstones.
 
-    A follower whose log ends before a dropped deletion may hold an older record of the key, and
-    would keep it for ever. It must discard its log and start over, unless it began copying after
-    the leader had removed such records. Each led partition has one instance.
+    A follower whose log ends before a dropped tombstone may hold an older record of the key, and
+    would keep it forever. It must discard its log and start over, unless it began copying after the
+    leader had removed such records. Each led partition has one instance.
     """
 
     __slots__ = ("_clean_to",)
@@ -219,7 +220,7 @@ class Copies:
 class Aged:
     """Earlier ends of logs; the delay lets a backup save records before compaction removes them.
 
-    The steady clock counts, because producers may give records any timestamp.
+    The monotonic clock counts, because producers may give records any timestamp.
 
     Args:
         lag_s: The delay in seconds.
@@ -252,7 +253,7 @@ class Dirt(NamedTuple):
     """The dirty part of a leader's log: the records written since the last compaction.
 
     Attributes:
-        stop: Up to where it may be compacted now: committed, and old enough.
+        stop: The offset up to which it may be compacted now: committed, and old enough.
         new_bytes: Bytes of batches from ``cleaned_to`` to ``stop``.
         clean_bytes: Bytes of batches below ``cleaned_to``.
         since_ms: The timestamp of the first dirty batch; -1 if there is none.
@@ -284,7 +285,7 @@ def next_mark(
             Deletions from there on stay until those followers have them.
 
     Returns:
-        The mark to append, without its offset; None where it is not worth it yet.
+        The mark to append, without its offset; None if no compaction is due.
     """
     forget_to = last.forget_to
     for time_ms, clean_to in last.history:

@@ -1,8 +1,8 @@
-"""Which records of a compacted log stay: pure.
+"""Decides which records of a compacted log are retained. Pure.
 
-A run goes over the log twice. First it notes the last offset of each key in the new part. Then it
-removes from the whole log the records that are followed by a later one of their key. Where the new
-part has more keys than memory is meant to hold, the run takes it in several rounds.
+Compaction makes two passes. The first maps each key in the dirty part to its last offset. The
+second removes superseded records from the whole log. If the offset map exceeds its memory limit,
+the dirty part is processed in several rounds.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 KEYS_MAX = 500_000
 KEY_BYTES_MAX = 32 * 1024 * 1024
-"""Either bounds the memory of a run, to about 70 MiB; most logs need a small part of it."""
+"""These two limits bound the offset map to about 70 MiB; most logs need much less."""
 
 
 class LastOffsets:
@@ -40,7 +40,7 @@ class LastOffsets:
             return
         self.by_key.update(zip(keys, columns.offsets, strict=True))
         self.by_key.pop(None, None)
-        self._key_bytes += sum(map(len, filter(None, keys)))  # repeated ones count again
+        self._key_bytes += sum(map(len, filter(None, keys)))  # duplicate keys count again
 
     @property
     def is_full(self) -> bool:
@@ -49,7 +49,7 @@ class LastOffsets:
 
 
 def superseded(columns: Columns, last: dict[bytes | None, int]) -> list[bool] | None:
-    """Say for each record whether it stays; None where all do."""
+    """Return a keep flag per record, False if it is superseded; None if all are kept."""
     keys = columns.keys
     if keys is None:
         return None
@@ -64,7 +64,7 @@ def superseded(columns: Columns, last: dict[bytes | None, int]) -> list[bool] | 
 
 
 def without_deletions(columns: Columns, stop: int) -> list[bool] | None:
-    """Say for each record whether it stays when deletions below ``stop`` go; None: all stay."""
+    """Return a keep flag per record, False for tombstones below ``stop``; None if all are kept."""
     keys = columns.keys
     if keys is None or None not in columns.values:
         return None
@@ -76,7 +76,7 @@ def without_deletions(columns: Columns, stop: int) -> list[bool] | None:
 
 
 def count_deletions(columns: Columns, kept: list[bool] | None) -> int:
-    """Count the deletions, which are records with a key and no value, that stay in a batch."""
+    """Count the retained tombstones in a batch: records with a key and no value."""
     if columns.keys is None or None not in columns.values:
         return 0
     stays = kept or repeat(True)

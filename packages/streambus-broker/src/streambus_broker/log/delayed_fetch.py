@@ -1,7 +1,8 @@
-"""Which fetches wait for records, and when one of them has waited enough: pure bookkeeping.
+"""Tracks delayed fetches, and decides when each has enough data. Pure.
 
-A waiting fetch is registered with every partition that it reads. When one of them grows, the
-bytes are added to the fetch's count; it is due when it has what it asked for. Nobody polls.
+A waiting fetch is registered with every partition that it reads. When one of them grows, the bytes
+are added to the fetch's count; the fetch is due when the count reaches its minimum. There is no
+polling.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ class Wait:
     """One fetch that waits.
 
     Attributes:
-        payload: Whatever the caller needs to answer it.
+        payload: The caller's data for building the response.
         missing_bytes: Bytes that must still arrive; the fetch is due at 0 or below.
         partition_ids: The partitions that it reads.
         timer: The caller's handle for its deadline, or None.
@@ -38,7 +39,7 @@ class WaitSet:
         self.count = 0
 
     def add(self, wait: Wait) -> None:
-        """Let a fetch wait."""
+        """Register a delayed fetch."""
         self.count += 1
         for partition_id in wait.partition_ids:
             self.by_partition.setdefault(partition_id, []).append(wait)
@@ -71,14 +72,14 @@ class WaitSet:
         return due
 
     def all_of(self, partition_id: int) -> list[Wait]:
-        """Take every wait of a partition out: it was deleted or lost its leader."""
+        """Remove and return the waits on a partition that was deleted or lost its leader."""
         due = list(self.by_partition.get(partition_id, ()))
         for wait in due:
             self.remove(wait)
         return due
 
     def everything(self) -> list[Wait]:
-        """Take every wait out: the broker shuts down."""
+        """Remove and return all waits."""
         due = list({wait: None for waits in self.by_partition.values() for wait in waits})
         for wait in due:
             self.remove(wait)

@@ -95,7 +95,7 @@ class DurabilityQueue:
         self._asked_s = self._loop.time()
         try:
             self._tree.on_durable(self._asked_sequence, self._from_sync_thread)
-        except StorageError as error:  # it refuses writes already
+        except StorageError as error:  # the tree already refuses writes
             self._loop.call_soon(self._synced, error)
 
     def _from_sync_thread(self, error: StorageError | None) -> None:
@@ -113,7 +113,7 @@ class DurabilityQueue:
         try:
             while waiting and (waiting[0][0] <= covered or error is not None):
                 waiting.popleft()[1](error)
-        finally:  # a waiter's fault must not end all syncs
+        finally:  # a failing callback must not stop later syncs
             if waiting:
                 self._ask()
             else:

@@ -1,4 +1,4 @@
-"""How partition logs lie in the data tree.
+"""The key and value layout of partition logs in the data tree.
 
 Keys, all big-endian, so that order in the tree is order in the log::
 
@@ -6,21 +6,21 @@ Keys, all big-endian, so that order in the tree is order in the log::
     u64 0             u64 partition_id       the partition's start mark
     u64 0             u64 partition_id | 1 << 61   its leader epochs (in a cluster)
     u64 0             u64 partition_id | 2 << 61   its high watermark and producer states
-    u64 0             u64 partition_id | 3 << 61   what is known of its compaction
+    u64 0             u64 partition_id | 3 << 61   its compaction state
     u64 0             u64 partition_id | 4 << 61   u64: clients see no record before this offset
     u64 0             u64 partition_id | 5 << 61   empty: the log was repaired; id 0 for all logs
-    u64 0             u64 0                what a write is tried with; deleted at once
+    u64 0             u64 0                a trial write; deleted at once
     u64 0             u64 2**64 - 2        u64: the stamp by which an older copy is recognised
     u64 0             u64 2**64 - 3        u64, u64: term and index that the metadata log has held
     u64 0             u64 2**64 - 4        the incarnation of the last process that stopped cleanly
 
-A batch's value is 16 bytes of running totals and the batch as it travels::
+A batch's value is 16 bytes of running totals and the batch in wire format::
 
     u64 position          bytes of all batches before it in this log, deleted ones included
     i64 max_timestamp_ms  largest timestamp in the log up to and including this batch
     ...                   the batch
 
-Neither total ever falls from one batch to the next. So size, retention and search by time are
+Neither total ever decreases from one batch to the next. So size, retention and search by time are
 binary searches over a few batches, never a walk over the log.
 
 A start mark says where a log begins after its head was deleted; it matters most when nothing is
@@ -37,7 +37,7 @@ KEY = struct.Struct(">QQ")
 TOTALS = struct.Struct(">Qq")
 TOTALS_BYTES = TOTALS.size
 STAMPED_TOTALS = struct.Struct(">Qqqi")
-"""The totals and, behind them, the first 12 bytes of the batch: base offset and leader epoch."""
+"""The totals, followed by the first 12 bytes of the batch: base offset and leader epoch."""
 STAMP_BYTES = 12
 
 _START_MARK = struct.Struct(">qqQq")
@@ -49,7 +49,7 @@ class StartMark(NamedTuple):
     Attributes:
         log_start_offset: The first offset that is kept.
         next_offset: The offset that the next record had at that time.
-        end_position: The position behind the last batch at that time.
+        end_position: The position after the last batch at that time.
         max_timestamp_ms: The largest timestamp so far, -1 for none.
     """
 
@@ -61,12 +61,12 @@ class StartMark(NamedTuple):
 
 NO_START_MARK = StartMark(0, 0, 0, -1)
 TRIAL_KEY = KEY.pack(0, 0)
-"""Bytes of no meaning, by which a storage that refused writes is tried."""
+"""The key of trial writes, which test whether failed storage has recovered."""
 STAMP_KEY = KEY.pack(0, 2**64 - 2)
 METADATA_END_KEY = KEY.pack(0, 2**64 - 3)
 CLEAN_STOP_KEY = KEY.pack(0, 2**64 - 4)
 ALL_PARTITIONS = 0
-"""Stands for every partition in `repaired_key`."""
+"""Stands forevery partition in `repaired_key`."""
 
 
 def batch_key(partition_id: int, base_offset: int) -> bytes:
@@ -80,7 +80,7 @@ def partition_prefix(partition_id: int) -> bytes:
 
 
 def partition_of(key: bytes) -> bytes:
-    """Take the partition's prefix off a key."""
+    """Return the partition prefix of a key."""
     return key[:8]
 
 
@@ -123,7 +123,7 @@ def decode_start_mark(value: bytes | memoryview) -> StartMark:
     """Decode a start mark's value.
 
     Raises:
-        struct.error: It has another length.
+        struct.error: The value has the wrong length.
     """
     return StartMark._make(_START_MARK.unpack(value))
 

@@ -1,13 +1,13 @@
-"""The state of one partition's log: a pure state machine without I/O; its clock is handed in.
+"""The state of one partition's log: a pure state machine without I/O; its clock is injected.
 
 Invariants: ``log_start_offset <= high_watermark <= next_offset``; ``start_position <=
-end_position``; `high_watermark`, `next_offset`, `end_position` and `max_timestamp_ms` never fall
-while this broker leads the partition.
+end_position``; `high_watermark`, `next_offset`, `end_position` and `max_timestamp_ms` never
+decrease while this broker leads the partition.
 
-Offsets may have gaps: a batch begins at the end of the one before it or behind that, never before.
+Offsets may have gaps: a batch begins at or after the end of the previous batch.
 
-Retention and search by time go by the running maximum of timestamps. A timestamp from the future
-must not stop the former: it counts there as the time at which its batch arrived.
+Retention and search by time use the running maximum of timestamps. A timestamp from the future must
+not block retention: it counts as the time at which its batch arrived.
 """
 
 from __future__ import annotations
@@ -35,10 +35,10 @@ if TYPE_CHECKING:
     from streambus_broker.log.compaction import Compaction
     from streambus_protocol import BatchHeader
 
-_COPY_BYTES_MAX = 4096  # to copy so little costs less than a view of it
+_COPY_BYTES_MAX = 4096  # below this size, a copy is cheaper than a memoryview
 _WALL_CLOCK_MS = Doors().clock_ms
 AHEAD_MS_MAX = 60 * 60 * 1000
-"""How far ahead of the broker's clock a timestamp is believed, as in Kafka since KIP-937."""
+"""How far ahead of the broker's clock a timestamp is trusted, as in Kafka since KIP-937."""
 _PLAUSIBLE_MS_MAX = 1 << 42
 """The year 2109. A later timestamp is wrong by any clock; it may be in microseconds."""
 NO_TIMESTAMP = -1
@@ -61,18 +61,18 @@ class PartitionLog:
         next_offset: Offset that the next record will have (Kafka's log end offset).
         high_watermark: First offset that consumers may not see yet.
         start_position: Position of the first batch that is kept, in bytes.
-        end_position: Position behind the last batch.
+        end_position: Position after the last batch.
         max_timestamp_ms: Largest timestamp in the log so far; -1 for none. One from the future
             counts as the time of its arrival, and so does a batch with `NO_TIMESTAMP`.
         leads: Whether this broker is the partition's leader, and may serve it.
         producers: The producer state.
-        transactions: Which transactions it takes part in.
-        marked_offset: How far the stored producer states go.
+        transactions: The partition's open and aborted transactions.
+        marked_offset: The offset of the last producer snapshot.
         setbacks: How often committed records were truncated, or the log was reset; its readers must
             then start again.
         compaction: The compaction state.
         rewrite: The changes that the settings require in a batch before it is appended.
-        clock_ms: The wall clock. It is asked once an hour, unless timestamps are ahead or missing.
+        clock_ms: The wall clock. It is read once an hour, unless timestamps are ahead or missing.
         is_clock_checked: Whether the clock was compared with other brokers'; else it may be late.
         markers: Which of its offsets hold markers instead of records.
         prefix: The key prefix of its batches.
@@ -101,8 +101,8 @@ class PartitionLog:
     rewrite: Callable[[bytes, BatchHeader, int], bytes] | None = field(init=False, repr=False)
     markers: MarkerIndex = field(default_factory=MarkerIndex, init=False, repr=False)
     prefix: bytes = field(init=False, repr=False)
-    _believed_ms: int = field(default=-1, init=False, repr=False)  # timestamps up to here
-    _arrived_ms: int = field(default=-1, init=False, repr=False)  # when the clock was asked last
+    _believed_ms: int = field(default=-1, init=False, repr=False)  # the largest trusted timestamp
+    _arrived_ms: int = field(default=-1, init=False, repr=False)  # the last clock reading
 
     def __post_init__(self) -> None:
         self.prefix = partition_prefix(self.partition_id)
@@ -110,7 +110,7 @@ class PartitionLog:
         self.producers.kept = self.transactions.open
 
     def use_settings(self, settings: TopicSettings) -> None:
-        """Go by other settings from now on."""
+        """Apply new topic settings."""
         self.settings = settings
         self.rewrite = rewrite_for(settings)
 
@@ -138,7 +138,7 @@ class PartitionLog:
     def place(
         self, header: BatchHeader, batch: bytes | memoryview, base_offset: int | None = None
     ) -> tuple[bytes, bytes]:
-        """Give a checked batch its key and value; nothing changes until `appended`.
+        """Build the key and value of a validated batch; nothing changes until `appended`.
 
         Args:
             header: The batch's header.
@@ -162,7 +162,7 @@ class PartitionLog:
         return self.prefix + base_offset.to_bytes(8, "big"), totals + batch[STAMP_BYTES:]
 
     def place_stamped(self, header: BatchHeader, batch: bytes | memoryview) -> tuple[bytes, bytes]:
-        """Give a batch that has its offset and epoch, as a leader sent it, its key and value.
+        """Build the key and value of a replicated batch, which has its offset and epoch.
 
         Its offset is `next_offset`, or a later one where the log has a gap.
         """
@@ -206,7 +206,7 @@ class PartitionLog:
 
         Args:
             header: The batch's header.
-            base_offset: As `place` was given it.
+            base_offset: The value that was passed to `place`.
         """
         if base_offset is None:
             base_offset = self.next_offset
@@ -220,7 +220,7 @@ class PartitionLog:
         return base_offset
 
     def advance_high_watermark(self, offset: int) -> bool:
-        """Let consumers see up to ``offset``; return whether that is news."""
+        """Advance the high watermark to ``offset``; return whether it moved."""
         if offset <= self.high_watermark:
             return False
         self.high_watermark = min(offset, self.next_offset)

@@ -1,12 +1,11 @@
 """Checkpoint a partition's producer state beside its log, so that recovery is fast.
 
-The mark (`streambus_broker.log.keys`) holds the high watermark, the producer states and the
-transactions as they were at some offset. It is written periodically. The state beyond that offset
-is rebuilt from the batch headers. So a mark may be old, or missing, and nothing is lost but time.
+The snapshot, or *mark* (`streambus_broker.log.keys`) holds the high watermark, the producer states
+and the transactions as they were at some offset. It is written periodically. The state beyond that
+offset is rebuilt from the batch headers. So an old or missing snapshot only slows recovery.
 
-Compaction removes batches, and with them the producers' numbers in their headers. The compaction
-mark behind them in the log has those numbers. Marks that are still to be carried out are in the
-log, too.
+Compaction removes batches, and with them the sequence numbers in their headers. The compaction mark
+after them in the log has those numbers. Pending compaction marks are in the log, too.
 """
 
 from __future__ import annotations
@@ -38,10 +37,10 @@ _OUT_OF_THE_ORDINARY = TRANSACTIONAL | CONTROL
 
 
 def store_mark(tree: LSMTree, log: PartitionLog) -> None:
-    """Write a log's current mark and its compaction state.
+    """Write a log's producer snapshot and compaction state.
 
     Raises:
-        StorageError: The older one stays in force.
+        StorageError: The previous snapshot remains valid.
     """
     producers, transactions = log.producers.encode(log.next_offset), log.transactions.encode()
     state = [log.high_watermark, producers, transactions]
@@ -54,10 +53,10 @@ def store_mark(tree: LSMTree, log: PartitionLog) -> None:
 
 
 def store_earlier_mark(tree: LSMTree, log: PartitionLog, offset: int) -> None:
-    """Write a mark without producers for an offset at which no transaction was open.
+    """Write a snapshot without producers for an offset at which no transaction was open.
 
     Raises:
-        StorageError: The older mark stays in force.
+        StorageError: The previous snapshot remains valid.
     """
     producers, transactions = ProducerStates().encode(offset), log.transactions.before(offset)
     state = [min(offset, log.high_watermark), producers, transactions.encode()]
@@ -66,10 +65,10 @@ def store_earlier_mark(tree: LSMTree, log: PartitionLog, offset: int) -> None:
 
 
 def load_mark(tree: LSMTree, log: PartitionLog) -> tuple[int, int] | None:
-    """Read a log's mark into its producer states.
+    """Load a log's producer snapshot.
 
     Returns:
-        The high watermark of that time, and the offset up to which the states are valid. None where
+        The high watermark of that time, and the offset up to which the states are valid. None if
         there is no mark, and the states are empty.
 
     Raises:
@@ -102,7 +101,7 @@ def _forget(log: PartitionLog) -> None:
 
 
 def learn_producers(tree: LSMTree, log: PartitionLog, offset: int) -> None:
-    """Learn from the headers of the batches from ``offset`` on: see `learn`.
+    """Replay the batch headers from ``offset`` on: see `learn`.
 
     Raises:
         StorageError: The tree cannot be read.

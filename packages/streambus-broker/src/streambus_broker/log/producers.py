@@ -1,12 +1,13 @@
 """A partition's producer state, which keeps retries from duplicating or reordering records.
 
-A producer numbers its records for each partition (31 bits, then from 0 again). The next batch must
+A producer numbers its records for each partition (31 bits, wrapping to 0). The next batch must
 begin where the last one ended. A repetition of one of the last five batches is a duplicate: the
-answer names the offset that the batch has already. Any other batch is refused. The error code says
-whether it may be in the log:
+response names the offset that the batch has already. Any other batch is refused. The error code
+says whether it may be in the log:
 
-- ``OUT_OF_ORDER_SEQUENCE``: it is not. A batch before it is missing, or it overlaps another.
-- ``DUPLICATE_SEQUENCE``: it is, further back than the offsets are remembered.
+- ``OUT_OF_ORDER_SEQUENCE``: the batch is not in the log. A batch before it is missing, or it
+  overlaps another.
+- ``DUPLICATE_SEQUENCE``: the batch is in the log, but its offset is no longer known.
 - ``UNKNOWN_PRODUCER_ID``: the outcome is unknown; the producer was forgotten, or never wrote here.
 - ``INVALID_PRODUCER_EPOCH``: the outcome is unknown; a newer epoch of this id has written since.
 
@@ -34,14 +35,14 @@ if TYPE_CHECKING:
 
     from streambus_protocol import BatchHeader
 
-BATCHES_REMEMBERED = 5  # as many as a producer of another make may have in flight, as with Kafka
+BATCHES_REMEMBERED = 5  # as in Kafka: the most batches that a producer may have in flight
 SEQUENCE_MASK = 2**31 - 1
 _ROUND_S_MAX = 60.0
-_EVICTED_SHARE = 8  # one in so many goes at once, so that looking for them is rare
+_EVICTED_SHARE = 8  # evict 1/8 of the producers at once, so that scans are rare
 
 
 class SequenceError(RefusedError):
-    """A batch of a producer does not follow its last one; the log is unchanged."""
+    """A producer's batch is out of sequence; the log is unchanged."""
 
 
 class AppendedBatch(NamedTuple):
@@ -57,9 +58,9 @@ class ProducerLimits:
     """How many producers may be remembered; one object for all partitions of a broker.
 
     Attributes:
-        partition_max: In one partition.
-        broker_max: In all of them; each may hold one beyond it.
-        count: How many there are in all.
+        partition_max: The limit per partition.
+        broker_max: The limit across partitions; each partition may exceed it by one producer.
+        count: The current total across partitions.
     """
 
     __slots__ = ("broker_max", "count", "partition_max")
@@ -71,7 +72,7 @@ class ProducerLimits:
 
 
 class IdleProducers:
-    """When idle producers are looked for, and how many rounds of silence are too many.
+    """Schedules the checks that expire idle producers.
 
     Args:
         idle_ms_max: How long a producer may write nothing, milliseconds.
@@ -99,7 +100,7 @@ class _Producer:
     Attributes:
         epoch: Its newest epoch.
         next_sequence: The first sequence number of its next batch in that epoch.
-        batches: Its last ones, the newest at the end.
+        batches: The producer's most recent batches, oldest first.
         last_offset: The offset of its newest batch; a low offset means that it has long been idle.
         silent_rounds: How many rounds of `ProducerStates.expire` it has written nothing.
     """
@@ -115,7 +116,7 @@ class _Producer:
 
 
 def last_sequence(header: BatchHeader) -> int:
-    """The sequence number of a batch's last record, be it that compaction has removed it."""
+    """The sequence number of a batch's last record, even if compaction has removed the record."""
     return (header.base_sequence + header.last_offset_delta) & SEQUENCE_MASK
 
 
@@ -155,13 +156,13 @@ class ProducerStates:
             yield producer_id, known.epoch, known.batches[-1]
 
     def check(self, header: BatchHeader) -> AppendedBatch | None:
-        """Judge a batch that a producer with an id sent.
+        """Validate the epoch and sequence number of an idempotent producer's batch.
 
         Returns:
-            None where it may be appended, or the batch as which it already is in the log.
+            None if the batch may be appended, or the original batch if this is a duplicate.
 
         Raises:
-            SequenceError: It is neither; the error's code says which.
+            SequenceError: The batch is refused; the error code gives the reason.
         """
         known = self._producers.get(header.producer_id)
         base = header.base_sequence
@@ -211,7 +212,7 @@ class ProducerStates:
             self._forget(producer_id)
 
     def ended(self, producer_id: int) -> None:
-        """Nothing more comes under this id."""
+        """Record that a producer id will not be used again."""
         if producer_id in self._producers:
             self._forget(producer_id)
 
@@ -222,8 +223,8 @@ class ProducerStates:
     def expire(self, rounds_max: int) -> int:
         """Forget producers that wrote nothing since ``rounds_max`` calls; return how many.
 
-        The caller calls it at even intervals: so no clock comes in, and no timestamp that a
-        producer chose itself.
+        Call this at regular intervals. Expiry then depends on neither a clock nor the producers'
+        timestamps.
         """
         silent = []
         for producer_id, known in self._producers.items():
@@ -240,7 +241,7 @@ class ProducerStates:
         self._producers.clear()
 
     def encode(self, next_offset: int) -> bytes:
-        """For storing beside the log, together with the offset up to which it is true."""
+        """Encode the state, with the offset up to which it is valid."""
         rows = [
             [number, one.epoch, one.silent_rounds, one.batches]
             for number, one in self._producers.items()
@@ -252,7 +253,7 @@ class ProducerStates:
         """Load the output of `encode`; return the offset up to which the state is valid.
 
         Raises:
-            ValueError: It is something else; the state is empty.
+            ValueError: The data is not a producer snapshot; the state is empty.
         """
         self.clear()
         try:
@@ -270,7 +271,7 @@ class ProducerStates:
 
 
 def _judge(known: _Producer | None, header: BatchHeader) -> AppendedBatch | None:
-    """Judge a batch that does not simply follow the last one of its producer."""
+    """Validate a batch that does not directly follow its producer's previous batch."""
     producer_id, epoch, base = header.producer_id, header.producer_epoch, header.base_sequence
     if base < 0 or epoch < 0 or producer_id < 0:
         raise SequenceError(
@@ -279,7 +280,7 @@ def _judge(known: _Producer | None, header: BatchHeader) -> AppendedBatch | None
             " none of them may be negative",
         )
     if known is None:
-        if base and header.magic != KAFKA_MAGIC:  # Kafka's clients expect to continue (KAFKA-5793)
+        if base and header.magic != KAFKA_MAGIC:  # Kafka clients expect to continue (KAFKA-5793)
             raise SequenceError(
                 ErrorCode.UNKNOWN_PRODUCER_ID,
                 f"producer {producer_id} begins with sequence number {base}, not 0",

@@ -20,11 +20,11 @@ CLOCK_STEP_MS_MAX = 10 * 60 * 1000
 
 
 class Expiry(NamedTuple):
-    """Delete the leading batches while either bound covers them; None where there is no bound.
+    """Delete the leading batches while either bound covers them; None if there is no bound.
 
     Attributes:
-        before_timestamp_ms: Batches whose running maximum lies below it.
-        excess_bytes: Batches that have no more than so many bytes together.
+        before_timestamp_ms: Delete batches whose running maximum timestamp is lower.
+        excess_bytes: Delete batches up to this total size.
     """
 
     before_timestamp_ms: int | None
@@ -34,8 +34,8 @@ class Expiry(NamedTuple):
 def expired(log: PartitionLog, now_ms: int | None) -> Expiry | None:
     """Find the part of ``log`` that has expired at ``now_ms``; None if there is none.
 
-    If ``now_ms`` is None, only retention by size applies. An imported log loses what its source has
-    lost, and nothing else.
+    If ``now_ms`` is None, only retention by size applies. An imported log follows only the
+    deletions of its source.
     """
     settings = log.settings
     if settings.importing:
@@ -57,7 +57,7 @@ class RetentionClock:
 
     It follows the wall clock while that keeps step with the monotonic clock. After a jump forward
     it continues by the monotonic clock. After a jump back it follows the wall clock until that is
-    set right, because an earlier time deletes nothing early.
+    corrected, because an earlier time deletes nothing early.
 
     The reading at the start is provisional until a majority of brokers confirms it, or confirms a
     corrected wall clock instead. Otherwise a later jump to the same wrong time would be believed.

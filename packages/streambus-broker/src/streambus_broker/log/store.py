@@ -1,7 +1,7 @@
 """Partition logs on the data tree: recover, append, read, search, delete. A thin shell.
 
 Cost: an append is one write to the tree. A read at the end of a log touches memory only. A search
-(by time, by size) reads O(log n) batches and opens none of them.
+(by time, by size) reads O(log n) batches and decodes none of them.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ if TYPE_CHECKING:
 
 
 class StoredBatch(NamedTuple):
-    """One batch as it lies in the tree.
+    """One batch as stored in the tree.
 
     Attributes:
         base_offset: Its first offset.
@@ -71,9 +71,9 @@ class StoredBatch(NamedTuple):
 
 
 PARTITION_IDS_END = 1 << 63
-"""Above the ids of partitions, other parts of the broker keep what they derive from their logs."""
+"""Keys from this id on hold state that other components derive from their logs."""
 _STEPS_MAX = 8
-"""Batches of one partition that are passed one by one: a seek takes as long as several steps."""
+"""Batches of one partition to step over before seeking: a seek costs as much as several steps."""
 
 
 class FoundRecord(NamedTuple):
@@ -94,13 +94,13 @@ class LogStore:
         self.tail_reads = 0
         self.tree_reads = 0
 
-    # --- life ----------------------------------------------------------------------------------
+    # --- recovery and removal ------------------------------------------------------------------
 
     def recover(self, log: PartitionLog) -> None:
         """Recover the start and end of a log from storage.
 
         Raises:
-            StoredStateError: The last batch or the start mark makes no sense.
+            StoredStateError: The last batch or the start mark is invalid.
             StorageError: The tree cannot be read.
         """
         stored_mark = self.tree.get(start_mark_key(log.partition_id))
@@ -113,7 +113,7 @@ class LogStore:
             if last is not None and last.base_offset > mark.log_start_offset:
                 first = self._first_from(log.partition_id, mark.log_start_offset)
             elif last is not None and last.header.next_offset <= mark.log_start_offset:
-                first = None  # retention has let go of all, and has not removed it yet
+                first = None  # all batches have expired, but are not deleted yet
         except (ProtocolError, ValueError, struct.error) as exc:
             raise StoredStateError(
                 self.path,
@@ -135,9 +135,9 @@ class LogStore:
         log.compaction = compaction.cut(log.next_offset)
 
     def partition_ids(self) -> list[int]:
-        """Every partition that has batches, whether anybody serves it or not, in order.
+        """The sorted ids of all partitions with stored batches, assigned here or not.
 
-        Cost: of each a few keys, and a seek where it has more.
+        Cost: a few keys per partition, and a seek if it has more.
         """
         found: list[int] = []
         position: int | None = 1
@@ -158,7 +158,7 @@ class LogStore:
         try:
             mark = load_mark(self.tree, log)
         except ValueError:
-            mark = None  # all that it said is in the log as well
+            mark = None  # the state can be rebuilt from the log
         known_to = log.log_start_offset if mark is None else mark[1]
         if known_to < log.next_offset:
             learn_producers(self.tree, log, known_to)
@@ -168,7 +168,7 @@ class LogStore:
         """Save a log's producer state, if the log has grown since the last mark.
 
         Raises:
-            StorageError: The older mark stays in force.
+            StorageError: The older mark stays in effect.
         """
         if log.marked_offset != log.next_offset:
             store_mark(self.tree, log)
@@ -223,7 +223,7 @@ class LogStore:
             log: The log.
             offset: From the log's start to below its high watermark.
             bytes_max: Stop before a batch that would exceed it.
-            at_least_one: Give the first batch whatever its size.
+            at_least_one: Return the first batch whatever its size.
             stop_offset: Read up to here instead; followers read on to the log's end.
 
         Raises:
@@ -269,9 +269,9 @@ class LogStore:
     # --- searching -----------------------------------------------------------------------------
 
     def find_timestamp(self, log: PartitionLog, timestamp_ms: int) -> FoundRecord | None:
-        """Find the first readable record at or after a time; None where there is none.
+        """Find the first readable record at or after a time; None if there is none.
 
-        Cost: O(log n) batches looked at, one opened.
+        Cost: O(log n) batches examined, one decoded.
 
         Raises:
             StorageError: The tree cannot be read.
@@ -279,7 +279,7 @@ class LogStore:
         found = self._first_where(log, lambda batch: batch.max_timestamp_ms >= timestamp_ms)
         if found is None:
             return None
-        # Usually the first; further ones only where a later timestamp was deleted with the head.
+        # Usually the first batch matches, unless a later timestamp was deleted with the log's head.
         for batch in self._walk(log, found.base_offset):
             header, first = batch.header, max(batch.base_offset, log.earliest_offset)
             if header.max_timestamp_ms == NO_TIMESTAMP and first < header.next_offset:
@@ -294,7 +294,7 @@ class LogStore:
     def find_max_timestamp(self, log: PartitionLog) -> FoundRecord | None:
         """Find the record with the largest timestamp; None in a log without records.
 
-        Cost: as `find_timestamp`, unless that record was deleted: then every batch is looked at.
+        Cost: as `find_timestamp`, unless that record was deleted: then every batch is examined.
         """
         if log.log_start_offset >= log.high_watermark:
             return None
@@ -347,9 +347,9 @@ class LogStore:
         return self.delete_before(log, offset, position)
 
     def _first_beyond(self, log: PartitionLog, size_bytes: int) -> StoredBatch | None:
-        """Find the first readable batch that ends more than so many bytes behind the log's start.
+        """Find the first readable batch that ends beyond the given size from the log's start.
 
-        Cost: where the log is compacted, every batch before it is looked at.
+        Cost: if the log is compacted, every batch before it is examined.
         """
         if log.compaction.clean_position <= log.start_position:
             bound = log.start_position + size_bytes
@@ -407,7 +407,7 @@ class LogStore:
             self.delete_before(log, min(offset, kept.base_offset), kept.position)
 
     def headers(self, log: PartitionLog, start: int, stop: int) -> Iterator[BatchHeader]:
-        """Give the headers of the batches between two offsets, readable or not.
+        """Return the headers of the batches between two offsets, readable or not.
 
         The first header is from the batch that holds ``start``, if there is such a batch.
 
@@ -426,7 +426,7 @@ class LogStore:
             found.close()
 
     def last_header(self, log: PartitionLog) -> BatchHeader | None:
-        """Give the header of a log's last batch; None where it has none.
+        """Return the header of a log's last batch; None if it has none.
 
         Raises:
             StorageError: The tree cannot be read.
@@ -435,7 +435,7 @@ class LogStore:
         return None if last is None else last.header
 
     def bytes_from(self, log: PartitionLog, offset: int) -> int:
-        """Count a log's bytes from an offset on; an upper bound where it is compacted.
+        """Count a log's bytes from an offset on; an upper bound if it is compacted.
 
         Raises:
             StorageError: The tree cannot be read.
@@ -447,8 +447,8 @@ class LogStore:
         """The log's end after truncating the batch that holds ``offset`` and all later ones.
 
         Returns:
-            The next offset, the position behind the last batch that stays, and the largest
-            timestamp up to there.
+            The next offset, the position after the last batch that stays, and the largest timestamp
+            up to there.
         """
         last = self._floor(log.partition_id, offset - 1) if offset > 0 else None
         if last is not None and last.header.next_offset > offset:
@@ -461,7 +461,7 @@ class LogStore:
     def _first_where(
         self, log: PartitionLog, holds: Callable[[StoredBatch], bool]
     ) -> StoredBatch | None:
-        """Find the first readable batch for which a condition that never turns back holds."""
+        """Binary search for the first readable batch that satisfies a monotonic condition."""
         low, high = log.log_start_offset, log.high_watermark
         found: StoredBatch | None = None
         while low < high:
@@ -509,7 +509,7 @@ class LogStore:
             found.close()
 
     def _where(self, kept: StoredBatch | None, log: PartitionLog) -> tuple[int, int]:
-        """Where the log begins if everything readable before ``kept`` goes."""
+        """The log's start after all readable batches before ``kept`` are deleted."""
         if kept is not None:
             return kept.base_offset, kept.position
         if log.high_watermark == log.next_offset:
@@ -530,7 +530,7 @@ def _stored_batch(key: bytes, value: bytes | memoryview) -> StoredBatch:
 
 
 def _gather_ids(prefixes: Iterable[bytes], found: list[int]) -> int | None:
-    """Add the partitions of batches in order; where to seek, behind one with many; None: done."""
+    """Collect partition ids; return where to seek past a long partition, or None at the end."""
     count = 0
     for prefix in prefixes:
         partition_id = int.from_bytes(prefix, "big")

@@ -1,4 +1,4 @@
-"""The newest batches of every partition, in memory up to a limit in bytes for all together.
+"""An in-memory cache of each partition's newest batches, with one shared size limit.
 
 Consumers at the end of a log are served from here without touching the tree. The values are the
 same objects that the tree's memtable holds, so that they cost memory only once it was flushed.
@@ -11,11 +11,11 @@ from collections import deque
 
 _ENTRY_OVERHEAD_BYTES = 200  # two lists, a deque slot and the bytes object, on CPython 3.11
 _SHRINK_SHARE = 32  # this share of the limit is freed at once when the cache is full
-_COMPACT_AT = 512  # forgotten entries at the head of a list before it is cut
+_COMPACT_AT = 512  # evicted entries at the head of a list before it is cut
 
 
 class _Tail:
-    """The entries of one partition; those before ``head`` are forgotten.
+    """The entries of one partition; those before ``head`` are evicted.
 
     An entry covers the offsets from the end of the entry before it (for the first one, from
     `start_offset`) to its own end. That includes a gap in front of its batch.
@@ -44,7 +44,7 @@ class TailCache:
         self._order: deque[tuple[_Tail, int]] = deque()
 
     def add(self, partition_id: int, base_offset: int, next_offset: int, value: bytes) -> None:
-        """Remember a batch that was just appended; the oldest entries make room."""
+        """Cache a batch that was just appended, and evict the oldest entries if necessary."""
         if not self.bytes_max:
             return
         tail = self._tails.get(partition_id)
@@ -59,7 +59,7 @@ class TailCache:
             self._shrink()
 
     def end_of(self, partition_id: int) -> int:
-        """The offset behind a partition's last remembered batch; -1 where none is remembered."""
+        """The offset after a partition's last cached batch; -1 if none is cached."""
         tail = self._tails.get(partition_id)
         return -1 if tail is None or tail.head == len(tail.values) else tail.next_offsets[-1]
 
@@ -75,8 +75,8 @@ class TailCache:
             bytes_max: Stop before a batch that would exceed it, except for the first.
 
         Returns:
-            The stored values, totals in front; None where the cache does not reach back to
-            ``offset``. If ``offset`` lies in a gap, the first value is the batch behind the gap.
+            The stored values, totals in front; None if the cache does not reach back to ``offset``.
+            If ``offset`` lies in a gap, the first value is the batch after the gap.
         """
         tail = self._tails.get(partition_id)
         if tail is None:
@@ -107,7 +107,7 @@ class TailCache:
             self._forget_all(tail)
 
     def _shrink(self) -> None:
-        """Forget the oldest entries, some more than needed: many at once cost less each."""
+        """Evict the oldest entries; evicting more than necessary amortizes the cost."""
         order, held_bytes = self._order, self.held_bytes
         target_bytes = self.bytes_max - self.bytes_max // _SHRINK_SHARE
         touched: dict[int, _Tail] = {}
@@ -127,7 +127,7 @@ class TailCache:
                 tail.head = 0
 
     def _forget_all(self, tail: _Tail) -> None:
-        """Free the values, and their slots in the order."""
+        """Free the values, and their slots in the eviction order."""
         kept = deque(entry for entry in self._order if entry[0] is not tail)
         self.held_bytes = sum(size_bytes for _, size_bytes in kept)
         self._order = kept

@@ -1,4 +1,4 @@
-"""Which transactions a partition takes part in, and what readers of committed records get. Pure.
+"""A partition's open and aborted transactions, and read-committed filtering. Pure.
 
 Rules:
     1. Everything follows from the headers of batches. So each replica knows it, and a restart finds
@@ -6,10 +6,10 @@ Rules:
     2. A transaction is open from its first batch to its *marker*, a control batch that its
        coordinator has the leader append. The marker counts once it is committed itself.
     3. Readers of committed records get the records below the *stable offset*: the first offset of
-       any transaction that has not ended. Aborted records are left out.
+       any transaction that has not ended. Aborted records are omitted.
 
-A marker's header says it all: the transaction in ``producer_id``, the outcome in ``base_sequence``
-(``docs/formats/batch.md``). Source: KIP-98.
+A marker's header holds all its data: the transaction in ``producer_id``, the outcome in
+``base_sequence`` (``docs/formats/batch.md``). Source: KIP-98.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ CONTROL = int(BatchFlags.CONTROL)
 _MARKER = TRANSACTIONAL | CONTROL
 _COMMITTED = 1
 _REUSED = 2
-"""Other transactions may follow under this id: Kafka's clients keep theirs."""
+"""Other transactions may follow under this id: Kafka clients keep theirs."""
 
 
 class Ended(NamedTuple):
@@ -51,7 +51,7 @@ class PartitionTransactions:
 
     Attributes:
         open: Open transactions with their first offsets, the lowest first. Always the same object.
-        matters: Whether committed records differ from all that are readable.
+        matters: Whether read-committed fetches need filtering.
     """
 
     __slots__ = ("_aborted", "_ending", "matters", "open")

@@ -1,1 +1,1 @@
-"""The partitions that this broker holds: it leads them, follows their leaders, or waits."""
+"""This broker's partition replicas: appends, replication, the ISR and the high watermark."""

@@ -1,9 +1,10 @@
-"""Which transactions a leader has announced to their coordinators, and may take records of. Pure.
+"""Tracks the transactions to which a leader has added its partition. Pure.
 
-A partition takes the first batch of a transaction only after the coordinator has noted that the
-partition takes part. Otherwise the transaction would hang there, and block readers for good
-(KIP-890). The coordinator may end the transaction while the leader still waits for the answer, or
-before the batch is appended. Then the marker is here first, and the batch has to be refused.
+A partition accepts a transaction's first batch only after the leader has *announced* it: the
+coordinator has added the partition to the transaction. Otherwise the transaction would hang there,
+and block readers permanently (KIP-890). The coordinator may end the transaction while the leader
+still waits for the response, or before the batch is appended. Then the marker arrives first, and
+the batch has to be refused.
 
 The state is reset with every leader epoch. Once a batch is appended, the log itself says that its
 transaction is open.
@@ -24,17 +25,17 @@ class Announced:
 
     @property
     def is_asking(self) -> bool:
-        """Whether a coordinator's answer is outstanding."""
+        """Whether a request to a coordinator is in flight."""
         return bool(self._under_way)
 
     def begin(self, transaction_id: int) -> int:
-        """The coordinator is asked; return the number of this question."""
+        """Record a request to the coordinator; return the request's number."""
         self._count += 1
         self._under_way.setdefault(transaction_id, set()).add(self._count)
         return self._count
 
     def answered(self, transaction_id: int, number: int, epoch: int = 0, *, accepted: bool) -> bool:
-        """The coordinator has answered, or not in time.
+        """Record the coordinator's response, or a timeout.
 
         Returns:
             Whether the partition may take records of the transaction now.
@@ -53,6 +54,6 @@ class Announced:
         return self._known.get(transaction_id) == epoch
 
     def ended(self, transaction_id: int) -> None:
-        """A marker has come: whatever was announced before counts no more."""
+        """Record a marker, which invalidates the transaction's earlier announcements."""
         self._known.pop(transaction_id, None)
         self._under_way.pop(transaction_id, None)

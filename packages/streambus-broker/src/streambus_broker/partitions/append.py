@@ -1,6 +1,6 @@
-"""The one way into a partition: check a batch, give it its offset, append it at the leader.
+"""The leader's append path: validate a batch, assign its offset, and write it.
 
-Clients' batches come through here, and the broker's own records. Followers copy what a leader has
+Client batches and the broker's own records both take this path. Followers copy what a leader has
 appended: see `ReplicaLog.follow`.
 """
 
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from streambus_protocol import BatchHeader
 
 
-_new_tuple = tuple.__new__  # without the call in between that a NamedTuple makes
+_new_tuple = tuple.__new__  # bypasses the NamedTuple constructor's extra call
 
 
 class Appended(NamedTuple):
@@ -43,9 +43,9 @@ class Appended(NamedTuple):
 
     Attributes:
         base_offset: The offset of its first record.
-        end_offset: The offset behind it: once everything before that is committed, the batch is.
-        append_time_ms: The time that the topic gave its records; -1 where they keep their own.
-        record_count: Records appended; 0 where the log had the batch already.
+        end_offset: The offset after the batch; it is committed when the high watermark gets there.
+        append_time_ms: The time that the topic gave its records; -1 if they keep their own.
+        record_count: Records appended; 0 if the log had the batch already.
         size_bytes: Bytes appended.
     """
 
@@ -57,19 +57,19 @@ class Appended(NamedTuple):
 
 
 def append(node: Node, replica: Replica, batch: bytes | memoryview, acks: int) -> Appended:
-    """Append a batch to a partition that this broker leads, or find it there.
+    """Append a batch to a partition that this broker leads, unless it is a duplicate.
 
     Args:
         node: This broker.
         replica: The partition.
         batch: As `streambus_protocol.encode_batch` makes it.
-        acks: How it will be acknowledged. With ACKS_ALL it is refused where too few replicas live.
+        acks: The acknowledgement level. ACKS_ALL requires enough live in-sync replicas.
 
     Raises:
-        RefusedError: This broker does not take it now.
-        ProtocolError: The batch is damaged, too large, or not to be taken from anybody.
-        SequenceError: A batch of its producer before it is missing.
-        StorageError: It could not be written. Nothing was appended, here as in the cases above.
+        RefusedError: This broker cannot accept the batch now.
+        ProtocolError: The batch is corrupt, too large, or of a forbidden kind.
+        SequenceError: An earlier batch of the producer is missing.
+        StorageError: The write failed. Nothing is appended after any of these errors.
     """
     leading, stored = leading_of(node, replica)
     log = stored.log
@@ -105,7 +105,7 @@ def append(node: Node, replica: Replica, batch: bytes | memoryview, acks: int) -
 
 
 def check_settings(node: Node, topic: TopicRecord, batch: bytes) -> None:
-    """Refuse a batch as `append` would for the topic's settings; any broker can tell.
+    """Validate a batch against the topic's settings as `append` does; works on any broker.
 
     Raises:
         RefusedError: The topic takes no records from clients, or not with this schema.
@@ -122,7 +122,7 @@ def check_settings(node: Node, topic: TopicRecord, batch: bytes) -> None:
 
 
 def _refuse_importing(node: Node, topic: str, settings: TopicSettings) -> NoReturn:
-    """Say why an importing topic takes no records from clients."""
+    """Refuse a client's records for a topic that is importing."""
     refuse_copy(node.state, topic)
     if settings.moved_to:
         raise RefusedError(
@@ -140,10 +140,10 @@ def _refuse_importing(node: Node, topic: str, settings: TopicSettings) -> NoRetu
 def _check_transaction(
     leading: LeaderReplication, log: PartitionLog, header: BatchHeader, acks: int
 ) -> None:
-    """See that the coordinator of a batch's transaction knows this partition.
+    """Check that the coordinator has added this partition to the batch's transaction.
 
     Raises:
-        RefusedError: It does not, or the transaction has ended.
+        RefusedError: The partition was not added, or the transaction has ended.
     """
     if acks != ACKS_ALL:
         detail = "records of a transaction have to be acknowledged by all replicas"
@@ -166,11 +166,11 @@ def is_unannounced(
 
 
 def append_own(node: Node, replica: Replica, batch: bytes) -> int:
-    """Append a batch that this broker has made itself, such as a mark; return its base offset.
+    """Append an internal batch, such as a compaction mark; return its base offset.
 
     Raises:
         RefusedError: This broker does not lead the partition now.
-        StorageError: It could not be written. Nothing was appended, here as in the case above.
+        StorageError: The write failed. Nothing is appended after any of these errors.
     """
     _, stored = leading_of(node, replica)
     header = read_batch_header(batch)
@@ -198,7 +198,7 @@ def check_living(node: Node, replica: Replica, leading: LeaderReplication) -> No
     """Refuse an append that could not be committed now.
 
     Raises:
-        RefusedError: Fewer in-sync replicas live than the topic wants.
+        RefusedError: Fewer than min_insync_replicas in-sync replicas are alive.
     """
     living = node.living_in_sync(replica)
     if living < leading.min_in_sync:

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 def is_copied(replica: Replica) -> bool:
-    """Whether a partition led here is moved, or has a replica that is not in sync."""
+    """Whether a partition led here is being reassigned, or has an out-of-sync replica."""
     leading, record = replica.leading, replica.record
     if leading is None:
         return False

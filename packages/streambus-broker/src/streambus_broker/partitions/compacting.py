@@ -1,8 +1,8 @@
-"""Compacted topics: their leaders order compactions, and every replica carries them out.
+"""Log compaction: the leader schedules each compaction, and every replica runs it.
 
 One log is cleaned at a time, in slices of less than a millisecond. The event loop serves clients
-between them, and for longer while there are some. A damaged batch stops one log; the others are
-cleaned, and the broker's health names it.
+between them, and for longer under load. A damaged batch stops one log; the others are cleaned, and
+the broker's health check reports it.
 """
 
 from __future__ import annotations
@@ -45,10 +45,10 @@ class Compactor:
         self._aged = Aged(node.config.backup_compaction_lag_ms / 1000)
 
     async def compact(self) -> None:
-        """Go over all partitions once.
+        """Run one compaction pass over all partitions.
 
         Raises:
-            CompactionError: Some could not be compacted; all others were.
+            CompactionError: Some partitions could not be compacted; all others were.
         """
         node, problems = self._node, []
         now_ms = node.retention_now_ms() if node.knows_latest else None
@@ -75,7 +75,7 @@ class Compactor:
         stored, leading = replica.stored, replica.leading
         assert leading is not None
         log = stored.log
-        # Not `log.stable_offset`: a deleted beginning moves that into an open transaction.
+        # Not `log.stable_offset`: DeleteRecords can move that into an open transaction.
         stop = log.transactions.stable_offset(log.high_watermark)
         if self._node.state.backup is not None:
             aged = self._aged.end(log.partition_id, log.high_watermark, self._node.steady_s())

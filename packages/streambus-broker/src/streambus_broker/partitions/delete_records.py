@@ -1,4 +1,4 @@
-"""Deleting the beginning of a log on demand: the deletion survives a change of leader."""
+"""DeleteRecords: advances the log start offset in a way that survives a leader change."""
 
 from __future__ import annotations
 
@@ -31,16 +31,16 @@ def shorten(node: Node, log: PartitionLog, offset: int) -> None:
 
 
 async def shortened(node: Node, replica: Replica, stop_s: float) -> None:
-    """Wait until a log begins where its leader has it begin, on the disks of the in-sync set.
+    """Wait until every in-sync replica has durably adopted the leader's log start offset.
 
     Args:
         node: This broker.
         replica: A partition that it leads, and has shortened.
-        stop_s: By the loop's clock: until when to wait.
+        stop_s: The deadline, on the event loop's clock.
 
     Raises:
-        RefusedError: The time is over, the disk fails, or another broker leads. The beginning may
-            be deleted or not.
+        RefusedError: The deadline passed, the disk failed, or leadership moved. The records may or
+            may not be deleted.
     """
     leading, log_start = replica.leading, replica.stored.log.earliest_offset
     try:

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 SLICE_BYTES = 64 * 1024
 """Bytes read between yields to the event loop, at most: a fifth of a millisecond."""
 PIECE_BYTES = 1 << 20
-"""Bytes that scrubbing asks for in one request. A broker hurries with a larger request."""
+"""Bytes that the scrubber asks for in one request. Larger requests are read in large slices."""
 _PACED_BYTES_PER_S_MAX = 8 << 20
 """Faster scrubbing has no time for a sleep after each small slice."""
 
@@ -41,7 +41,7 @@ async def digest_of(
         is_hurried: Read in large slices: see `Pace`.
 
     Raises:
-        StorageError: It cannot be read.
+        StorageError: The log cannot be read.
     """
     import xxhash
 
@@ -81,7 +81,7 @@ async def digest_of(
         finally:
             found.close()
         if not taken_bytes:
-            position = stop  # nothing more is there
+            position = stop  # no more batches
         await pace.after_read(taken_bytes)
     after, alike_from = log.compaction, comparable_from(log)
     if (after.cleaned_to, after.forgotten_to) != (before.cleaned_to, before.forgotten_to):
@@ -115,9 +115,9 @@ def comparable_from(log: PartitionLog) -> int:
 
 
 def cleaned_alike(log: PartitionLog, found: ReplicaDigestResponse, start: int) -> bool:
-    """Whether a digest from an offset on shows the result of the compaction that is in force here.
+    """Whether a peer's digest from an offset on reflects the same compaction as the local log.
 
-    A replica carries a mark out once its own high watermark has passed it.
+    A replica applies a compaction mark once its own high watermark has passed it.
     """
     if found.error or found.log_start_offset > start:
         return False
@@ -130,8 +130,8 @@ def cleaned_alike(log: PartitionLog, found: ReplicaDigestResponse, start: int) -
 def _comparable_epochs(stored: ReplicaLog) -> tuple[EpochStart, ...]:
     """The leader epochs as every replica knows them.
 
-    Where compaction has removed batches, a replica that copied the log later has not seen each
-    epoch's beginning. So the first epoch named is the epoch at the end of the compacted part.
+    If compaction has removed batches, a replica that copied the log later has not seen each epoch's
+    beginning. So the first epoch named is the epoch at the end of the compacted part.
     """
     epochs, log = stored.epochs, stored.log
     known = list(map(EpochStart, epochs.epochs, epochs.starts))

@@ -1,4 +1,4 @@
-"""Refuses records that the disk would accept but should not get.
+"""Refuses records that the disk would still accept, in two cases.
 
 - Below a floor of free space. The rest is left to the metadata, to consumer groups and to the
   writes that delete records. Followers copy down to half of the floor, so that the records which

@@ -45,7 +45,7 @@ class LeaderEpochs:
 
     @property
     def latest(self) -> int:
-        """The epoch of the last record, NO_EPOCH where there was none."""
+        """The epoch of the last record, NO_EPOCH if there was none."""
         return self.epochs[-1] if self.epochs else NO_EPOCH
 
     def copy(self) -> LeaderEpochs:
@@ -75,7 +75,7 @@ class LeaderEpochs:
         return EpochEnd(self.epochs[index - 1], end)
 
     def epoch_before(self, offset: int) -> int:
-        """The epoch of the record just before ``offset``; NO_EPOCH where none is known."""
+        """The epoch of the record just before ``offset``; NO_EPOCH if none is known."""
         index = bisect_right(self.starts, offset - 1)
         return self.epochs[index - 1] if index else NO_EPOCH
 
@@ -124,7 +124,7 @@ class LeaderEpochs:
 
     @classmethod
     def decode(cls, data: bytes | memoryview) -> Self:
-        """Read the output of `encode`.
+        """Decode the output of `encode`.
 
         Raises:
             ValueError: The data is not a list of leader epochs.

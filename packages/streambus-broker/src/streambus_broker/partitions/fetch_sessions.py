@@ -1,8 +1,8 @@
-"""The leader's side of replication: fetch sessions, their long polls, what each is sent.
+"""The leader's side of replication: the followers' fetch sessions and long polls.
 
 Each follower has an incremental fetch session (KIP-227), which ends with its connection. It knows
 the position of every partition that the follower named; ``due`` holds the partitions with data to
-send. A partition that was sent is not looked at again before the follower names its new position,
+send. A partition that was sent is not examined again before the follower names its new position,
 however often it asks for others meanwhile.
 """
 
@@ -67,12 +67,12 @@ class _Session:
         self.bytes_max = 0
         self.positions: dict[int, ReplicaPosition] = {}
         self.due: dict[int, None] = {}
-        self.sent: set[int] = set()  # from the position that is known; the next one is on its way
-        self.stale: dict[int, None] = {}  # only the high watermark is news
-        self.waiting: Later | None = None  # the answer to its long poll
+        self.sent: set[int] = set()  # data was sent; the next position is pending
+        self.stale: dict[int, None] = {}  # only the high watermark has changed
+        self.waiting: Later | None = None  # the response to its long poll
         self.timer: asyncio.TimerHandle | None = None
         self.looking = False  # the due partitions will be served in this turn of the loop
-        self.polling = False  # and a little later, because the throttle left something
+        self.polling = False  # a later poll is scheduled because of the throttle
         self.telling = False  # an update of the stale partitions is scheduled
 
 
@@ -99,7 +99,7 @@ class FetchSessions:
 
     @property
     def waiting_count(self) -> int:
-        """Followers that are connected, and wait for something new."""
+        """The number of followers with a pending long poll."""
         return sum(
             session.waiting is not None and not connection.transport.is_closing()
             for connection, session in self._sessions.items()
@@ -121,7 +121,7 @@ class FetchSessions:
             self._end(connection)
             session = _Session(request.broker_id, request.broker_epoch)
             self._sessions[connection] = session
-        elif session.waiting is not None:  # the follower has news, and wants its turn now
+        elif session.waiting is not None:  # a new request completes the pending long poll
             self._answer(session)
         session.bytes_max = min(request.bytes_max, _ANSWER_BYTES_MAX)
         for partition_id in request.forgotten:
@@ -136,7 +136,8 @@ class FetchSessions:
             answers += self._watermarks(session)
             return ReplicaFetchResponse(0, None, tuple(answers))
         if self._node.closing and not session.positions:
-            # It follows nothing here, and its waits would be waited for, one after the other.
+            # The follower fetches nothing here, and each of its long polls would delay the
+            # shutdown.
             self._end(connection)
             detail = "this broker is shutting down"
             return ReplicaFetchResponse(ErrorCode.BROKER_SHUTTING_DOWN, detail, ())
@@ -147,7 +148,7 @@ class FetchSessions:
         return None
 
     def progress(self, call: Call, request: ReplicaProgressRequest) -> None:
-        """Serve REPLICA_PROGRESS; it is not answered."""
+        """Serve REPLICA_PROGRESS, which has no response."""
         session = self._sessions.get(call.connection)
         if session is None:
             return
@@ -167,7 +168,7 @@ class FetchSessions:
             watermark_moved(node, replica)
 
     def _stranger(self, request: ReplicaFetchRequest) -> RefusedError | None:
-        """Why the sender is no broker in session, or None."""
+        """Return an error unless the sender is a currently registered broker."""
         try:
             self._node.state.broker_asking(
                 request.broker_id, request.broker_epoch, request.incarnation
@@ -179,7 +180,7 @@ class FetchSessions:
     def _take_position(
         self, connection: Connection, session: _Session, position: ReplicaPosition, index: int
     ) -> ReplicaData | None:
-        """Judge a position that a follower named at a metadata index; an answer ends it."""
+        """Validate a follower's fetch position; return a response if the position is rejected."""
         node = self._node
         partition_id = position.partition_id
         self._forget(connection, session, partition_id)
@@ -194,7 +195,7 @@ class FetchSessions:
         if session.broker_id not in replica.leading.followers:
             return _error(position, ErrorCode.INVALID_REQUEST)
         if 0 <= index < replica.changed_at and session.broker_id not in replica.leading.in_sync:
-            # Its replica may have been taken away and given back: it has yet to delete this log.
+            # The replica may have been removed and re-added: it has yet to delete this log.
             replica.leading.lost(session.broker_id)
             return _error(position, ErrorCode.FENCED_LEADER_EPOCH)
         diverging = epochs.divergence(position.offset, position.last_epoch, log.next_offset)
@@ -222,10 +223,10 @@ class FetchSessions:
             session.stale[partition_id] = None
         return None
 
-    # --- what happens --------------------------------------------------------------------------
+    # --- events --------------------------------------------------------------------------------
 
     def grown(self, partition_id: int) -> None:
-        """A leader's log has grown: followers that wait are answered."""
+        """Respond to waiting followers after an append to the leader's log."""
         for connection in self._followers.get(partition_id, ()):
             session = self._sessions[connection]
             if partition_id in session.sent:
@@ -236,7 +237,7 @@ class FetchSessions:
                 self._node.loop.call_soon(self._look, connection, session)
 
     def watermark_moved(self, partition_id: int) -> None:
-        """Followers learn it with the next answer; where consumers wait for it, with its own."""
+        """Send the new high watermark with the next response, or sooner if consumers need it."""
         for connection in self._followers.get(partition_id, ()):
             session = self._sessions[connection]
             session.stale[partition_id] = None
@@ -251,7 +252,7 @@ class FetchSessions:
                 self._tell_now(connection, session)
 
     def read_from(self, broker_id: int) -> None:
-        """A consumer was sent to this follower, and will come back before this is forgotten."""
+        """Record that a consumer was redirected to a follower; it returns before this expires."""
         now_s = self._node.loop.time()
         news = self._read_until_s.get(broker_id, 0.0) < now_s
         self._read_until_s[broker_id] = now_s + _READ_FROM_S
@@ -263,8 +264,8 @@ class FetchSessions:
     def _tell_soon(self, connection: Connection, session: _Session) -> None:
         """Send the high watermark to a follower that serves reads, unless records carry it first.
 
-        A separate answer costs both brokers a turn (as in KIP-392, fetch from followers). So it
-        waits for a moment, in which a busy partition has records to send anyway.
+        A separate response costs both brokers an event loop iteration (as in KIP-392, fetch from
+        followers). So it waits for a moment, in which a busy partition has records to send anyway.
         """
         if session.telling or session.waiting is None or not session.stale:
             return
@@ -289,7 +290,7 @@ class FetchSessions:
             self._node.server.flush_dirty()
 
     def ended(self, partition_id: int) -> None:
-        """This broker leads the partition no more, or in another epoch."""
+        """Drop a partition from all sessions: leadership was lost, or the leader epoch changed."""
         for pair in [each for each in self.rates if each[0] == partition_id]:
             del self.rates[pair]
         for connection in self._followers.pop(partition_id, {}):
@@ -319,7 +320,7 @@ class FetchSessions:
         """Discard the reported progress of brokers that have registered again.
 
         That progress may describe a lost disk, reported over a connection that died unnoticed.
-        Counted on, it would have them in sync with nothing (KIP-903).
+        Trusting it would put an empty replica in the ISR (KIP-903).
         """
         epochs = {broker.broker_id: broker.epoch for broker in brokers}
         for connection, session in list(self._sessions.items()):
@@ -328,7 +329,7 @@ class FetchSessions:
                 connection.abort()
 
     def close(self) -> None:
-        """Answer everybody: this broker shuts down."""
+        """Complete all long polls at shutdown."""
         for connection in list(self._sessions):
             self._end(connection)
         self._node.server.flush_dirty()
@@ -358,7 +359,7 @@ class FetchSessions:
             if not followers:
                 del self._followers[partition_id]
 
-    # --- answers -------------------------------------------------------------------------------
+    # --- responses -----------------------------------------------------------------------------
 
     def _expired(self, connection: Connection) -> None:
         session = self._sessions.get(connection)
@@ -367,7 +368,7 @@ class FetchSessions:
             self._node.server.flush_dirty()
 
     def _look(self, connection: Connection, session: _Session) -> None:
-        """Answer a follower that waits, if anything may be sent to it."""
+        """Complete a follower's long poll if there is anything to send."""
         session.looking = False
         if session.waiting is None:
             return
@@ -375,7 +376,7 @@ class FetchSessions:
         if answers:
             self._answer(session, answers)
             self._node.server.flush_dirty()
-        elif session.due and not session.polling:  # throttled: look again when there is room
+        elif session.due and not session.polling:  # throttled: poll again later
             session.polling = True
             self._node.loop.call_later(_THROTTLE_POLL_S, self._poll, connection, session)
 
@@ -434,7 +435,7 @@ class FetchSessions:
                 continue
             if not batches:
                 if limit_bytes < room_bytes:
-                    continue  # it waits for the throttle; others need not
+                    continue  # this partition is throttled; others may not be
                 break
             del session.due[partition_id]
             session.sent.add(partition_id)

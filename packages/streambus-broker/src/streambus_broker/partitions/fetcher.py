@@ -37,12 +37,13 @@ _WAIT_MS = 500
 _BYTES_MAX = 8 * 1024 * 1024
 _PAUSE_S_MIN, _PAUSE_S_MAX = 0.05, 0.4
 _TIMEOUT_S = 2.0
-_PATIENCE_S = _WAIT_MS / 1000 + _TIMEOUT_S  # a leader that is silent for longer is given up
+_PATIENCE_S = _WAIT_MS / 1000 + _TIMEOUT_S  # disconnect from a leader that is silent for longer
 _SILENCE_S = 3 * _WAIT_MS / 1000
-"""Before that, consumers are sent back to it. An answer may be late by a whole wait, and its place
-is taken by another one a wait later."""
+"""After this much silence from the leader, consumers are redirected to it. A response may be one
+long poll late, and the next response takes another long poll.
+"""
 _LINGER_S = 10.0
-"""With nothing to follow, for so long a connection is kept: leadership often comes back soon."""
+"""How long an idle connection is kept: leadership often returns soon."""
 _PIPELINED_MAX = 2  # a long poll, and the request that ends it
 
 
@@ -54,7 +55,7 @@ class Fetcher:
         self.session = FollowerFetchSession()
         self.fetched_bytes = 0
         self._node = node
-        self._woken = False  # there is news of our own to tell the leader
+        self._woken = False  # there are local changes to report to the leader
         self._sleeper: asyncio.Future[None] | None = None
         self._hears_news = False
         self._durable: dict[int, ReplicaDurable] = {}
@@ -96,7 +97,7 @@ class Fetcher:
             sleeper.set_result(None)
 
     def forget(self, partition_id: int) -> None:
-        """Follow a partition no more."""
+        """Stop following a partition."""
         if partition_id in self.session.partitions:
             self.session.forget(partition_id)
             self._wake()
@@ -107,10 +108,10 @@ class Fetcher:
             self._link.close()
 
     async def run(self) -> None:
-        """Follow for ever: connect, fetch until it breaks, connect again.
+        """Fetch from the leader until cancelled, and reconnect after each failure.
 
-        With nothing to follow it rests. An unexpected error is logged and retried, because no other
-        task would replicate these partitions.
+        The task sleeps while it has no partitions. An unexpected error is logged and retried,
+        because no other task would replicate these partitions.
         """
         node = self._node
         pause_s = _PAUSE_S_MIN
@@ -123,7 +124,7 @@ class Fetcher:
                 await self._follow_once()
             except PeerError as error:
                 self._complain(str(error))
-            except Exception as error:  # noqa: BLE001 - a fault of our own
+            except Exception as error:  # noqa: BLE001 - a bug in this broker
                 node.server.unexpected(ApiKey.REPLICA_FETCH, error)
             finally:
                 if self._link is not None:
@@ -136,7 +137,7 @@ class Fetcher:
             pause_s = min(2 * pause_s, _PAUSE_S_MAX)
 
     def _complain(self, problem: str) -> None:
-        """Log why the leader cannot be followed; the same reason once."""
+        """Log why fetching fails, without repeating the same reason."""
         if problem != self._problem:
             self._problem = problem
             self._node.cluster_logger.warning(
@@ -175,7 +176,7 @@ class Fetcher:
             asked_s, answer = asked[0]
             due_s, now_s = max(asked_s, heard_s) + _PATIENCE_S, node.loop.time()
             wakes_s, retry_s = due_s, self.session.retry_at_s
-            if retry_s and news:  # otherwise resting partitions wait for an answer
+            if retry_s and news:  # otherwise retries wait for the next response
                 if retry_s <= now_s:
                     self._wake()
                 wakes_s = min(due_s, retry_s)
@@ -190,7 +191,7 @@ class Fetcher:
     async def _sleep(
         self, answer: asyncio.Future[ReplicaFetchResponse], timeout_s: float, *, news: bool
     ) -> None:
-        """Wait for the answer, or besides for news of our own, or until the time is over."""
+        """Wait for the response, a timeout or, optionally, a local change."""
         if not (answer.done() or (news and self._woken)):
             loop = self._node.loop
             self._sleeper, self._hears_news = loop.create_future(), news
@@ -378,11 +379,11 @@ class Fetchers:
 
     @property
     def fetched_bytes(self) -> int:
-        """Bytes of batches fetched since the start, by living fetchers."""
+        """Bytes of batches fetched since the start, by the running fetchers."""
         return sum(fetcher.fetched_bytes for fetcher in self._fetchers.values())
 
     def in_step(self, replica: Replica) -> bool:
-        """Whether a replica's leader took its position, and was heard of lately."""
+        """Whether the leader has accepted a replica's position, and has responded recently."""
         fetcher = self._fetchers.get(replica.follows)
         return fetcher is not None and fetcher.session.in_step(
             replica.partition_id, self._node.loop.time(), _SILENCE_S
@@ -431,7 +432,7 @@ class Fetchers:
             fetcher.disconnect()
 
     async def stop(self) -> None:
-        """End all of them."""
+        """Stop all fetchers."""
         tasks = [*self._tasks.values(), *self.rescues.tasks.values()]
         for task in tasks:
             task.cancel()

@@ -2,14 +2,14 @@
 
 The session belongs to a connection. Its first request names every partition with its position.
 Later requests name only partitions that were added or removed, or whose position changed. The
-answer names only partitions with news. An empty answer to an unchanged session is a long poll that
-ran out. The leader answers requests in their order. After a partition is named again, the follower
-ignores answers to earlier requests: they describe the log as it was.
+response names only partitions with changes. An empty response to an unchanged session is a long
+poll that timed out. The leader answers requests in their order. After a partition is named again,
+the follower ignores responses to earlier requests: they describe the log as it was.
 
-Each answer becomes an action on the log: append, truncate or start over. After each action the
+Each response becomes an action on the log: append, truncate or start over. After each action the
 shell reports the new end by `positioned`, and the next request names the partition again.
 
-A partition is *in step* while its leader has its position, has told the high watermark, and answers
+A partition is *in step* while its leader has its position, has sent the high watermark, and answers
 recent requests. Consumers may read here only then.
 """
 
@@ -34,7 +34,7 @@ class FollowedPartition:
         leader_epoch: The epoch of the leader that is followed.
         log_end: The end of the local log.
         last_epoch: The epoch of its last record, -1 for none.
-        durable: Up to where it is synced; truncation takes it back.
+        durable: The offset up to which it is synced; truncation lowers it.
         retry_s: When to retry the partition after an error; 0 for no error.
         named_in: The number of the request that named it last.
         in_step: Whether the leader has accepted its position and sent the high watermark in this
@@ -148,8 +148,8 @@ class FollowerFetchSession:
     def synced(self, partition_id: int, leader_epoch: int, durable: int) -> bool:
         """Record the log's durable offset; return whether to report it to the leader.
 
-        A sync that was asked for in an earlier leader epoch may speak of records that were
-        truncated since: it does not count.
+        A sync that was asked for in an earlier leader epoch may cover records that were truncated
+        since: it does not count.
         """
         known = self.partitions.get(partition_id)
         if known is None or known.leader_epoch != leader_epoch:
@@ -184,7 +184,7 @@ class FollowerFetchSession:
 
     @property
     def retry_at_s(self) -> float | None:
-        """When a partition that met an error is due again; None where there is none."""
+        """When the next failed partition is due for a retry; None if none has failed."""
         return min((self.partitions[i].retry_s for i in self._changed), default=None)
 
     def received(
@@ -194,7 +194,7 @@ class FollowerFetchSession:
 
         Args:
             answers: The partitions of the leader's response.
-            now_s: The time.
+            now_s: The current time in seconds.
             asked_s: When the request was sent; by default ``now_s``. The leader counts as heard
                 from at this time, because the response may have been delayed.
         """
@@ -204,7 +204,7 @@ class FollowerFetchSession:
         for answer in answers:
             known = self.partitions.get(answer.partition_id)
             if known is None or known.leader_epoch != answer.leader_epoch:
-                continue  # it belongs to an epoch that is over here
+                continue  # the response is from a stale leader epoch
             if known.named_in > self._answers:
                 continue  # the response predates the position that was sent last
             if answer.error or answer.diverging_end >= 0:

@@ -1,8 +1,8 @@
-"""The second way into a partition: batches that have their offsets, from another cluster's log.
+"""The import path: appends batches from another cluster's log, and preserves their offsets.
 
 The log's end is the importer's checkpoint, and so it is written together with the records. Each
-request names the offset at which the log has to end before it, and the one at which it ends behind
-it. So a lost or repeated request is noticed, and offsets without a record stay free:
+request states the log end offset before and after the import. So a lost or repeated request is
+noticed, and offsets without a record stay free:
 
     start_offset        first batch   gap   second batch        end_offset
     └── the log's end now                                       └── its end afterwards
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
 
 _END_KEY = b"end"
 _FORBIDDEN = int(BatchFlags.TRANSACTIONAL | BatchFlags.CONTROL)
-_END_OFFSET_MAX = 2**62  # offsets have 63 bits, and producers write behind an import
+_END_OFFSET_MAX = 2**62  # offsets have 63 bits, and producers append after an import
 _STALL_RETRY_S = 0.002
 _TURN_BYTES = 256 * 1024  # appended between yields to the event loop
 
@@ -143,7 +143,7 @@ async def import_batches(node: Node, replica: Replica, request: ImportRequest) -
     """Append the batches of a request, and return once they are committed.
 
     Batches that the log already has are skipped. A request without ``sync`` waits for followers
-    only: the importer notices what a power cut has taken, because the log ends too early.
+    only: the importer notices records lost in a power failure, because the log ends too early.
 
     Raises:
         RefusedError: This broker does not accept the batches now, or they conflict with the log.
@@ -167,7 +167,7 @@ async def import_batches(node: Node, replica: Replica, request: ImportRequest) -
     end = LogEnd(request.end_offset, request.source_epoch)
     await append_imported(node, replica, left, end, stop_s, verbatim=request.verbatim)
     if not (request.sync or leading_of(node, replica)[0].followers):
-        return  # most batches reach the disk once then, in a table, and not in the tree's log too
+        return  # most batches then reach the disk only once: in a table, not in the WAL too
     await _committed(node, replica, request.end_offset, stop_s)
     if request.log_start_offset > log.earliest_offset:
         shorten(node, log, min(request.log_start_offset, log.high_watermark))
@@ -182,19 +182,19 @@ async def append_imported(
     *,
     verbatim: bool = False,
 ) -> None:
-    """Append checked batches behind the log's end, and do not wait until they are committed.
+    """Append validated batches at the log's end, without waiting for the commit.
 
     Args:
         node: This broker.
         replica: A partition that it leads.
         batches: In the order of their offsets.
         end: Where the log ends afterwards.
-        stop_s: By the loop's clock: until when to wait for a tree that stalls writes.
+        stop_s: The deadline for write stalls, on the event loop's clock.
         verbatim: Whether the batches keep their leader epochs.
 
     Raises:
-        RefusedError: This broker does not take them now. Some may be appended.
-        StorageError: One could not be written. Those before it are.
+        RefusedError: This broker cannot accept the batches now. Some may be appended.
+        StorageError: A batch could not be written. Earlier batches were appended.
     """
     log = replica.stored.log
     turn_bytes, position = 0, log.next_offset
@@ -211,7 +211,7 @@ async def append_imported(
 
 
 def _encode_end(end: LogEnd, log: PartitionLog) -> bytes:
-    """Make the batch that moves the log's end to where the source's position is."""
+    """Build the empty batch that advances the log end offset to the source's position."""
     return encode_batch(
         [b""],
         [_END_KEY],

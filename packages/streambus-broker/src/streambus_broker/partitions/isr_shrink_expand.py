@@ -1,4 +1,4 @@
-"""Requests of a leader to the controller to change the in-sync sets of its partitions.
+"""ISR shrinking and expansion: the leader's requests to change its in-sync replica sets.
 
 A restarted broker rejoins thousands of sets at once, so one command carries many requests. A
 requested set counts from the moment of the request on (`LeaderReplication.asked`).
@@ -132,7 +132,7 @@ class InSyncRequests:
         except RefusedError:
             self._settle(asked, None)
         except UncertainError:
-            # It may yet be granted: both sets count until the metadata or a later answer says.
+            # The request may still succeed: both sets count until its outcome is known.
             await self._ask_again(command, asked)
         finally:
             self._asking.difference_update(each.replica.partition_id for each in asked)

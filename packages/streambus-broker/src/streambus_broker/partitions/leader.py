@@ -4,8 +4,8 @@ Rules:
 
 - The high watermark is the smallest *durable* position of the in-sync set, the leader's own
   included. Positions that are written and not yet synced do not count.
-- While the in-sync set has fewer members than min_insync_replicas, the high watermark stands still
-  (KIP-966). Records that only the last surviving replica has are not committed.
+- While the in-sync set has fewer members than min_insync_replicas, the high watermark does not
+  advance (KIP-966). Records that only the last surviving replica has are not committed.
 - A change of the in-sync set is a request to the controller. Until it is answered, the union of
   both sets has to hold a record before it is committed (KIP-497). So the record is safe with either
   outcome.
@@ -35,7 +35,7 @@ class FollowerProgress:
 
     Attributes:
         fetched: Its log end offset, as of its last fetch.
-        durable: Up to where it has synced; never above `fetched`.
+        durable: The offset up to which it has synced; never above `fetched`.
         caught_up_s: When it was last caught up with the leader's log end.
         log_start: The log start offset that it has adopted from the leader.
     """
@@ -69,7 +69,7 @@ class LeaderReplication:
         replicas: The brokers that hold the partition, the leader included.
         in_sync: The in-sync set, as the controller last decided it.
         log_end: The end of the leader's log at its election.
-        durable: Up to where the leader itself has synced.
+        durable: The offset up to which the leader itself has synced.
         high_watermark: The offset below which records are known to be committed.
         min_in_sync: The topic's min_insync_replicas.
         lag_s_max: How long a follower may lag before it leaves the in-sync set.
@@ -119,7 +119,7 @@ class LeaderReplication:
         self._requested: frozenset[int] | None = None
         self.use_replicas(replicas, now_s)
 
-    # --- what happens --------------------------------------------------------------------------
+    # --- events --------------------------------------------------------------------------------
 
     def use_replicas(self, replicas: Iterable[int], now_s: float) -> None:
         """Adopt a new replica set, and keep the progress of the followers that stay."""
@@ -140,7 +140,7 @@ class LeaderReplication:
         return self._advance()
 
     def appended(self, log_end: int) -> None:
-        """The leader's own log has grown."""
+        """Record an append to the leader's log."""
         self.log_end = log_end
 
     def synced(self, durable: int) -> int:
@@ -208,7 +208,7 @@ class LeaderReplication:
             known.fetched = known.durable = UNKNOWN
             known.log_start = 0
 
-    # --- what follows --------------------------------------------------------------------------
+    # --- decisions -----------------------------------------------------------------------------
 
     def _advance(self) -> int:
         in_sync = self.in_sync
@@ -227,10 +227,10 @@ class LeaderReplication:
         return self.high_watermark
 
     def wanted_in_sync(self, now_s: float, living: Collection[int]) -> tuple[int, ...] | None:
-        """The in-sync set to ask the controller for; None where it is right or already asked.
+        """The ISR to request; None if no change is needed, or a request is in flight.
 
         Args:
-            now_s: The time.
+            now_s: The current time in seconds.
             living: Registered brokers. A dead member that was kept for min_insync_replicas leaves
                 as soon as another replica can replace it: it blocks every commit.
         """
@@ -259,10 +259,10 @@ class LeaderReplication:
         }
 
     def asked(self, in_sync: Iterable[int]) -> None:
-        """The controller was asked for this set; until it answers, both sets count."""
+        """Record an ISR change request; both sets count until the controller responds."""
         self._requested = frozenset(in_sync)
 
     def refused(self) -> None:
-        """Forget a request that the controller has refused: only the present set counts again."""
+        """Forget a request that the controller has refused: only the current set counts again."""
         self._requested = None
         self._advance()

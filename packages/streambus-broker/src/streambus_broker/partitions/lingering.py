@@ -1,15 +1,15 @@
-"""Markers that wait a moment for the next transaction's records, to be replicated with them.
+"""Delays transaction markers briefly, to replicate them with the next transaction's records.
 
 A producer that runs one transaction after the other has a marker and a batch appended within a few
 milliseconds. Replicated together, they cost each replica one sync instead of two.
 
 Rules:
 
-- A marker waits while a batch is being announced to its coordinator. It also waits for a batch to
-  come, for `LINGER_S`, if one came so soon after the last marker.
-- It waits for `LINGER_S_MAX` in all, at most. To its coordinator that is a slow network.
-- After two waits in vain in a row, the next `REST_MARKERS` do not wait. The producer may need a
-  reader's answer before it goes on.
+- A marker waits while a batch is being announced to its coordinator. It also waits `LINGER_S` for a
+  batch, if a batch followed the previous marker within that time.
+- The total wait is at most `LINGER_S_MAX`. The coordinator sees it as network latency.
+- After two consecutive waits without a batch, the next `REST_MARKERS` do not wait. The producer may
+  need a reader's response before it goes on.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ class Lingering:
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
-        self._came_s = -math.inf  # the last marker
+        self._came_s = -math.inf  # when the last marker arrived
         self._followed = False  # whether a batch came soon after it
         self._rest = 0
-        self._was_in_vain = False  # the last wait
+        self._was_in_vain = False  # whether the last wait ended without a batch
         self._waiting: list[Callable[[], None]] = []
-        self._ends_s = 0.0  # of the longest wait that is allowed
+        self._ends_s = 0.0  # the latest end of the current wait
         self._timer: asyncio.TimerHandle | None = None
 
     def marker_came(self, write: Callable[[], None], *, announcing: bool) -> None:

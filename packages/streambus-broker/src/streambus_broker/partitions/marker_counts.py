@@ -1,4 +1,4 @@
-"""COUNT_MARKERS: how many of the offsets that a consumer has left are not records."""
+"""COUNT_MARKERS: counts the offsets in a consumer's lag that hold markers, not records."""
 
 from __future__ import annotations
 

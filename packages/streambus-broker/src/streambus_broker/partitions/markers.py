@@ -1,4 +1,4 @@
-"""Write into partitions how transactions have ended, as their coordinators say."""
+"""Writes commit and abort markers to partitions for the transaction coordinators."""
 
 from __future__ import annotations
 
@@ -28,10 +28,10 @@ async def write_markers(
     """Append markers to partitions that this broker leads; say which of them are committed.
 
     A marker for a transaction that is not open here changes nothing: it was written before, or no
-    record of the transaction has come. Everything in the log is waited for all the same, because an
-    earlier marker may not be committed yet. A new leader also needs its followers to have
-    truncated. Otherwise the controller could elect a follower that still holds a batch of
-    the transaction.
+    record of the transaction has come. The response still waits for the whole log to be committed,
+    because an earlier marker may not be committed yet. A new leader also needs its followers to
+    have truncated. Otherwise the controller could elect a follower that still holds a batch of the
+    transaction.
     """
     by_partition: dict[int, list[TransactionMarker]] = {}
     for marker in markers:
@@ -61,7 +61,7 @@ def _write_soon(
 def _write(
     node: Node, markers: Sequence[TransactionMarker], answer: asyncio.Future[PartitionAnswer]
 ) -> None:
-    """Append one partition's markers, and answer once its log is committed."""
+    """Append one partition's markers, and respond once its log is committed."""
 
     def give(code: int, detail: str | None) -> None:
         if not answer.done():
@@ -84,11 +84,11 @@ def _write(
 
 
 def _append(node: Node, marker: TransactionMarker) -> Replica:
-    """Append one marker where its transaction is open.
+    """Append one marker if its transaction is open.
 
     Raises:
         RefusedError: This broker does not lead the partition.
-        StorageError: It cannot be written.
+        StorageError: The marker cannot be written.
     """
     replica = node.replicas.get(marker.partition_id)
     if replica is None or replica.leading is None or node.lapsed():

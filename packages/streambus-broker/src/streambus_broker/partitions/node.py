@@ -2,7 +2,7 @@
 
 Changes of the metadata arrive by `adopt`, in the order of the metadata log. Each partition record
 says who leads, and this broker leads, follows or waits accordingly. It does neither before it has
-registered with its present incarnation: earlier records speak of a process that is gone.
+registered with its current incarnation: earlier records refer to a previous process.
 
 A record is committed once every in-sync replica has it on disk.
 
@@ -10,10 +10,10 @@ Three things move a partition's high watermark, and with it what consumers may r
 
 - The leader's own disk has synced. Concurrent writes share one sync.
 - A follower says how far it has synced (`fetch_sessions`).
-- The controller has changed the in-sync set (`adopt`), or refused a change (`in_sync_requests`).
+- The controller has changed the in-sync set (`adopt`), or refused a change (`isr_shrink_expand`).
 
-A partition with one replica waits for nobody: its records are readable when they are written. They
-are synced when an acknowledgement needs it.
+A partition with one replica has no followers to wait for: its records are readable when they are
+written. They are synced when an acknowledgement needs it.
 """
 
 from __future__ import annotations
@@ -96,12 +96,12 @@ class Node:
         waits: Fetches that wait for records.
         schema_check: Checks the schema ids of produced records.
         durability: Tells when the data tree is synced.
-        storage: Whether the data tree takes writes.
+        storage: Whether the data tree accepts writes.
         disk: Refuses records on a nearly full disk, or in a vanished directory.
         stamps: Tells whether the data directory is an older copy.
         repaired: The logs that may have gaps after a repair.
         advertised: ``(host, port)`` advertised to clients.
-        kafka_advertised: ``(host, port)`` advertised to Kafka's clients; port 0 without a Kafka
+        kafka_advertised: ``(host, port)`` advertised to Kafka clients; port 0 without a Kafka
             listener.
         closing: True from the beginning of the shutdown.
         leads_until_s: When this broker's lease ends, on the clock of `steady_s`.
@@ -185,9 +185,9 @@ class Node:
         self.flags |= {key: getattr(config, key) for key in topic_defaults.BROKER_SETTINGS}
         self.defaults: dict[str, topic_defaults.Value] = self.flags
         self._adopted: dict[str, TopicRecord] = {}
-        self._stored: set[int] | None = None  # partitions of which something may be on disk
+        self._stored: set[int] | None = None  # partitions that may have data on disk
 
-    # --- who this is ---------------------------------------------------------------------------
+    # --- identity, clocks and defaults ---------------------------------------------------------
 
     @property
     def me(self) -> BrokerRecord | None:
@@ -210,7 +210,7 @@ class Node:
     def lapsed(self) -> bool:
         """Whether this broker's lease has expired, so that others may lead its partitions.
 
-        Checked for every request: the process may have been paused since the previous one.
+        Checked forevery request: the process may have been paused since the previous one.
         """
         return self.leads_until_s != math.inf and self.steady_s() >= self.leads_until_s
 
@@ -234,7 +234,7 @@ class Node:
             return ErrorCode.BROKER_SHUTTING_DOWN, "the broker is shutting down"
         known = self.state.topics.get(topic)
         if known is None:
-            # Where others change the metadata, too, the topic's creation may be on its way here.
+            # With other brokers in the cluster, the topic's creation may not have arrived here yet.
             alone = self.leads_until_s == math.inf
             code = ErrorCode.UNKNOWN_TOPIC if alone else ErrorCode.LEADER_NOT_AVAILABLE
             return code, f"topic {topic[:300]!r} does not exist; create it first"
@@ -267,7 +267,7 @@ class Node:
         return min(REPLICATION_FACTOR_MAX, max(len(self.state.brokers), self.voter_count()))
 
     def topic_settings(self, topic: TopicRecord) -> TopicSettings:
-        """The settings in force for a topic."""
+        """The settings in effect for a topic."""
         return self.topic_defaults.overridden({topic_defaults.AT_CREATION: -1, **topic.overrides})
 
     def creation_settings(self) -> dict[str, int | bool | str]:
@@ -275,7 +275,7 @@ class Node:
         minimum = self.topic_defaults.min_insync_replicas
         return {} if minimum == -1 else {topic_defaults.AT_CREATION: minimum}
 
-    # --- what the metadata says ----------------------------------------------------------------
+    # --- metadata changes ----------------------------------------------------------------------
 
     def adopt(self, changes: Changes, deleted: list[TopicRecord]) -> None:
         """Apply a change of the metadata to this broker."""
@@ -336,7 +336,7 @@ class Node:
             self.server.close_revoked()
 
     def _use_grants(self) -> None:
-        """Authorise every caller again. Answer waiting fetches: the old grants admitted them."""
+        """Reauthorize every caller, and complete waiting fetches that the old grants admitted."""
         self.grants_changed()
         self.server.due.extend(self.waits.everything())
 
@@ -419,7 +419,7 @@ class Node:
         return replica
 
     def _take_place(self, replica: Replica, record: PartitionRecord, topic: TopicRecord) -> None:
-        """Lead, follow or wait, as the record says."""
+        """Become the leader, a follower or idle, according to the partition record."""
         before, replica.record = replica.record, record
         if record.partition_epoch != before.partition_epoch:
             replica.changed_at = self.state.index
@@ -458,8 +458,8 @@ class Node:
             leading.use_replicas(record.replicas, now_s)
             leading.min_in_sync = minimum
         if leading is not before_leading or record.partition_epoch != before.partition_epoch:
-            # Adopt the in-sync set only with a change of this partition. A change of another one of
-            # its topic comes this way, too, and would end a request that is still open.
+            # Adopt the ISR only if this partition has changed. Changes to the topic's other
+            # partitions also arrive here, and would cancel a pending ISR request.
             leading.use_in_sync(record.in_sync, record.unproven)
         if replica.stored.durable < replica.stored.log.next_offset:
             synced_later(self, replica, self.store.tree.last_sequence)
@@ -510,9 +510,9 @@ class Node:
             self._remove_records([partition_id])
 
     def remove_unknown(self) -> None:
-        """Give back the space of partitions that the metadata does not place here (any more).
+        """Delete the records of partitions that are not assigned to this broker.
 
-        To be called once `knows_latest`. Records under ids that the metadata never gave out stay:
+        To be called once `knows_latest`. Records under ids that the metadata never allocated stay:
         the metadata has lost entries. Below level 3 they cannot, because a new topic would get
         their id, unless a recovery has skipped it.
         """
@@ -538,12 +538,12 @@ class Node:
         except StorageError as error:  # found and removed at the next start
             self.storage.failed("reclaim", error)
 
-    # --- who is in sync ------------------------------------------------------------------------
+    # --- in-sync replicas ----------------------------------------------------------------------
 
     def follows_in_step(self, replica: Replica) -> bool:
         """Whether consumers may read from a replica that follows (KIP-392).
 
-        They may while the local metadata lists the replica as in sync, and this broker has lately
+        They may while the local metadata lists the replica as in sync, and this broker has recently
         heard from its leader and from the controller. Its high watermark may be old, but everything
         below it is committed.
         """
@@ -643,7 +643,7 @@ def readable(node: Node, log: PartitionLog) -> None:
     node.server.flush_soon()
 
 
-# --- for a limited time --------------------------------------------------------------------------
+# --- waiting for a commit, with a timeout --------------------------------------------------------
 
 
 def when_committed(

@@ -12,9 +12,9 @@ import asyncio
 _READ_BYTES_MAX = 256 * 1024
 _SLICE_BYTES, _HURRIED_SLICE_BYTES = 24 * 1024, 1024 * 1024
 _READ_COST_BYTES = 2 * 1024
-"""A read counts as so many bytes more: many partitions with little to read take their time, too."""
+"""The fixed cost of a read, in bytes: many small reads also take time."""
 _SLEEP_S = 0.001
-"""The least that uvloop sleeps."""
+"""The shortest sleep that uvloop supports."""
 
 
 class Pace:

@@ -75,7 +75,7 @@ class Replica:
 
     @property
     def partition_id(self) -> int:
-        """Its number within the cluster."""
+        """The partition's cluster-wide id."""
         return self.record.partition_id
 
     def lead(
@@ -108,7 +108,7 @@ class Replica:
             one.call(reason)
 
     def when_committed(self, offset: int, call: Callable[[str | None], None]) -> Waiting:
-        """Call back when everything before ``offset`` is committed, or can no longer be known."""
+        """Call back when the high watermark reaches ``offset``, or leadership ends."""
         self._count += 1
         waiting = Waiting(offset, self._count, call)
         insort(self.waiting, waiting)

@@ -1,8 +1,8 @@
-"""One replica's log with what replication keeps beside it: epochs, producers, durable end.
+"""One replica's log and its replication state: leader epochs, producers, durable offset.
 
-Leader epochs are written with an epoch's first batch, high watermark and producer states now and
-then (`streambus_broker.log.keys`). The high watermark on disk may be behind, never ahead. Producer
-states that are behind are brought up to date from the headers of the batches that follow.
+Leader epochs are written with an epoch's first batch, high watermark and producer states
+periodically (`streambus_broker.log.keys`). The high watermark on disk may be behind, never ahead.
+Producer states that are behind are brought up to date from the headers of the batches that follow.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ class ReplicaLog:
         knows_producers: Whether the producer state matches the log. It does not if a read failed
             after a truncation. Appends must then be refused, because a retry would look like a new
             batch.
-        durable: Up to where it is synced.
+        durable: The offset up to which it is synced.
     """
 
     __slots__ = (
@@ -89,7 +89,7 @@ class ReplicaLog:
         """Recover the state from storage; the tree guarantees that recovered data is durable.
 
         Raises:
-            StoredStateError: It makes no sense.
+            StoredStateError: The stored state is invalid.
             StorageError: The tree cannot be read.
         """
         log, tree = self.log, self.store.tree
@@ -111,7 +111,7 @@ class ReplicaLog:
         log.marked_offset = known_to
         if known_to < log.next_offset:
             learn_producers(tree, log, known_to)
-            self._unsaved = 1  # a mark of it makes the next start quicker
+            self._unsaved = 1  # a checkpoint speeds up the next start
 
     # --- writing -------------------------------------------------------------------------------
 
@@ -120,7 +120,7 @@ class ReplicaLog:
     ) -> tuple[int, int]:
         """Append a checked batch in the leader epoch of the log.
 
-        To be called only while `knows_producers`: it was checked against these.
+        Requires `knows_producers`: the batch was validated against the producer state.
 
         Args:
             header: The batch's header.
@@ -148,7 +148,7 @@ class ReplicaLog:
         """Append batches as a leader sent them; return the last write's sequence number, or -1.
 
         Raises:
-            CorruptBatchError: A batch is damaged, or begins before the log's end. The earlier
+            CorruptBatchError: A batch is corrupt, or begins before the log's end. The earlier
                 batches are appended.
             StorageError: The batches before the failure are appended.
         """
@@ -200,7 +200,7 @@ class ReplicaLog:
     def _appended(self, header: BatchHeader, base_offset: int, value: bytes) -> None:
         log = self.log
         self.store.tail.add(log.partition_id, base_offset, log.next_offset, value)
-        if header.producer_id >= 0 or header.flags:  # else it tells nothing
+        if header.producer_id >= 0 or header.flags:  # other batches change no state
             learn(log, header, base_offset, value)
         self._unsaved += 1
         if self._unsaved >= CHECKPOINT_BATCHES:
@@ -214,7 +214,7 @@ class ReplicaLog:
     def synced(self, written: Written) -> bool:
         """Mark a write position as durable, unless the log was truncated since.
 
-        Others may have come in their place, at the same offsets, and are not synced yet.
+        After a truncation, the same offsets may hold new records that are not synced yet.
         """
         if written.cuts != self._cuts:
             return False
@@ -225,26 +225,26 @@ class ReplicaLog:
         """Store the high watermark and the producer states as they are.
 
         Raises:
-            StorageError: The older ones stay in force, which costs time after a crash and no more.
+            StorageError: The previous checkpoint remains valid; recovery only takes longer.
         """
         store_mark(self.store.tree, self.log)
         self._unsaved = 0
 
     def checkpoint_if_moved(self) -> bool:
-        """Store them where something was appended since; raises as `checkpoint` does.
+        """Write a checkpoint if the log has changed; raises as `checkpoint`.
 
-        Not while they are not known: without a mark they are found in the log, with a wrong one
-        they are lost.
+        Skipped while the producer state is unknown: a missing snapshot can be rebuilt from the log,
+        but a wrong snapshot would lose the state.
 
         Returns:
-            Whether they were stored.
+            Whether a checkpoint was written.
         """
         if not (self._unsaved and self.knows_producers):
             return False
         self.checkpoint()
         return True
 
-    # --- going back ----------------------------------------------------------------------------
+    # --- truncation ----------------------------------------------------------------------------
 
     def truncate(self, offset: int) -> int:
         """Drop everything from ``offset`` on, or from the batch that holds it; return the new end.
@@ -259,8 +259,8 @@ class ReplicaLog:
         left = self.epochs.copy()
         left.cut(end)
         mark = StartMark(min(log.log_start_offset, end), end, position, timestamp_ms)
-        # Keep a mark from before the cut: its producer states are still true. Without it the event
-        # loop would wait while everything before the mark is read.
+        # Keep a producer snapshot from before the truncation point: it is still valid. Without it,
+        # reading all earlier batches would block the event loop.
         self._begin_again(mark, left, keeps_state=log.marked_offset <= end)
         log.go_back(end, position, timestamp_ms)
         self._forget(end)
@@ -336,10 +336,10 @@ class ReplicaLog:
             self.store.tree.sync()
 
     def learn_producers(self) -> None:
-        """Know the log's producers again where they are not known.
+        """Rebuild the producer state if it is unknown.
 
         Raises:
-            StorageError: The log cannot be read; they are still not known.
+            StorageError: The log cannot be read; the state stays unknown.
         """
         if self.knows_producers:
             return
@@ -356,7 +356,7 @@ def drop_marks(batch: WriteBatch, partition_id: int) -> None:
 
 
 def stored_partitions(store: LogStore) -> set[int]:
-    """The partitions of which there is anything on disk: batches, or marks beside them.
+    """The ids of the partitions with batches or other state on disk.
 
     Raises:
         StorageError: The tree cannot be read.

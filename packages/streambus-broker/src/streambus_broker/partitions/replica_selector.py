@@ -1,6 +1,6 @@
 """Which replica a consumer should read from: the closest one, by rack. Pure.
 
-A consumer may name its rack. The leader then sends it on to a follower in that rack (KIP-392), so
+A consumer may name its rack. The leader then redirects it to a follower in that rack (KIP-392), so
 that its records do not travel between racks a second time. The consumer asks the leader first, and
 again every few minutes, because only the leader knows which replicas hold what.
 """

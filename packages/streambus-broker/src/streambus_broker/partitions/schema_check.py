@@ -1,7 +1,7 @@
-"""Whether records name schemas that their topic takes.
+"""Validates the schema ids in records against the topic's settings.
 
 Serializers begin a key or value with a zero and the schema's id in four bytes. Only these five
-bytes are looked at: whether the rest fits the schema is for the reader to find out.
+bytes are examined: the consumer validates the payload.
 
 A schema may have been registered at another broker a moment ago. So an id that is unknown here
 first gets a retriable error, and a final one only after `PATIENCE_S`.
@@ -40,12 +40,12 @@ class SchemaCheck:
         self._missed_s: dict[int, float] = {}
 
     def check(self, topic: str, settings: TopicSettings, batch: bytes | memoryview) -> None:
-        """Refuse a batch with a record whose schema the topic does not take.
+        """Refuse a batch with a record whose schema the topic does not accept.
 
         Raises:
             RefusedError: A record has no schema id, or an id that the topic does not accept.
 
-        Cost: the batch is opened; then about 0.1 µs for each record.
+        Cost: the batch is decoded; then about 0.1 µs for each record.
         """
         columns = decode_columns(bytes(batch), verify=False)
         by_subject = settings.schema_validation == "subject"

@@ -1,12 +1,12 @@
-"""Keeps truncated records that come back with an older directory from winning an election.
+"""Detects an older copy of a data directory, whose truncated records could win an election.
 
 Elections rank logs by their last leader epoch. A follower may truncate records of an epoch that its
 leader lacks, and then help to commit records of an earlier epoch. An older state of its directory
 would outrank the complete logs (figure 8 of the Raft paper).
 
-So after such a truncation, and at each start, the broker writes a rising stamp behind its records,
-syncs it, and notes it in the metadata. Only then does the replica fetch again. A directory with a
-lower stamp than the noted one has lost records, and its broker leaves every in-sync set.
+So after such a truncation, and at each start, the broker writes an increasing stamp after its
+records, syncs it, and notes it in the metadata. Only then does the replica fetch again. A directory
+with a lower stamp than the noted one has lost records, and its broker leaves every in-sync set.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ class Stamps:
         """Write and sync a new stamp: the time in ms, unless the clock went back.
 
         Raises:
-            StorageError: It is not durable.
+            StorageError: The stamp could not be written or synced.
         """
         node = self._node
         stamp = max(node.clock_ms(), self._noted + 1, self.stored + 1)
@@ -84,7 +84,7 @@ class Stamps:
         self._node.stir()
 
     async def look(self) -> float | None:
-        """Note a stamp if partitions wait for one; return the seconds to rest, if any."""
+        """Note a stamp if partitions wait for one; return the seconds to wait, if any."""
         node, truncations = self._node, self._truncations
         if self.held and await self.note() and truncations == self._truncations:
             released, self.held = self.held, set()

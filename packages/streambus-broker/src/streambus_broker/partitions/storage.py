@@ -1,4 +1,4 @@
-"""Whether the broker's storage takes writes: the last failure, and the error for clients."""
+"""Whether the broker's storage accepts writes: the last failure, and the error for clients."""
 
 from __future__ import annotations
 
@@ -45,11 +45,11 @@ class StorageState:
         return isinstance(self.error, TreeFailedError)
 
     def failed(self, operation: str, error: StorageError) -> tuple[ErrorCode, str]:
-        """Note a failure; return the error code and the sentence for the client."""
+        """Record a failure; return the error code and message for the client."""
         self.error_count += 1
         code = storage_code(error)
         if isinstance(error, CorruptionError) and self.damaged(error):
-            return code, str(error)  # one table is damaged: writes and other reads continue
+            return code, str(error)  # one table is corrupt: writes and other reads continue
         if code == ErrorCode.TOO_BUSY:  # flush or compaction is behind: nothing is broken
             return code, str(error)
         if self.error is None or type(self.error) is not type(error):

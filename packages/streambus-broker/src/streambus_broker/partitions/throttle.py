@@ -1,8 +1,8 @@
-"""How fast replicas that are not in sync may be copied: a token bucket, pure.
+"""The replication throttle for out-of-sync replicas: a token bucket. Pure.
 
 Only partitions outside the in-sync set count: throttling a replica that acknowledgements wait for
 would throttle the producers. Neither does the limit apply to a partition below its minimum of
-in-sync replicas, which takes no writes until the copy is done.
+in-sync replicas, which refuses writes until the copy is done.
 """
 
 from __future__ import annotations
@@ -40,6 +40,6 @@ class Throttle:
         return max(0, int(self._tokens))
 
     def took(self, size_bytes: int) -> None:
-        """Account for bytes; may go below zero by one batch, which later ones wait for."""
+        """Consume tokens. One batch may overdraw the bucket, which delays later batches."""
         if self.bytes_per_s != UNLIMITED:
             self._tokens -= size_bytes

@@ -45,7 +45,7 @@ class CutRecords:
         self._home = os.path.abspath(node.config.data_dir)
 
     async def slices(self, start: int, stop: int) -> AsyncIterator[bytes]:
-        """Read a part of the log; other work has its turn between the slices."""
+        """Read a part of the log, and yield to the event loop between slices."""
         log, position = self._log, max(start, self._log.log_start_offset)
         while position < stop and (
             batches := self._node.store.read(log, position, MIB, stop_offset=stop)
@@ -56,7 +56,7 @@ class CutRecords:
             self._check()
 
     async def save(self, start: int, stop: int, suffix: str) -> tuple[int, str]:
-        """Sync the records between two offsets, except aborted ones; return count and place."""
+        """Durably save a range of records, except aborted ones; return the count and location."""
         if start >= stop:
             return 0, ""
         node, log, files = self._node, self._log, self._files
@@ -80,7 +80,7 @@ class CutRecords:
         return count, f"broker {node.config.node_id}: {path}"
 
     def _write(self, file: AppendFile, batches: bytes) -> int:
-        """Append records as `streambus consume -o jsonl` prints them; give their count."""
+        """Append records as `streambus consume -o jsonl` prints them; return their count."""
         log, count = self._log, 0
         for header, batch in iterate_batches(batches):
             if not header.flags & CONTROL:

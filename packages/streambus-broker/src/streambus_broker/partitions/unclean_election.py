@@ -37,15 +37,15 @@ async def fullest_replicas(
 
     Args:
         node: This broker.
-        link_to: Gives the connection to another broker, and waits so many seconds for it.
+        link_to: Returns the connection to another broker, and waits the given seconds for it.
         partitions: (topic, partition); None for all.
 
     Returns:
         The end offset of each one, by (topic, partition, broker id).
 
     Raises:
-        RefusedError: A live replica has not answered; it may be the fullest. The error is not
-            retriable: a retry would find that broker fenced, and elect a shorter log unasked.
+        RefusedError: A live replica has not responded, and may have the best log. The error is not
+            retriable: a retry would find that broker fenced, and silently elect a shorter log.
     """
     chosen = None if partitions is None else set(partitions)
     living = node.state.living

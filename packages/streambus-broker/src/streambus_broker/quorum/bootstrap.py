@@ -1,8 +1,8 @@
-"""How a broker comes to its metadata quorum: it founds one, is taken in by one, or returns to it.
+"""How a broker finds its metadata quorum: it bootstraps a new quorum, joins or rejoins.
 
-A data directory names the cluster that it belongs to, and that decides. The settings ``voters`` and
-``join`` count for a new directory alone. A forgotten or different setting never founds another
-cluster on a directory. A new directory founds nothing while one of its ``voters`` has a cluster.
+The cluster recorded in the data directory takes precedence. The settings ``voters`` and ``join``
+apply only to a new directory, so a missing or changed setting never bootstraps a second cluster. A
+new directory does not bootstrap if any of its ``voters`` already has a cluster.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class JoinError(BrokerError):
     """The cluster to join cannot be reached, or refuses this broker; check the address.
 
     Attributes:
-        address: Where it was sought.
+        address: The address that was tried.
     """
 
     def __init__(self, address: str, problem: str) -> None:
@@ -71,8 +71,7 @@ class Origin(NamedTuple):
 
     Attributes:
         group: Its name.
-        founders: The voters that it begins with, where this broker is one of them; empty where the
-            broker is taken in by others.
+        founders: The initial voters, if this broker is among them; empty if the broker joins.
         addresses: The other members' addresses, from the settings or the cluster.
     """
 
@@ -91,8 +90,8 @@ async def find_origin(
     """Determine which quorum a broker belongs to.
 
     Raises:
-        JoinError: The cluster to join does not answer, or has a live broker of this node id.
-        NoClusterError: Nothing says which cluster it is.
+        JoinError: The cluster to join does not respond, or has a live broker of this node id.
+        NoClusterError: Neither the directory nor the settings name a cluster.
     """
     voters = parse_voters(config.voters) if config.voters else {}
     if identity.group:
@@ -107,7 +106,7 @@ async def find_origin(
 
 
 def _name_of(voters: Mapping[int, tuple[str, int]]) -> str:
-    """The quorum's name, which all founding voters derive independently."""
+    """The quorum's name, which all initial voters derive independently."""
     text = ",".join(f"{node}@{host}:{port}" for node, (host, port) in sorted(voters.items()))
     return "metadata-" + hashlib.sha256(text.encode()).hexdigest()[:32]
 
@@ -118,7 +117,7 @@ async def _found_or_return(
     credentials: Credentials | None,
     logger: Logger,
 ) -> Origin:
-    """Found a quorum with the other voters, unless one of them has a cluster already."""
+    """Bootstrap a quorum with the other voters, unless one of them already has a cluster."""
     name = _name_of(voters)
     others = [each for each in voters if each != config.node_id]
     answers = await asyncio.gather(*(_cluster_of(n, voters[n], credentials) for n in others))
@@ -126,7 +125,7 @@ async def _found_or_return(
     if not found:
         return Origin(name, tuple(voters), voters)
     for answer in found.values():
-        if succeeds(answer.raft_group, name):  # these voters founded it, before its recovery
+        if succeeds(answer.raft_group, name):  # these voters' cluster, after a recovery
             return Origin(answer.raft_group, (), voters)
     for voter, answer in found.items():
         own = next((each for each in answer.members if each.broker_id == config.node_id), None)
@@ -141,7 +140,8 @@ async def _found_or_return(
                 category="cluster",
             )
             return Origin(answer.raft_group, (), voters)
-    # A late founder, or a stranger: its health then says that the voters are of another cluster.
+    # This is a late initial voter or a foreign broker. In the second case, its health check reports
+    # that the voters belong to another cluster.
     return Origin(name, (), voters)
 
 
@@ -197,10 +197,10 @@ async def _ask_members(
 async def ask_member(
     address: tuple[str, int], credentials: Credentials | None
 ) -> AsyncIterator[tuple[PeerConnection, DescribeClusterResponse]]:
-    """Connect to a broker that may be of any cluster, and have it describe its own.
+    """Connect to a broker of any cluster, and request that cluster's description.
 
     Raises:
-        PeerError: No broker answers there.
+        PeerError: No broker responds at the address.
     """
     link = await connect(
         *address, cluster_id=None, expect=None, timeout_s=JOIN_TIMEOUT_S, credentials=credentials

@@ -1,7 +1,7 @@
-"""A broker with old metadata changes nothing for its clients.
+"""A broker with stale metadata refuses administrative changes.
 
 A broker that was down or cut off has missed revocations, new passwords and withdrawn grants. A
-change that it admitted by the old ones would outlast them, such as a renewed certificate.
+change authorized by stale credentials, such as a certificate renewal, would outlive them.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 def check_current(node: Node, quorum: MetadataQuorum) -> None:
-    """Refuse a change, unless this broker knows the present users, grants and revocations.
+    """Refuse a change, unless this broker knows the current users, grants and revocations.
 
     Raises:
         RefusedError: The broker has not caught up since its start, or has lost its lease. A retry

@@ -1,4 +1,4 @@
-"""The answer to DESCRIBE_CLUSTER: who takes part in which role, and what needs attention."""
+"""The DESCRIBE_CLUSTER response: members, their roles, and partitions that need attention."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ if TYPE_CHECKING:
     from streambus_broker.controller.state import ClusterState
     from streambus_broker.quorum.metadata import MetadataQuorum
 
-TROUBLE_MAX = 1_000  # partitions in one answer; the count is told besides
+TROUBLE_MAX = 1_000  # partitions per response; the total is reported separately
 
 
 def describe_cluster(state: ClusterState, quorum: MetadataQuorum) -> DescribeClusterResponse:
-    """The answer to DESCRIBE_CLUSTER; during start-up it has only the quorum's name."""
+    """The response to DESCRIBE_CLUSTER; during start-up it has only the quorum's name."""
     try:
         status = quorum.server.metrics().status
     except StoppedError:

@@ -1,11 +1,11 @@
-"""A new broker gets its certificate from the cluster that it joins, for a token.
+"""Enrollment: a new broker exchanges a join token for a certificate.
 
 Rules:
 
 - The broker verifies the cluster by the hash in the token before it sends the token's secret.
-- The broker's key is made here and stays here.
-- Key and request are on disk before anybody is asked. So a broker that was killed meanwhile asks
-  again for the same key, and the token still counts.
+- The private key is generated locally and never leaves the broker.
+- The key and the signing request are stored before the request is sent. After a crash the broker
+  retries with the same key, so the token is still valid.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ async def enrol(config: BrokerConfig, logger: Logger) -> None:
     """Get a certificate, if there is none yet.
 
     Raises:
-        JoinError: The token cannot be read or is refused, or the cluster does not answer.
+        JoinError: The token cannot be read or is refused, or the cluster does not respond.
     """
     folder = Path(config.security or f"{config.data_dir}/security")
     if not config.token or (folder / "broker.crt").exists():
@@ -78,12 +78,12 @@ async def _ask(address: str, token: TokenText, request: EnrolRequest) -> EnrolRe
     """Verify the cluster's identity, and only then ask for the certificate.
 
     Raises:
-        JoinError: It is another cluster than the token's.
-        PeerError, OSError, TimeoutError: It does not answer.
+        JoinError: The token belongs to a different cluster.
+        PeerError, OSError, TimeoutError: The cluster does not respond.
     """
     anybody = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     anybody.check_hostname = False
-    anybody.verify_mode = ssl.CERT_NONE  # the authorities are public, and checked by their hash
+    anybody.verify_mode = ssl.CERT_NONE  # CA certificates are public, and checked by hash
     question = EnrolRequest(request.broker_id, "", b"", b"", ())
     authorities = (await _exchange(address, anybody, question)).authorities
     if hash_of(authorities) != token.authorities:
@@ -122,7 +122,7 @@ def _read_token(config: BrokerConfig) -> TokenText:
 
 
 def _make_request(folder: Path) -> bytes:
-    """Make key and request, or find those of an earlier try."""
+    """Create a key and a signing request, or reuse those of an earlier attempt."""
     from streambus_broker.security.authority import make_request, write_files
 
     with contextlib.suppress(FileNotFoundError):
@@ -140,7 +140,7 @@ def _write(folder: Path, files: dict[str, bytes]) -> None:
 
 
 def _hosts(config: BrokerConfig) -> tuple[str, ...]:
-    """Under which names and addresses clients reach this broker."""
+    """The host names and addresses at which clients reach this broker."""
     told = [split_address(each)[0] for each in (config.advertise, config.listen) if each]
     named = [host for host in told if not is_every_address(host)]
     return tuple(dict.fromkeys([*_HERE, *named, socket.gethostname(), os.uname().nodename]))

@@ -170,7 +170,7 @@ async def refuse_mixed_start(config: BrokerConfig) -> None:
     """Check that none of the brokers that the settings name still runs release d22ac96.
 
     Raises:
-        DataDirectoryError: One of them does.
+        DataDirectoryError: A broker still runs that release.
     """
     voters = parse_voters(config.voters) if config.voters else {}
     addresses = [address for node_id, address in voters.items() if node_id != config.node_id]

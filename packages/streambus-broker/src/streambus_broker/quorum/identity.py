@@ -1,7 +1,7 @@
 """The identity of a data directory: its storage id, and the metadata quorum that it is in.
 
 A new directory gets a random identity, which is written into both trees. So the cluster recognises
-a broker that comes back with another directory, or with half of its own.
+a broker that comes back with another directory, or with only one of its two trees.
 """
 
 from __future__ import annotations
@@ -54,9 +54,9 @@ class Identity(NamedTuple):
 
     Attributes:
         node_id: The broker that it belongs to.
-        storage_id: Its identity.
+        storage_id: The directory's random id.
         group: The name of the metadata quorum; empty for a new directory.
-        founders: The first voters of the quorum, where this broker was one of them.
+        founders: The first voters of the quorum, if this broker was one of them.
     """
 
     node_id: int
@@ -68,7 +68,7 @@ class Identity(NamedTuple):
 def load_identity(
     meta: LSMTree, data: LSMTree, path: str, node_id: int, random: Random, *, repaired: bool = False
 ) -> Identity:
-    """Read the identity; draw one for a new directory, which `keep_group` writes down.
+    """Read the identity, or generate one for a new directory; `keep_group` stores it.
 
     A directory is new only if both trees are empty. Nothing is written here.
 
@@ -77,12 +77,12 @@ def load_identity(
         data: The tree of the records.
         path: The directory, for errors.
         node_id: This broker.
-        random: Draws the storage id of a new directory.
+        random: Generates the storage id of a new directory.
         repaired: Whether `storage repair` has changed ``data``, which may have cost its storage id.
 
     Raises:
-        StoredStateError: The directory is another broker's, only half of one, of another format,
-            has contents and no identity, or damage was found in it (see `note_damage`).
+        StoredStateError: The directory is another broker's, incomplete, of another format, has
+            contents and no identity, or damage was found in it (see `note_damage`).
     """
     stored = meta.get(_META_KEY)
     if meta.get(RECOVERING_KEY) is not None:
@@ -121,7 +121,7 @@ def _check_mark(identity: Identity, data: LSMTree, path: str, *, repaired: bool)
 
 
 def check_no_records(data: LSMTree | None, path: str) -> None:
-    """Check the tree of the records, if there is one, of a directory without an identity.
+    """Check that a directory without an identity has no records in its data tree.
 
     The storage id alone is left by a first start that was interrupted between two writes.
 
@@ -264,7 +264,7 @@ def note_damage(meta: LSMTree, problem: str) -> None:
     """Mark this directory as corrupt, so that every later start refuses it.
 
     A broker that merely stopped would come back, count as in sync and be elected, with records that
-    it cannot read. Where the note cannot be stored either, every start finds the damage again.
+    it cannot read. If the note cannot be stored either, every start finds the damage again.
     """
     with contextlib.suppress(StorageError):
         meta.put(_DAMAGE_KEY, problem.encode(), sync=True)

@@ -31,7 +31,7 @@ _PAUSE_S = 0.2
 def seeds(config: BrokerConfig, group: str) -> list[tuple[str, int]]:
     """Where a broker asks to be added to a quorum; empty if it is a member from the start.
 
-    A recovery removes the lost founders, so they have to ask the other ``voters``.
+    A recovery removes the lost initial voters, so they have to ask the other ``voters``.
     """
     if config.join:
         return [split_address(config.join)]
@@ -48,14 +48,14 @@ async def be_taken_in(
     brokers' addresses. It may have been killed before it got them from the metadata.
 
     A broker may have been taken out of the quorum before it learnt of its registration. Then only
-    its own log still calls it a member. The quorum takes it in once more. After that it registers,
-    or reads in the metadata that it was removed.
+    its own log still calls it a member. The quorum adds it again. After that it registers, or reads
+    in the metadata that it was removed.
 
-    Another cluster may answer at the address by now. A broker with fellow members logs that and
+    Another cluster may respond at the address by now. A broker with other members logs that and
     stays with them: they may need its vote. So does a broker of a recovered cluster.
 
     Raises:
-        JoinError: The data directory belongs to another cluster, and has no fellow members.
+        JoinError: The data directory belongs to another cluster, and has no other members.
     """
     host, port = node.advertised
     request = AlterMemberRequest("add", node.config.node_id, host, port)
@@ -94,14 +94,14 @@ def _is_forgotten(node: Node, quorum: MetadataQuorum, found: DescribeClusterResp
 async def _ask(
     node: Node, quorum: MetadataQuorum, request: AlterMemberRequest, address: tuple[str, int]
 ) -> tuple[str, int]:
-    """Ask once, if that is needed; learn where all members are.
+    """Send one join request if necessary, and learn the addresses of all members.
 
     Returns:
         Where to ask next.
 
     Raises:
-        JoinError: The data directory belongs to another cluster, and has no fellow members.
-        PeerError: No broker of this cluster answers there.
+        JoinError: The data directory belongs to another cluster, and has no other members.
+        PeerError: No broker of this cluster responds at the address.
     """
     async with ask_member(address, node.server.credentials) as (link, found):
         if found.raft_group != quorum.name:

@@ -1,7 +1,7 @@
 """The metadata quorum on this broker: its Raft server, and the state machine that it drives.
 
-Every broker applies the same commands in the same order. A refused command is answered with the
-reason. The changes of any other command go to the node at once, on the event loop.
+Every broker applies the same commands in the same order. A refused command returns the reason. The
+changes of any other command go to the node at once, on the event loop.
 """
 
 from __future__ import annotations
@@ -63,15 +63,15 @@ TICK_S = 0.05
 ELECTION_TICKS = 12
 HEARTBEAT_TICKS = 3
 QUORUM_TICKS = 48
-"""How long a controller waits for late answers of a majority. Its lease ends long before."""
+"""How long a controller waits for late responses of a majority. Its lease ends long before."""
 STALL_TICKS = 100
-"""How long a controller's sync may take before it hands over: two queued syncs of 2 s fit."""
+"""How long a controller's sync may take before it steps down: two queued syncs of 2 s fit."""
 SLOW_SYNC_S = 0.5
 SNAPSHOT_LOG_BYTES = 4 * 1024 * 1024
 _PROMOTE_TICKS = 100  # a broker that has just joined may not have answered the controller yet
 _GREET_S = 2.0
 _FOUNDING_BYTES = 1024 * 1024
-"""The command that forms the cluster lies within so much of the log's beginning."""
+"""The bootstrap command lies within this many bytes of the start of the log."""
 _ANSWER_S = 10.0
 """A leader that was cut off learns the outcome of its proposals only when it is back, if ever."""
 _SHORT_LOG = (
@@ -112,7 +112,7 @@ class MetadataMachine:
         self._loop = None if offline else asyncio.get_running_loop()
 
     def apply(self, index: int, commands: Sequence[bytes]) -> list[Any]:
-        """Carry commands out; the answer is (error code, detail, answer, warnings)."""
+        """Apply commands; each result is (error code, detail, value, warnings)."""
         self._install()
         self.applying(index)
         return [self._apply(index, command) for command in commands]
@@ -170,7 +170,7 @@ class MetadataMachine:
     def _install_soon(self) -> None:
         try:
             self._install()
-        except Exception as error:  # noqa: BLE001 - as where a command fails: it ends this broker
+        except Exception as error:  # noqa: BLE001 - stops the broker, like a failed command
             self.broken(error)
 
     def _install(self) -> None:
@@ -186,10 +186,10 @@ class MetadataQuorum:
 
     Args:
         node_id: This broker.
-        origin: Which quorum it is, and how this broker comes to it.
+        origin: The quorum's name, initial voters and addresses.
         tree: The ``meta`` tree.
         state: The replicated state; still empty.
-        random: Election timeouts.
+        random: Randomizes election timeouts.
         logger: Logs the events that operators must see.
         steady_s: The clock that leases are measured by.
         gone: Called with a broker whose connection broke and whose host refuses new ones.
@@ -293,7 +293,7 @@ class MetadataQuorum:
 
     @property
     def controller(self) -> int | None:
-        """The broker that leads the group, as far as this one knows."""
+        """The leader of the Raft group, as far as this broker knows."""
         return self.server.leadership.leader
 
     @property
@@ -381,14 +381,14 @@ class MetadataQuorum:
 
     @property
     def full(self) -> str | None:
-        """Why this broker takes no part until its metadata log has room; None while it does."""
+        """The reason why the metadata log has no disk space; None if it has space."""
         return self.server.full
 
     async def change_member(self, action: str, node_id: int, address: tuple[str, int]) -> None:
         """Change the membership of the group; call it on the controller.
 
         Raises:
-            RaftError: It cannot be done, or not now.
+            RaftError: The change is invalid, or not possible now.
             RefusedError: An added member has no address.
         """
         if action == "add":
@@ -450,7 +450,7 @@ class MetadataQuorum:
     async def _remove(self, node_id: int) -> None:
         """Remove a broker that holds no replicas from the cluster and from the group.
 
-        Removing a broker twice succeeds: a client that lost the first answer asks again.
+        Removing a broker twice succeeds: a client that lost the first response asks again.
         """
         if node_id not in self.membership.members() and node_id not in self.state.removed:
             self.state.broker(node_id)
@@ -532,15 +532,15 @@ class MetadataQuorum:
         node.voter_count = lambda: len(self.membership.voters)
 
     async def propose(self, command: Command, *, term: int | None = None) -> Any:
-        """Propose a command; return its answer once this broker has applied it.
+        """Propose a command; return its result once this broker has applied it.
 
         Args:
             command: The command to propose.
             term: Propose only as the controller of this term; None forwards to any controller.
 
         Raises:
-            RefusedError: It was refused, or certainly not carried out (NO_QUORUM).
-            UncertainError: It may yet be carried out.
+            RefusedError: The command was refused, or definitely not applied (NO_QUORUM).
+            UncertainError: The command may still be applied.
         """
         answer, _ = await self.propose_warned(command, term=term)
         return answer
@@ -548,7 +548,7 @@ class MetadataQuorum:
     async def propose_warned(
         self, command: Command, *, term: int | None = None
     ) -> tuple[Any, list[str]]:
-        """As `propose`; give the warnings too."""
+        """As `propose`; return the warnings too."""
         self._check_level(command)
         encoded, server = encode_command(command), self.server
         proposed = (
@@ -569,7 +569,7 @@ class MetadataQuorum:
         return answer, warnings
 
     def _check_level(self, command: Command) -> None:
-        """Propose nothing that an earlier release in this cluster could not carry out.
+        """Refuse a command that an older release in this cluster could not apply.
 
         Raises:
             RefusedError: The cluster is at a lower level.
@@ -595,7 +595,7 @@ class MetadataQuorum:
         """
         for broker in self.state.brokers.values():
             if broker.epoch < self.transport.learnt_epoch(broker.broker_id):
-                continue  # another broker has told of a later registration
+                continue  # another broker has reported a later registration
             is_new = broker.epoch > self.machine.history_end
             named, registered = self._named.get(broker.broker_id), (broker.host, broker.port)
             if is_new or named is None:
@@ -608,6 +608,6 @@ class MetadataQuorum:
 
     @contextlib.asynccontextmanager
     async def running(self) -> Any:
-        """Take part while the context is open."""
+        """Run this member of the quorum while the context is open."""
         async with self.server:
             yield

@@ -1,4 +1,4 @@
-"""The metadata quorum's log on the ``meta`` tree: what Raft has to remember, synced by the tree.
+"""Raft log storage for the metadata quorum, on the ``meta`` tree.
 
 Everything lies under ``raft/``; every write of the core is one atomic batch. The log after the last
 snapshot is held in memory too: the metadata is small, and snapshots keep its log short.
@@ -86,7 +86,7 @@ class TreeLogStorage:
 
     Args:
         tree: The ``meta`` tree; the caller closes it.
-        random: Draws the storage's identity, once.
+        random: Generates the storage's identity, once.
         salvage: Accept a gap, for reading only. The log ends before the first gap that the snapshot
             does not cover: later entries could give a topic the partition ids of a lost one.
 
@@ -96,7 +96,7 @@ class TreeLogStorage:
         synced_in: Called with the duration of each background sync, by the thread that syncs.
 
     Raises:
-        StorageFullError: It is new, and there is no room to begin it.
+        StorageFullError: There is no disk space to create a new log.
         LogGapError: An entry is missing.
         StorageError: The tree cannot be read, or its contents are invalid.
     """
@@ -127,7 +127,7 @@ class TreeLogStorage:
         stored = tree.get(_ID)
         if stored is None:
             self._id = random.randrange(1, NUMBER_MAX)
-            tree.put(_ID, self._id.to_bytes(8, "big"))  # durable with the first write that counts
+            tree.put(_ID, self._id.to_bytes(8, "big"))  # synced with the first Raft write
         else:
             self._id = int.from_bytes(stored, "big")
         hard = tree.get(_HARD)
@@ -186,7 +186,7 @@ class TreeLogStorage:
         return self._entries[index - self._start_index - 1].term
 
     def term_before(self, term: int) -> int:
-        """The term of the last entry that is older than a term; 0 where the log begins with it."""
+        """The term of the last entry before the given term; 0 if there is no such entry."""
         index = self.last_index()
         while index > self._start_index and self.term(index) >= term:
             index -= 1
@@ -359,7 +359,7 @@ class TreeLogStorage:
             self._tree.put(_LOSS, reason.encode(), sync=True)
 
     def close(self) -> None:
-        """See ``LogStorage``; the tree is its owner's to close."""
+        """See ``LogStorage``; the caller closes the tree."""
 
 
 def begin_with_snapshot(batch: WriteBatch, index: int, membership: Membership, data: bytes) -> None:

@@ -42,7 +42,7 @@ notice. Without probes the leader could not reach the node for so long."""
 _ANSWERS = (HeartbeatReply, AppendReply)
 """Replies prove that the outgoing connection works, although they arrive on the incoming one."""
 _ORDERS = (AppendRequest, Heartbeat)
-"""By these a leader changes or commits the log of another node."""
+"""The messages with which a leader changes or commits another node's log."""
 _FORWARD, _REFUSED, _CORE = b"f", b"r", b"c"
 
 
@@ -65,8 +65,8 @@ class RaftTransport:
         reached_at: For each node, the IP address of the latest connection to it.
         was_removed: Whether a node has refused this one's certificate because it was removed.
         superseded: Called when a node belongs to a cluster that has replaced this one.
-        awake: Called when messages of another node have come: a moment at which this process is
-            awake anyhow.
+        awake: Called when messages of another node arrive, so that other work can share the
+            wake-up.
         admits: Tells whether an arriving message is delivered.
         acknowledging: Called with the index up to which this node is about to acknowledge entries.
     """
@@ -126,7 +126,7 @@ class RaftTransport:
         return self._epochs.get(node_id, -1)
 
     def address_of(self, node_id: int) -> tuple[str, int] | None:
-        """The address at which a node is sought; None for an unknown node."""
+        """A node's address; None for an unknown node."""
         return self._addresses.get(node_id)
 
     def forget_peer(self, node_id: int) -> None:
@@ -141,11 +141,11 @@ class RaftTransport:
 
     @property
     def gone(self) -> frozenset[int]:
-        """Nodes whose connection broke and at whose address nobody listens since."""
+        """Nodes whose connection broke, and whose address has refused connections since."""
         return frozenset(self._gone)
 
     def is_connected(self, node_id: int) -> bool:
-        """Whether messages to a node have a chance to arrive."""
+        """Whether there is a connection to a node."""
         return node_id in self._links
 
     def link(self, node_id: int) -> PeerConnection | None:
@@ -200,8 +200,8 @@ class RaftTransport:
     def _is_foreign(self, other: str, messages: Sequence[PeerMessage]) -> bool:
         """Whether a node with this cluster id must not get the messages.
 
-        Empty directories with the same ``voters`` found a new cluster under the old quorum's name.
-        They may have connected to a survivor of the old cluster before their own had an id.
+        Empty directories with the same ``voters`` bootstrap a new cluster under the old quorum's
+        name. They may have connected to a survivor of the old cluster before their own had an id.
         """
         own = self._cluster_id()
         if own or not other:
@@ -260,7 +260,7 @@ class RaftTransport:
         self._tasks[node_id] = task
 
     async def _keep(self, node_id: int) -> None:
-        """Connect, wait until it breaks, connect again."""
+        """Stay connected to a node, reconnecting after each failure."""
         pause_s = _PAUSE_S_MIN
         broke = False
         while True:
@@ -300,7 +300,7 @@ class RaftTransport:
         """Connect once.
 
         Raises:
-            PeerError: It cannot be reached, or is not who it should be.
+            PeerError: The peer is unreachable, or has the wrong identity.
         """
         link = await connect(
             host,
@@ -319,7 +319,7 @@ class RaftTransport:
 
 
 async def _until_dead(link: PeerConnection) -> None:
-    """Wait until a connection ends, or nothing comes back on it."""
+    """Wait until a connection closes, or the peer stops responding."""
     loop = asyncio.get_running_loop()
     ended = loop.create_task(link.closed.wait())
     try:

@@ -1,7 +1,7 @@
 """A timeout that many tasks share, with one timer for all of them.
 
-`asyncio.timeout` starts and cancels a timer for each use. That was a fiftieth of the time of a
-change of the metadata. Equal timeouts end in the order of their beginning, so one timer will do.
+`asyncio.timeout` starts and cancels a timer for each use. That costs 2% of a metadata change. Equal
+timeouts expire in the order in which they start, so one timer is enough.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ _DELAY_S_MIN = 0.001
 
 
 class Patience:
-    """A context that acts as `asyncio.timeout`. To be made on its event loop.
+    """A context manager like `asyncio.timeout`. Create it on the event loop that uses it.
 
     Several tasks may be inside at once, but no task twice.
 

@@ -40,7 +40,7 @@ def stored_mark(data: LSMTree) -> tuple[int, int]:
 
 
 class VoteFloor:
-    """The least log for which this broker votes.
+    """The minimum log position that a candidate needs for this broker's vote.
 
     Args:
         data: The data tree.

@@ -44,7 +44,7 @@ if TYPE_CHECKING:
 
 SURVEYS_KEY = b"recovery/surveys"
 """In the metadata tree: the surveys from which the directory's last recovery was planned."""
-_MARK_IDS_FROM = 1 << 60  # the marks of the whole tree look like those of such partitions
+_MARK_IDS_FROM = 1 << 60  # tree-wide keys look like marks of ids from here on
 _UNREADABLE = (
     "leave it out; if it is damaged and you need it, copy it, and run `streambus storage repair`"
 )
@@ -71,7 +71,7 @@ def read_survivor(path: str, doors: Doors) -> Survivor:
     """Survey a directory.
 
     Raises:
-        DataDirectoryError: It is in use, cannot be read, or is no directory of a cluster.
+        DataDirectoryError: It is in use, cannot be read, or does not belong to a cluster.
     """
     directory = DataDirectory(BrokerConfig(data_dir=path), doors)
     with translated(path, "cannot be read", _UNREADABLE):

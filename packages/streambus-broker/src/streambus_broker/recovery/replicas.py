@@ -52,7 +52,7 @@ class Choice(NamedTuple):
 def choose(
     state: ClusterState, topic: TopicRecord, number: int, surveys: Mapping[int, Survey]
 ) -> Choice:
-    """Choose the greatest log that can have been in sync; without one, the greatest of all."""
+    """Choose the most up-to-date log that may have been in sync, or else the best of all logs."""
     record = topic.partitions[number]
     partition_id = record.partition_id
     logs = {each: survey.log(partition_id) for each, survey in surveys.items()}
@@ -60,7 +60,8 @@ def choose(
     intact = [each for each in replicas if _is_intact(state, surveys[each], partition_id)]
     members = [each for each in intact if each in record.in_sync]
     if members:
-        # An outsider's records of an earlier epoch may outrank committed ones (Raft, figure 8).
+        # An out-of-sync replica's records of an earlier epoch may outrank committed ones (Raft,
+        # figure 8).
         current = (each for each in intact if logs[each].last_epoch >= record.leader_epoch)
         candidates = [*members, *current]
     else:

@@ -89,10 +89,10 @@ def encode_surveys(surveys: Iterable[Survey]) -> bytes:
 
 
 def decode_surveys(data: bytes) -> list[Survey]:
-    """Read the output of `encode_surveys`.
+    """Decode the output of `encode_surveys`.
 
     Raises:
-        ValueError: The data is damaged, of another release, or something else.
+        ValueError: The data is corrupt, of another release, or something else.
     """
     if not data.startswith(MAGIC):
         raise ValueError("is neither a data directory nor a survey file of this release")

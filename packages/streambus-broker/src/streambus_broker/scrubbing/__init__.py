@@ -1,1 +1,1 @@
-"""Damage on disks: found by reading everything, repaired from other brokers."""
+"""Scrubbing: finds corrupt data by reading everything, and repairs it from other replicas."""

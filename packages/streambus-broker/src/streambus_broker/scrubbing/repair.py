@@ -1,12 +1,12 @@
-"""Damaged records are copied back from other replicas, in place, a piece at a time.
+"""Repairs corrupt records in place, by copying them from other replicas in pieces.
 
 Each piece is one write: it deletes the damaged range and puts the batches that were there. So a
-reader meets the damage or the records, never a gap. Batches keep their offsets, epochs and bytes.
-The marks beside the logs are rewritten from memory.
+reader sees either the corruption or the records, never a gap. Batches keep their offsets, epochs
+and bytes. The marks beside the logs are rewritten from memory.
 
-A compacted log may differ between replicas until each of them has cleaned it, and damage keeps this
-one from that. An old value must not come back without the deletion that followed it. So all that is
-cleaned is then copied, from its beginning, and from a replica that has nothing left to clean.
+A compacted log may differ between replicas until each of them has cleaned it, and corruption
+prevents this replica from cleaning. An old value must not reappear without its tombstone. So the
+repair copies the whole compacted part, from a replica that has finished cleaning.
 """
 
 from __future__ import annotations
@@ -63,8 +63,8 @@ class Span(NamedTuple):
     """Keys of one partition that cannot be read, and the offsets that they stand for.
 
     Attributes:
-        first: The least base offset that may be there.
-        end: Above the greatest one.
+        first: The lowest base offset in the range.
+        end: The exclusive upper bound of the base offsets.
         start_key: Where the unreadable keys begin.
         stop_key: Where they end, exclusive.
     """
@@ -76,7 +76,7 @@ class Span(NamedTuple):
 
 
 class NotMendedError(Exception):
-    """Records could not be copied back; says of which partition, and why."""
+    """Records could not be repaired; the message names the partition and the reason."""
 
 
 def span_of(damage: Damage, partition_id: int) -> Span | None:
@@ -91,7 +91,7 @@ def span_of(damage: Damage, partition_id: int) -> Span | None:
 
 
 def _with_cleaned(replica: Replica, span: Span) -> Span:
-    """Widen a span to all that replicas may hold differently, if it touches that; else as it is."""
+    """Extend a span to the whole compacted part of the log, if the two overlap."""
     log, number = replica.stored.log, replica.partition_id
     alike_from = comparable_from(log)
     if max(span.first, log.log_start_offset) >= alike_from:
@@ -101,13 +101,13 @@ def _with_cleaned(replica: Replica, span: Span) -> Span:
 
 
 def _offset_at(key: bytes) -> int:
-    """The least base offset whose key is not less; a key that is longer stands behind its own."""
+    """The lowest base offset whose key is at least this key; a key sorts after its prefixes."""
     offset: int = KEY.unpack(key[: KEY.size].ljust(KEY.size, b"\0"))[1]
     return offset + (len(key) > KEY.size)
 
 
 def peers_of(replica: Replica, me: int) -> list[int]:
-    """Who else may have the same records: the leader first, then the in-sync followers."""
+    """The brokers to copy from: the leader first, then the in-sync followers."""
     record = replica.record
     return [
         each for each in dict.fromkeys((record.leader, *record.in_sync)) if each not in (me, -1)
@@ -118,8 +118,8 @@ class Mender:
     """Repairs damaged data with copies from other brokers.
 
     Args:
-        node: Whose replicas.
-        link: Gives the connection to another broker, None where there is none.
+        node: This broker.
+        link: Returns the connection to another broker, None if there is none.
     """
 
     def __init__(self, node: Node, link: Callable[[int], PeerConnection | None]) -> None:
@@ -135,7 +135,7 @@ class Mender:
 
         Raises:
             NotMendedError: Some data is still missing; the repaired batches stay.
-            StorageError: The tree cannot be written, or not be read elsewhere.
+            StorageError: The tree cannot be written, or another range cannot be read.
         """
         node = self._node
         if not node.knows_latest:
@@ -175,7 +175,7 @@ class Mender:
             if start <= key < stop:
                 batch.put(key, value)
         node.store.tree.write(batch)
-        for stored in found:  # without it the producers are found in the log, which takes its time
+        for stored in found:  # without a snapshot, rebuilding producer state is slow
             if stored.knows_producers:
                 stored.checkpoint()
 
@@ -206,7 +206,7 @@ class Mender:
             if position < end:
                 batches = await self._copied(replica, max(position, log.earliest_offset), source)
             if node.replicas.get(replica.partition_id) is not replica:
-                return  # it has left this broker meanwhile, records and all
+                return  # the replica was removed from this broker meanwhile
             if before != (replica.stored.written().cuts, log.log_start_offset):
                 position = max(position, log.log_start_offset)
                 continue
@@ -226,7 +226,7 @@ class Mender:
         stop_key: bytes,
         batches: list[tuple[BatchHeader, bytes]],
     ) -> None:
-        """Put batches in the place of a range of keys, in one write."""
+        """Replace a key range with batches, in one write."""
         write = WriteBatch()
         write.delete_range(start_key, stop_key)
         if batches:
@@ -245,7 +245,7 @@ class Mender:
     def _totals_before(self, replica: Replica, key: bytes) -> tuple[int, int]:
         """Position and running timestamp at the end of the last batch that can be read.
 
-        Nothing from the key on is looked at: it is damaged.
+        Nothing from the key on is examined: it is corrupt.
         """
         prefix = partition_prefix(replica.partition_id)
         found = self._node.store.tree.scan(prefix, key, reverse=True)
@@ -258,7 +258,7 @@ class Mender:
         return replica.stored.log.start_position, -1
 
     def _timestamp_behind(self, replica: Replica, key: bytes) -> int:
-        """The running timestamp of the next batch that can be read: it may never fall."""
+        """The running timestamp of the next readable batch; running timestamps never decrease."""
         stop = partition_prefix(replica.partition_id + 1)
         if key < stop:
             found = self._node.store.tree.scan(key, stop)
@@ -307,7 +307,7 @@ class Mender:
         wanted = FetchPartition(topic, partition, offset, -1, PIECE_BYTES)
         request = FetchRequest(0, 0, PIECE_BYTES, (wanted,), rack)
         (found,) = (await link.request(request, FetchResponse, _ANSWER_S)).partitions
-        if found.error or not found.batches:  # an empty answer must not erase records
+        if found.error or not found.batches:  # an empty response must not erase records
             raise NotMendedError(found.detail or "has nothing there yet")
         log = replica.stored.log
         lacks_mark = known.high_watermark <= log.compaction.mark(log.high_watermark).offset

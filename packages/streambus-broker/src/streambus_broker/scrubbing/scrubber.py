@@ -1,9 +1,9 @@
-"""Each broker reads all that it stores, slowly, compares it with its peers, and repairs it.
+"""The scrubber: slowly reads all stored data, compares it with other replicas, and repairs it.
 
 A round has two parts. First every table is read from the disk and checked: that finds bit rot in
 data that nobody reads. Then each log is read through, and compared with another replica, batch for
-batch. Where they differ, all replicas are asked (`voting`), and the wrong one copies the batches
-back in place (`mending`). Damage that a reader meets meanwhile is repaired at once.
+batch. If they differ, all replicas are asked (`voting`), and the wrong one copies the batches back
+in place (`repair`). Corruption that a reader encounters meanwhile is repaired at once.
 """
 
 from __future__ import annotations
@@ -59,8 +59,8 @@ class Wound:
     Attributes:
         damage: The damaged file and key range.
         source: The broker whose batches are right; None for any in-sync replica.
-        dispute: The piece on which replicas vote again, while their votes do not tell the source.
-        reason: Why it is still there; None before the first try.
+        dispute: The range to vote on again, while the vote has not determined a source.
+        reason: Why the last repair failed; None before the first attempt.
         due_s: When to try again.
     """
 
@@ -128,7 +128,7 @@ class Scrubber:
         return "; ".join(reasons) or None
 
     def takes(self, error: BaseException) -> bool:
-        """Take over damage that a reader or a merge has met, if it lies in a table of records."""
+        """Queue corruption that a read or compaction found, if it is in a table of the data tree."""
         tree = self._node.store.tree.path
         if not isinstance(error, CorruptionError) or os.path.dirname(error.path) != tree:
             return False
@@ -140,10 +140,10 @@ class Scrubber:
             self._due.set()
         return True
 
-    # --- mending -------------------------------------------------------------------------------
+    # --- repair --------------------------------------------------------------------------------
 
     async def tend(self) -> None:
-        """Repair damage as it is found, for ever."""
+        """Repair damage as it is found, forever."""
         while True:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(LOOK_S):
@@ -203,7 +203,7 @@ class Scrubber:
         )
 
     async def _mend_records(self, damage: Damage, source: int | None) -> Damage:
-        """Repair a range together with any damage next to it; give the range that was repaired.
+        """Repair a range together with any damage next to it; return the range that was repaired.
 
         A repair reads the batches on both sides. So two adjacent places would block each other.
 
@@ -262,7 +262,7 @@ class Scrubber:
     # --- rounds --------------------------------------------------------------------------------
 
     async def look(self) -> None:
-        """Begin a round, if one is due, and see it through.
+        """Run a complete scrub if one is due.
 
         A round waits while records cannot be written. Its flush would fail, and health would report
         that failure for up to a minute after space is free again.
@@ -297,7 +297,7 @@ class Scrubber:
             await self._pace(sum(step.size_bytes for step in read))
 
     async def _pace(self, size_bytes: int) -> None:
-        """Rest for as long as these bytes may take, less the time that reading them took."""
+        """Sleep long enough to keep reads within the rate limit."""
         node = self._node
         self.read_bytes += size_bytes
         due_s = self._rested_s + size_bytes / node.config.scrub_bytes_per_s
@@ -310,7 +310,7 @@ class Scrubber:
         position = comparable_from(log)
         while position < log.high_watermark:
             if node.replicas.get(replica.partition_id) is not replica:
-                return  # it has left this broker meanwhile
+                return  # the replica was removed from this broker meanwhile
             clean_to = log.compaction.mark(log.high_watermark).clean_to
             stop = clean_to if position < clean_to else log.high_watermark  # votes differ there
             request = ReplicaDigestRequest(
@@ -336,7 +336,7 @@ class Scrubber:
             position = max(end, position + 1)
 
     async def _behind(self, replica: Replica, error: CorruptionError) -> int:
-        """The offset behind the damage that a read of a log has met.
+        """The first offset after the corrupt range that a read encountered.
 
         Raises:
             CorruptionError: The damage is in no table.
@@ -351,7 +351,7 @@ class Scrubber:
     async def _digest_at(
         self, broker_id: int, request: ReplicaDigestRequest
     ) -> ReplicaDigestResponse | None:
-        """Ask another replica; None if it lacks the piece, or may clean it yet."""
+        """Request a peer's digest; None if the peer lacks the range, or may still compact it."""
         link = self._link(broker_id)
         if link is not None:
             with contextlib.suppress(PeerError):
@@ -362,7 +362,7 @@ class Scrubber:
         return None
 
     async def _vote(self, replica: Replica, request: ReplicaDigestRequest) -> None:
-        """Ask all replicas about a piece in which two differ; note it as damage if it is here."""
+        """Compare a disputed range on all replicas; record corruption if the local copy loses."""
         source, _ = await self._count_votes(replica, request)
         start, stop = request.start_offset, request.stop_offset
         if source == UNDECIDED:
@@ -373,10 +373,10 @@ class Scrubber:
             self._note(self._damage(replica, start, stop, why), source)
 
     async def _settle(self, replica: Replica, request: ReplicaDigestRequest) -> int | None:
-        """Vote again on an undecided piece; give the broker to copy from, None for no need.
+        """Repeat an undecided vote; return the broker to copy from, None if no repair is needed.
 
         Raises:
-            NotMendedError: The votes still do not tell.
+            NotMendedError: The vote is still undecided.
         """
         start = max(request.start_offset, replica.stored.log.log_start_offset)
         is_here = self._node.replicas.get(replica.partition_id) is replica
@@ -391,7 +391,7 @@ class Scrubber:
     async def _count_votes(
         self, replica: Replica, request: ReplicaDigestRequest
     ) -> tuple[int | None, int]:
-        """Give the answer of `source_of` for a piece, and the number of replicas that voted."""
+        """Return the result of `source_of` for a range, and the number of replicas that voted."""
         node, log, me = self._node, replica.stored.log, self._node.config.node_id
         digests = {me: await digest_of(node, request)}
         for broker_id in peers_of(replica, me):
@@ -419,7 +419,7 @@ class Scrubber:
 def _some_of(steps: Iterator[Scrubbed]) -> list[Scrubbed]:
     """Take scrub steps until `_SLICE_BYTES` are read; return none at the end.
 
-    To change threads costs more than to read a block. The event loop has its turn at each read.
+    A thread switch costs more than reading a block. The event loop can run during each read.
     """
     taken: list[Scrubbed] = []
     size_bytes = 0

@@ -1,10 +1,10 @@
-"""Which replica is right, where replicas differ in a piece of a log. Pure.
+"""Decides which replica is correct when replicas differ in a range of a log. Pure.
 
 Rules:
-    1. More batches win: committed records are lost by damage, and never invented.
-    2. Among equally many, the majority wins; then the leader.
-    3. Where compaction has passed, more batches prove nothing: a replica that has lost a key's last
-       record keeps an older one. There the majority wins.
+    1. More batches win: corruption can lose committed records, but never adds any.
+    2. With equal batch counts, the majority wins; then the leader.
+    3. In a compacted range, more batches prove nothing: a replica that has lost a key's last record
+       keeps an older one. There the majority wins.
     4. Without a majority there, a follower yields to a leader that has as many batches or more,
        once all replicas have voted. No replica gives batches up for a leader that has fewer.
 """
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from streambus_protocol import ReplicaDigestResponse
 
 UNDECIDED = -1
-"""This replica may be the wrong one, and the votes do not tell."""
+"""The vote is inconclusive, and this replica may be wrong."""
 
 
 def source_of(
@@ -33,7 +33,7 @@ def source_of(
 ) -> int | None:
     """Choose the broker from which a replica copies the piece; None if it keeps its own.
 
-    The answer is `UNDECIDED` where rule 4 lets neither side yield, unless this side is fuller.
+    The result is `UNDECIDED` if rule 4 lets neither side yield, unless this side has more batches.
 
     Args:
         digests: The piece on each broker that could read it, this one included. All have run the

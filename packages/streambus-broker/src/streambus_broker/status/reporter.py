@@ -39,7 +39,7 @@ class StatusReporter:
         node: This broker.
         quorum: The metadata quorum.
         stalls: Watches the partitions that this broker leads.
-        health: Gives this broker's components.
+        health: Returns this broker's components.
     """
 
     def __init__(
