@@ -1,23 +1,22 @@
-"""Continuous backup to a folder or an object store, and restore to a moment.
+"""Continuous backup to a folder or an object store, and point-in-time restore.
 
-    controller ── every second ──► leaders: where do your partitions end?      `conducting`
-               ── every 3 s ─────► leaders: save what is new, as one object    `saving`
-               ── then ──────────► manifest N: these objects, these moments    `ledger`, `format`
+    controller ── every second ──► leaders report their end offsets           `coordinator`
+               ── every 3 s ─────► each leader uploads new records            `upload`
+               ── then ──────────► manifest N: objects and restore points     `ledger`, `format`
 
-    manifests ──► plan ──► IMPORT into an empty cluster, byte for byte         `plan`, `restoring`
-    controller ── every hour ────► the same, into a scratch broker             `rehearsing`
+    manifests ──► plan ──► IMPORT into an empty cluster, byte for byte        `plan`, `restore`
+    controller ── every hour ────► restore into a scratch broker              `restore_test`
 
 Rules:
-    1. Objects are only created, never changed. Manifests are numbered without a gap, and each one
-       carries the digest of the one before it. So two controllers cannot both continue.
-    2. A manifest names an object only after that is stored. An object that no manifest names does
-       not count.
-    3. A *moment* tells where every partition ended at one time, with the metadata of that time. It
-       enters a manifest once everything before these ends is stored.
-    4. Only committed and synced records are saved. A leader that takes over continues where the
-       last manifest ends, so it needs no state of its own.
-    5. A copy of the cluster, as from a copied data directory, cannot continue as well (`writing`).
+    1. Objects are immutable. Manifests are numbered without gaps, and each carries the digest of
+       its predecessor. So two controllers cannot both continue a backup.
+    2. A manifest lists an object only after the object is stored. Unlisted objects are ignored.
+    3. A *restore point* holds every partition's end offset and the metadata at one time. It enters
+       a manifest once all records before these offsets are stored.
+    4. Only committed and synced records are saved. A new leader continues where the last manifest
+       ends, so it needs no state of its own.
+    5. A clone of the cluster, such as a copied data directory, is fenced out (`fencing`).
 
-Start here: `Ledger` is a controller's view of a backup. ``docs/formats/backup.md`` describes the
-objects for other languages.
+Start here: `Ledger` is a controller's view of a backup. ``docs/formats/backup.md`` specifies the
+objects.
 """

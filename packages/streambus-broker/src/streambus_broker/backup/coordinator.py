@@ -56,9 +56,9 @@ TIDY_S = 120.0
 OBJECT_BYTES_MAX = 8 * 1024 * 1024
 _ASK_S = 0.8
 _PAUSE_MS = 500
-"""Commits of transactions wait at most so long for a moment."""
+"""The longest time that transaction commits are paused for a restore point."""
 _EXACT_S = 3.0
-"""For so long moments that are not exact are skipped. After that they are noted, and marked."""
+"""Inexact restore points are skipped for this long; later ones are recorded and marked."""
 _STORE_S = 60.0
 _FULL = 0
 """The token that asks for all partitions."""
@@ -68,21 +68,21 @@ _SAMPLE = 2
 
 
 class BackupCoordinator:
-    """Directs the backup while this broker is the controller.
+    """Coordinates the backup while this broker is the controller.
 
     Args:
         node: This broker.
-        quorum: Tells who is the controller, and reaches the other brokers.
+        quorum: Identifies the controller, and connects to the other brokers.
         commits: This broker's commits of transactions.
         open_store: Opens a folder or bucket; None for the real ones.
 
     Attributes:
         open_place: Opens the backup at a URL.
-        saving: This broker's own part in a backup, as a leader of partitions.
+        saving: Uploads the partitions that this broker leads.
         ledger: The state of the backup; None until it was read, and on other brokers.
-        last_ms: The newest moment that can be restored, as far as this broker knows; -1 for none.
-        exact_ms: The newest exact moment, or without one the first moment; -1 for no moment.
-        verified_ms: The newest moment of which a part was read back and compared; -1 for none.
+        last_ms: The latest restore point known to this broker; -1 for none.
+        exact_ms: The latest exact restore point, or the first if none is exact; -1 for none.
+        verified_ms: The latest restore point that was verified by sampling; -1 for none.
     """
 
     def __init__(
@@ -105,7 +105,7 @@ class BackupCoordinator:
         self._leaders: dict[int, Leader] = {}
         self._state = b""
         self._index = -1
-        self._inexact_s: float | None = None  # since when no moment could be exact
+        self._inexact_s: float | None = None  # since when restore points have been inexact
         self._swept = 0
         self._url = ""
         self._unchecked: list[SavedObject] = []
@@ -125,7 +125,7 @@ class BackupCoordinator:
 
     @property
     def restored_ms(self) -> int:
-        """The newest moment that this broker has restored as a rehearsal; -1 for none."""
+        """The latest restore point that passed a restore test on this broker; -1 for none."""
         return self._rehearsals.restored_ms
 
     def _conducts(self) -> bool:
@@ -149,7 +149,7 @@ class BackupCoordinator:
         self._rehearsals = RestoreTests(self._node, self._url)
 
     def started(self) -> None:
-        """An operator has started the backup: continue it even if the store has lost its end."""
+        """Record an operator's start command: continue even if the last manifest is lost."""
         self._is_started = True
 
     def _forget(self) -> None:
@@ -159,7 +159,7 @@ class BackupCoordinator:
         self._index, self._inexact_s = -1, None
 
     def begin(self, jobs: Jobs) -> None:
-        """Begin this broker's part."""
+        """Schedule the backup jobs."""
         jobs.every(NOTE_S, "backup_moments", self.note)
         jobs.every(SAVE_S, "backup", self.save)
         jobs.every(CHECK_S, "backup_check", self.check)
@@ -170,14 +170,14 @@ class BackupCoordinator:
         if self._is_real and interval_ms >= 0:
             jobs.every(min(LOOK_S, interval_ms / 1000), "backup_rehearsal", self.rehearse)
 
-    # --- moments -------------------------------------------------------------------------------
+    # --- restore points --------------------------------------------------------------------------
 
     async def note(self) -> None:
-        """Each second: pause commits, ask the leaders where partitions end, note the moment."""
+        """Pause commits, collect end offsets, and record a restore point; runs every second."""
         ledger, loop = self.ledger, self._node.loop
         if not self._conducts() or ledger is None:
             return
-        # A leader that did not answer last time must not make commits wait again.
+        # A leader that did not respond last time must not make commits wait again.
         has_heard = self._see_leaders() <= self._tokens.keys()
         is_known = has_heard and ledger.knows_commits(self._leaders)
         if not (is_known or await self._hear_all(ledger)):
@@ -199,7 +199,7 @@ class BackupCoordinator:
         return has_all and all(leaders.get(key, now) == now for key, now in self._leaders.items())
 
     def _note(self, ledger: Ledger, *, is_exact: bool) -> None:
-        """Note the ends as a moment, unless an exact one may follow soon."""
+        """Record the end offsets as a restore point, unless an exact one may follow soon."""
         now_s, now_ms = self._node.loop.time(), self._node.retention_now_ms()
         if is_exact:
             self._inexact_s = None
@@ -213,7 +213,7 @@ class BackupCoordinator:
             self._tokens.clear()
 
     def _see_leaders(self) -> set[int]:
-        """Take in the present metadata; give the brokers that lead partitions."""
+        """Refresh the cached metadata; return the brokers that lead partitions."""
         state = self._node.state
         if state.changed_index != self._index:
             self._index, self._state = state.changed_index, state.encode()
@@ -230,7 +230,7 @@ class BackupCoordinator:
         return {each.leader for each in topic.partitions if each.leader >= 0} if topic else set()
 
     async def _pause(self, brokers: set[int], duration_ms: int) -> bool:
-        """Begin or end the pause of commits; say whether all these brokers have done so."""
+        """Pause or resume commits on these brokers; return whether all succeeded."""
         request = BackupPauseRequest(self._node.config.node_id, duration_ms)
 
         async def ask(broker_id: int) -> bool:
@@ -242,12 +242,12 @@ class BackupCoordinator:
         return all(await asyncio.gather(*map(ask, brokers)))
 
     async def _hear_all(self, ledger: Ledger) -> bool:
-        """Ask every leader; say whether all have answered."""
+        """Request end offsets from every leader; return whether all responded."""
         brokers = self._see_leaders()
         return all(await asyncio.gather(*(self._hear(ledger, each) for each in brokers)))
 
     async def _hear(self, ledger: Ledger, broker_id: int) -> bool:
-        """Ask one leader; say whether it has answered."""
+        """Request end offsets from one leader; return whether it responded."""
         request = BackupEndsRequest(self._node.config.node_id, self._tokens.pop(broker_id, _FULL))
         try:
             answer: BackupEndsResponse = await self._ask(
@@ -264,11 +264,11 @@ class BackupCoordinator:
     async def _ask(
         self, broker_id: int, request: Any, response: type[Any], timeout_s: float
     ) -> Any:
-        """Put a request to a broker, which may be this one.
+        """Send a request to a broker, possibly the local one.
 
         Raises:
-            PeerError: It cannot be reached.
-            TimeoutError: It has not answered in time.
+            PeerError: The broker is unreachable.
+            TimeoutError: The request timed out.
         """
         if broker_id == self._node.config.node_id:
             if isinstance(request, BackupEndsRequest):
@@ -289,7 +289,7 @@ class BackupCoordinator:
         """Every few seconds: have the leaders save new records, until none is missing.
 
         Raises:
-            BackupError: It cannot continue; tried again by the next run.
+            BackupError: The backup is blocked; the next run retries.
         """
         try:
             while self._conducts() and await self._save_some():
@@ -312,7 +312,7 @@ class BackupCoordinator:
             raise
 
     async def _save_some(self) -> bool:
-        """Save one object of each leader, at most; say whether more is missing."""
+        """Upload at most one object per leader; return whether unsaved records remain."""
         backup = self._node.state.backup
         assert backup is not None
         is_started, self._is_started = self._is_started, False
@@ -368,10 +368,10 @@ class BackupCoordinator:
         return is_behind
 
     async def _can_continue(self, place: Repository, ledger: Ledger, *, is_started: bool) -> bool:
-        """Whether the store still has the last manifest: no moment behind a gap can be restored.
+        """Whether the store still has the last manifest: nothing after a gap can be restored.
 
         Raises:
-            BackupError: The place is empty, or another cluster's.
+            BackupError: The repository is empty, or belongs to another cluster.
             OSError: The store fails.
         """
         if not ledger.number:
@@ -412,7 +412,7 @@ class BackupCoordinator:
         """Periodically merge manifests, and delete the data that is past its retention.
 
         Raises:
-            BrokerError, OSError: It cannot be done; tried again by the next run.
+            BrokerError, OSError: The cleanup failed; the next run retries.
         """
         backup, place, ledger = self._node.state.backup, self._place, self.ledger
         if not self._conducts() or backup is None or place is None or ledger is None:
@@ -426,16 +426,16 @@ class BackupCoordinator:
     # --- testing -------------------------------------------------------------------------------
 
     async def rehearse(self) -> None:
-        """Now and then: restore the newest moment into a scratch broker.
+        """Run a restore test if one is due.
 
         Raises:
-            BackupError, OSError: That has failed.
+            BackupError, OSError: The restore test failed.
         """
         if self._conducts() and self.last_ms >= 0:
             await self._rehearsals.rehearse_if_due()
 
     async def check(self) -> None:
-        """Now and then: have leaders read some of the newest objects back, and compare them.
+        """Periodically have leaders read some of the newest objects back, and compare them.
 
         Raises:
             BackupError: A saved object is missing, or differs from the log.
@@ -457,7 +457,7 @@ class BackupCoordinator:
                         leader.broker_id, request, BackupCheckResponse, _STORE_S
                     )
                 except (PeerError, TimeoutError):
-                    return  # the next round will do
+                    return  # retry in the next round
                 if answer.error:
                     failed[saved] = str(answer.detail)
                     raise BackupError(backup.url, failed[saved], _VERIFY)
@@ -465,7 +465,7 @@ class BackupCoordinator:
         self.verified_ms = last_ms
 
     async def _check_ends(self, place: Repository, ledger: Ledger) -> None:
-        """Read the newest manifest back, and the oldest object: an expiry rule takes that first.
+        """Read back the newest manifest and the oldest object, which a bucket expires first.
 
         Raises:
             BackupError: One of them cannot be read.
@@ -482,7 +482,7 @@ class BackupCoordinator:
 
 
 async def read_ledger(place: Repository) -> Ledger:
-    """Read what a backup has so far, from the last standing on.
+    """Load a backup's state, starting at the last checkpoint.
 
     Raises:
         DamagedObjectError: A manifest is corrupt or missing.
@@ -506,7 +506,7 @@ async def read_ledger(place: Repository) -> Ledger:
 def behind(ledger: Ledger, partitions: Mapping[int, str]) -> dict[str, int]:
     """Count the committed records of each topic that are not saved yet.
 
-    A topic has -1 until the leaders of all its partitions have told where these end.
+    A topic has -1 until the leaders of all its partitions have reported their end offsets.
 
     Args:
         ledger: The state of the backup.

@@ -1,16 +1,17 @@
-"""Keeps the copies of a cluster out of each other's backup.
+"""Fences clones of a cluster out of each other's backup.
 
 A copied data directory has the id of its cluster. Original and copy then give the same leader
 epochs and partition ids to different records, so the ledger cannot tell their logs apart.
 
 Rules:
     1. Each manifest carries a random *writer id*. The controller commits that id to the metadata
-       first. So a copy lacks all ids that were drawn after it was made.
+       first. So a copy lacks all ids that were generated after it was made.
     2. A controller continues a backup only if its metadata has the id of the last manifest. So of
        two copies only the first one to write continues.
-    3. The controller draws another id before it saves a new partition or leader epoch. So a copy
+    3. The controller generates a new id before it saves a new partition or leader epoch. So a copy
        that has an id also knows all epochs that were saved under it, and will not reuse them.
-    4. It also draws another id for each volume. So an image of a running broker soon lacks the id.
+    4. It also generates a new id for each volume. So an image of a running broker soon lacks the
+       id.
 """
 
 from __future__ import annotations
@@ -65,7 +66,7 @@ class Writer:
             raise BackupError(url, problem, remedy)
 
     def _knows(self, writer: bytes) -> bool:
-        """Whether this cluster drew an id, for any place: an operator may have moved the backup."""
+        """Whether this cluster generated the id, for any URL: the backup may have been moved."""
         return any(writer in each for each in self._node.state.backup_writers.values())
 
     async def id_for(self, url: str, ledger: Ledger) -> bytes:

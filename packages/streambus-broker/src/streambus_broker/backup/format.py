@@ -1,4 +1,4 @@
-"""The objects of a backup as bytes: heads, digests, encryption, manifests. Pure but for the nonce.
+"""Encoding of backup objects: headers, digests, encryption, manifests. Pure but for the nonce.
 
 Every object begins with a header of 24 bytes: ``SBB1``, an encryption flag byte, three zeros, and
 the XXH3-128 of the rest.
@@ -47,7 +47,7 @@ class DamagedObjectError(BrokerError):
 
 
 class Sealing:
-    """Makes an object part by part: its head and the body, encrypted where there is a key.
+    """Builds an object incrementally: a header and the body, encrypted if a key is given.
 
     Each part is copied once, when it is added. So a large object needs no long step at its end.
 
@@ -80,7 +80,7 @@ class Sealing:
         self._append(part if self._cipher is None else self._cipher.update(part))
 
     def finish(self) -> memoryview:
-        """Give the whole object; nothing can be added afterwards."""
+        """Return the whole object; nothing can be added afterwards."""
         kind = _PLAIN
         if self._cipher is not None:
             kind = _ENCRYPTED
@@ -94,23 +94,23 @@ class Sealing:
 
 
 def digest_of(sealed: bytes | memoryview) -> bytes:
-    """The digest in an object's head."""
+    """The digest in an object's header."""
     return bytes(sealed[8:HEAD_BYTES])
 
 
 def unseal(
     name: str, sealed: bytes | memoryview, key: bytes | None, digest: bytes = b""
 ) -> bytes | memoryview:
-    """Give the body of an object.
+    """Verify and decrypt an object; return its body.
 
     Args:
         name: The name under which the object was sealed.
         sealed: All its bytes.
-        key: The backup's encryption key; None where it is not encrypted.
+        key: The backup's encryption key; None if it is not encrypted.
         digest: The expected digest; empty for any.
 
     Raises:
-        DamagedObjectError: A byte has changed, it is another object, or it needs another key.
+        DamagedObjectError: The object is corrupt, was replaced, or needs another key.
     """
     if len(sealed) < HEAD_BYTES or sealed[:4] != _MAGIC:
         raise DamagedObjectError(name, f"is damaged: {len(sealed)} bytes without a valid header")
@@ -142,7 +142,7 @@ def unseal(
 
 
 class End(NamedTuple):
-    """A partition at a moment: where its records begin, and the offset behind the last one."""
+    """A partition's leader epoch, start offset and end offset at a restore point."""
 
     leader_epoch: int
     start_offset: int
@@ -158,13 +158,14 @@ class Saved(NamedTuple):
 
 
 class RestorePoint(NamedTuple):
-    """One time for the whole cluster.
+    """A point in time to which the whole cluster can be restored.
 
     Attributes:
-        time_ms: Milliseconds since 1970; later than the previous moment.
-        ends: Partitions that changed since the moment before, by id.
-        state: The metadata (`ClusterState.encode`); empty if unchanged since the previous moment.
-        is_exact: Whether each transaction counts in all of its partitions or in none. False where
+        time_ms: Milliseconds since 1970; later than the previous restore point.
+        ends: Partitions that changed since the restore point before, by id.
+        state: The metadata (`ClusterState.encode`); empty if unchanged since the previous restore
+            point.
+        is_exact: Whether each transaction is visible in all of its partitions or in none. False if
             a partition was offline or could not commit: it may lack its part of a transaction.
     """
 
@@ -175,15 +176,15 @@ class RestorePoint(NamedTuple):
 
 
 class Standing(NamedTuple):
-    """A checkpoint: the sum of all manifests so far, so that no reader needs them all.
+    """A checkpoint: the accumulated state of all earlier manifests, so readers can skip them.
 
     Attributes:
         saved: The saved offsets of each partition.
-        ends: Each partition at the newest moment.
-        state: The metadata at that moment.
-        first_ms: The first moment that can be restored; -1 before there is one.
-        last_ms: The newest moment.
-        exact_ms: The newest exact moment; -1 for none.
+        ends: Each partition at the newest restore point.
+        state: The metadata at that restore point.
+        first_ms: The first restore point that can be restored; -1 before there is one.
+        last_ms: The newest restore point.
+        exact_ms: The newest exact restore point; -1 for none.
     """
 
     saved: dict[int, Saved]
@@ -195,7 +196,7 @@ class Standing(NamedTuple):
 
 
 class Manifest(NamedTuple):
-    """The objects and moments that one step adds to a backup.
+    """The objects and restore points that one step adds to a backup.
 
     Attributes:
         number: The manifest's number, from 0.
@@ -203,9 +204,9 @@ class Manifest(NamedTuple):
         anew: Partitions whose logs were truncated: they are saved from their beginning again, and
             their data in earlier manifests is void from here on.
         objects: The objects that hold the new batches.
-        moments: The moments that this manifest completes, in order.
-        standing: The sum of all earlier manifests; present in every `STANDING_EVERY`-th one.
-        writer: The id under which the controller wrote it (`writing`); empty for none.
+        moments: The restore points that this manifest completes, in order.
+        standing: A checkpoint of all earlier manifests; present in every `STANDING_EVERY`-th one.
+        writer: The id under which the controller wrote it (`fencing`); empty for none.
     """
 
     number: int
@@ -235,17 +236,17 @@ class PackedObjects:
 
 
 _NOT_EXACT = 0
-"""This id of no partition marks a moment among its ends, where an earlier release ignores it."""
+"""An unused partition id that marks a restore point as inexact; earlier releases ignore it."""
 STANDING_EVERY = 128
-"""Manifests in a volume: nobody could list or read all of them one by one."""
+"""Manifests per volume. Listing and reading every manifest separately would be too slow."""
 
 
 class Mark(NamedTuple):
-    """A point in the history of a backup, as the names of volumes and horizons say it.
+    """A position in a backup's history, as encoded in the names of volumes and horizons.
 
     Attributes:
         number: The number of the first manifest.
-        time_ms: The newest moment before it; 0 for none.
+        time_ms: The newest restore point before it; 0 for none.
     """
 
     number: int
@@ -257,7 +258,7 @@ class Mark(NamedTuple):
 
     @classmethod
     def of(cls, name: str) -> Mark:
-        """Read a name.
+        """Parse an object name.
 
         Raises:
             DamagedObjectError: It is not the name of a volume or a horizon.
@@ -289,7 +290,7 @@ def decode_volume(name: str, body: bytes | memoryview) -> list[tuple[Manifest, b
     """Read the output of `encode_volume`.
 
     Raises:
-        DamagedObjectError: It is of a later release, or no volume.
+        DamagedObjectError: The body is malformed, or was written by a later release.
     """
     try:
         rows = msgpack.unpackb(zlib.decompress(body), strict_map_key=False)
@@ -302,7 +303,7 @@ def decode_manifest(name: str, body: bytes | memoryview) -> Manifest:
     """Read the output of `encode_manifest`.
 
     Raises:
-        DamagedObjectError: It is of a later release, or no manifest.
+        DamagedObjectError: The body is malformed, or was written by a later release.
     """
     try:
         return _manifest(name, msgpack.unpackb(zlib.decompress(body), strict_map_key=False))

@@ -1,7 +1,7 @@
 """Corrects the restored coordination log: group offsets, transactions and producers. Pure.
 
-The coordination log and the other partitions are saved as they were at one moment, give or take
-network delay. `coordinators.corrections` has the rules.
+The coordination log and the other partitions are saved as they were at one restore point, give or
+take network delay. `coordinators.corrections` has the rules.
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ class GroupEnds:
 
     Args:
         parts: Every restored partition, by id.
-        time_ms: The moment; corrections carry it.
+        time_ms: The restore point's time, used as the corrections' timestamp.
 
     Attributes:
-        shards: The coordination log's state at the moment, by partition id.
+        shards: The coordination log's state at the restore point, by partition id.
     """
 
     def __init__(self, parts: Mapping[int, Part], time_ms: int) -> None:
@@ -35,7 +35,7 @@ class GroupEnds:
         self.shards: dict[int, Shard] = {}
 
     def play(self, partition_id: int, batches: bytes | memoryview) -> None:
-        """Replay a part of the coordination log, up to its end at the moment.
+        """Replay a part of the coordination log, up to its end at the restore point.
 
         Raises:
             ValueError: The batches hold a record that is not an entry.
@@ -51,10 +51,10 @@ class GroupEnds:
                 shard.play(offset, key, value)
 
     def corrections(self) -> Iterator[tuple[int, bytes, int]]:
-        """Give the batches for each part of the coordination log, in their order.
+        """Return the batches for each part of the coordination log, in their order.
 
         Yields:
-            The partition's id, a batch behind its end, and how many records that has.
+            The partition's id, a batch to append, and the batch's record count.
         """
         ends = {partition_id: part.end.end_offset for partition_id, part in self._parts.items()}
         for partition_id, shard in self.shards.items():

@@ -1,12 +1,14 @@
-"""The controller's view of a backup: saved and unsaved records, and complete moments. Pure.
+"""The controller's view of a backup: saved records, unsaved records and restore points. Pure.
 
 Rules:
-    1. A moment waits here until all records before its ends are saved.
-    2. A moment that cannot be completed is dropped, so one partition never holds the others up.
+    1. A restore point waits here until all records before its ends are saved.
+    2. A restore point that cannot be completed is dropped, so one partition never holds the others
+       up.
     3. The backup follows each log as a replica does (KIP-101: truncate by epoch). Two logs agree up
        to an offset if the same leader epoch wrote the record before it. A partition whose log
        disagrees with the backup is saved again.
-    4. So is a partition whose compaction has removed unsaved tombstones: their keys would return.
+    4. A partition is also saved again if compaction has removed unsaved tombstones. Otherwise a
+       restore would resurrect their keys.
 """
 
 from __future__ import annotations
@@ -32,9 +34,9 @@ if TYPE_CHECKING:
     from streambus_protocol import PartitionEnds, SavedObject, SavedPiece
 
 QUIET_MS = 10_000
-"""While nothing changes, a moment is noted this often."""
+"""The interval between restore points while nothing changes."""
 PENDING_MAX = 120
-"""The most pending moments. At this limit none is added: the oldest completes soonest."""
+"""The limit on pending restore points. New ones are skipped, as the oldest completes soonest."""
 _UNSAVED = Saved(0, 0, NO_EPOCH)
 _EMPTY = End(0, 0, 0)
 
@@ -55,9 +57,9 @@ class Ledger:
         writer: The writer id of the last manifest; empty for none.
         saved: The saved offsets of each partition.
         ends: Each online partition's end, as its leader last reported it.
-        first_ms: The first moment that can be restored; -1 for none.
-        last_ms: The newest moment that can be restored.
-        exact_ms: The newest of these moments that is exact; -1 for none.
+        first_ms: The first restore point that can be restored; -1 for none.
+        last_ms: The newest restore point that can be restored.
+        exact_ms: The newest of these restore points that is exact; -1 for none.
     """
 
     def __init__(self) -> None:
@@ -68,16 +70,16 @@ class Ledger:
         self.first_ms = self.last_ms = self.exact_ms = -1
         self._epochs: dict[int, LeaderEpochs] = {}  # of the logs in `ends`
         self._inherited: dict[int, int] = {}  # where each leader's log ended when it was elected
-        self._written: dict[int, End] = {}  # at the newest moment of a manifest
+        self._written: dict[int, End] = {}  # at the last restore point in a manifest
         self._written_state = b""
-        self._noted = RestorePoint(-1, {}, b"")  # the next moment names what differs from this one
+        self._noted = RestorePoint(-1, {}, b"")  # the next restore point is a delta against this
         self._pending: deque[RestorePoint] = deque()
         self._anew: set[int] = set()
 
     # --- what is in the bucket -----------------------------------------------------------------
 
     def take(self, manifest: Manifest, digest: bytes) -> None:
-        """Apply the next manifest, or any manifest that carries a standing."""
+        """Apply the next manifest, or any manifest that carries a checkpoint."""
         standing = manifest.standing
         if manifest.number != self.number and standing is not None:
             self.saved, self._written = dict(standing.saved), dict(standing.ends)
@@ -107,7 +109,7 @@ class Ledger:
         self._written.pop(partition_id, None)
 
     def _restorable(self, partition_id: int) -> tuple[int, int]:
-        """The range of a partition's offsets that is saved, and that no tidying deletes."""
+        """The range of a partition's offsets that is saved, and safe from backup retention."""
         start, end, _ = self.saved.get(partition_id, _UNSAVED)
         start = max(start, self._written.get(partition_id, _EMPTY).start_offset)
         return start, max(start, end)
@@ -115,10 +117,10 @@ class Ledger:
     def _first_unsaved(self, partition_id: int, end: End) -> int:
         return max(self.saved.get(partition_id, _UNSAVED).next_offset, end.start_offset)
 
-    # --- what leaders say ----------------------------------------------------------------------
+    # --- reports from leaders --------------------------------------------------------------------
 
     def heard(self, ends: Iterable[PartitionEnds]) -> None:
-        """A leader says where its partitions end.
+        """Record the end offsets that a leader reports.
 
         A new leader's log start and high watermark may lag behind those of its predecessor. The
         ledger keeps the higher ones.
@@ -130,9 +132,10 @@ class Ledger:
             if told.epochs is not None:
                 self._compare(told)
             elif partition_id not in self.ends:
-                continue  # `note` has the leader asked for everything
+                continue  # `note` will trigger a full report
             start, end = self._restorable(partition_id)
-            # Before its first moment, a partition's saved records are as compacted as its log.
+            # Before its first restore point, a partition's saved records are as compacted as its
+            # log.
             if partition_id in self._written and told.forgetting_to > end:
                 self._save_anew(partition_id)
                 start, end = self._restorable(partition_id)
@@ -145,10 +148,10 @@ class Ledger:
             self._inherited[partition_id] = inherited
 
     def knows_commits(self, leaders: Mapping[int, Leader]) -> bool:
-        """Whether these leaders have told ends that include every committed record.
+        """Whether the end offsets reported by these leaders include every committed record.
 
-        A new leader learns late how much its predecessor had committed (KIP-207: the high
-        watermark lags). It knows once it has committed all records that it inherited.
+        A new leader learns late how much its predecessor had committed (KIP-207: the high watermark
+        lags). It knows once it has committed all records that it inherited.
         """
         return all(
             broker_id >= 0
@@ -184,9 +187,9 @@ class Ledger:
     def note(
         self, time_ms: int, state: bytes, leaders: Mapping[int, Leader], *, is_exact: bool = True
     ) -> bool:
-        """Note a moment, if all leaders have told where their partitions end.
+        """Record a restore point, if all leaders have reported their end offsets.
 
-        A partition without a leader enters the moment as far as it is saved.
+        A partition without a leader enters the restore point as far as it is saved.
 
         Args:
             time_ms: The time.
@@ -195,12 +198,13 @@ class Ledger:
             is_exact: As `RestorePoint.is_exact`.
 
         Returns:
-            Whether there is a moment. If not, the leaders have to report all partitions again.
+            Whether there is a restore point. If not, the leaders have to report all partitions
+            again.
         """
         for partition_id in list(self.ends):
             if partition_id not in leaders or leaders[partition_id].broker_id < 0:
                 self._lose(partition_id)
-        if not self._pending:  # else a moment may still need a deleted topic
+        if not self._pending:  # else a restore point may still need a deleted topic
             for partition_id in (self.saved.keys() | self._written.keys()) - leaders.keys():
                 self._forget_saved(partition_id)
         ends = dict(self.ends)
@@ -226,7 +230,7 @@ class Ledger:
         self._give_up(partition_id, self.ends.pop(partition_id).end_offset)
 
     def _give_up(self, partition_id: int, offset: int) -> None:
-        """Drop the moments that wait for a partition's records before an offset."""
+        """Drop the restore points that wait for a partition's records before an offset."""
 
         def is_possible(moment: RestorePoint) -> bool:
             end = moment.ends.get(partition_id, _EMPTY)
@@ -236,7 +240,7 @@ class Ledger:
             self._keep_pending(takewhile(is_possible, self._pending))
 
     def _keep_pending(self, moments: Iterable[RestorePoint]) -> None:
-        """Drop the other pending moments; the next moment names all partitions and the metadata."""
+        """Keep only these pending restore points; the next one is complete instead of a delta."""
         self._pending = deque(moments)
         self._noted = RestorePoint(self._noted.time_ms, {}, b"")
 
@@ -265,7 +269,7 @@ class Ledger:
         )
 
     def draft(self, objects: tuple[SavedObject, ...]) -> Manifest | None:
-        """Make the next manifest; None where there is nothing to say.
+        """Build the next manifest; None if it would be empty.
 
         The objects are counted as saved from now on. If the manifest cannot be created, the caller
         must discard this ledger.
@@ -290,7 +294,7 @@ class Ledger:
         return Manifest(self.number, self.digest, anew, objects, tuple(moments), standing)
 
     def created(self, manifest: Manifest, digest: bytes) -> None:
-        """The manifest that `draft` made is stored: its moments can be restored."""
+        """Record that the manifest from `draft` is stored, so its restore points are usable."""
         self.number, self.digest, self.writer = manifest.number + 1, digest, manifest.writer
         for moment in manifest.moments:
             if moment.is_exact:

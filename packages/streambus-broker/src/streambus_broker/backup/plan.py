@@ -1,6 +1,6 @@
-"""Which moment is restored, and which saved pieces that needs. Pure.
+"""Selects a restore point, and the saved pieces needed to restore it. Pure.
 
-Manifests are taken in one after the other, up to the first moment that is too late.
+Manifests are applied in order, up to the first restore point after the requested time.
 """
 
 from __future__ import annotations
@@ -20,17 +20,18 @@ if TYPE_CHECKING:
     from streambus_broker.controller.records import TopicRecord
 
 NEWEST_MS = 1 << 62
-"""The time that selects the newest moment."""
+"""The time that selects the newest restore point."""
 STEP_BACK_MS = 5_000
-"""A restore gives up so much for an exact moment unasked: half of the ten seconds promised."""
+"""How far a restore steps back by default to reach an exact restore point: half of the ten-second
+recovery point objective."""
 
 
 class NoRestorePointError(BrokerError):
-    """A backup has no moment at the time that is asked for.
+    """A backup has no restore point at the requested time.
 
     Attributes:
-        first_ms: The oldest moment that it has; -1 for none.
-        last_ms: The newest one; -1 where nobody has looked for it.
+        first_ms: The oldest restore point that it has; -1 for none.
+        last_ms: The newest restore point; -1 if it was not determined.
     """
 
     def __init__(self, problem: str, first_ms: int, last_ms: int) -> None:
@@ -40,11 +41,11 @@ class NoRestorePointError(BrokerError):
 
 
 class MissingRecordsError(BrokerError):
-    """A backup lacks records of a moment, which its manifests promise."""
+    """A backup lacks records that its manifests list for a restore point."""
 
 
 class Part(NamedTuple):
-    """A partition that is restored: which it was, and its log at the moment."""
+    """A partition to restore, and its log's range at the restore point."""
 
     topic: str
     number: int
@@ -55,13 +56,13 @@ class Plan(NamedTuple):
     """The saved data that a restore needs.
 
     Attributes:
-        time_ms: The moment.
-        metadata: The saved metadata at that moment.
+        time_ms: The restore point.
+        metadata: The saved metadata at that restore point.
         topics: The topics that are restored.
         parts: Their partitions, by id.
         objects: The objects to read, in order, each with only the pieces that are needed.
         size_bytes: The total size of these pieces.
-        exact_ms: The newest moment up to this one with whole transactions only; -1 for none.
+        exact_ms: The newest restore point up to this one with whole transactions only; -1 for none.
     """
 
     time_ms: int
@@ -77,7 +78,7 @@ class Planner:
     """Builds the plan of a restore from the manifests.
 
     Args:
-        at_ms: The time to restore to; `NEWEST_MS` for the newest moment.
+        at_ms: The time to restore to; `NEWEST_MS` for the newest restore point.
     """
 
     def __init__(self, at_ms: int) -> None:
@@ -87,17 +88,17 @@ class Planner:
         self._ends: dict[int, End] = {}
         self._metadata = b""
         self._first_ms = self._last_ms = self._exact_ms = -1
-        self._count = 0  # objects that the moment may need
+        self._count = 0  # objects that the restore point may need
         self._void_then: dict[int, int] = {}
         self._passed = False
-        self._saved_before: dict[int, Saved] = {}  # by manifests before the first that counts
+        self._saved_before: dict[int, Saved] = {}  # by manifests before the first restorable one
 
     def take(self, manifest: Manifest, *, counts: bool = True) -> bool:
-        """Take in the next manifest; say whether later ones may matter.
+        """Apply the next manifest; return whether later manifests may be needed.
 
         Args:
             manifest: The manifest.
-            counts: Whether its moments can be restored; of an old one only the objects matter.
+            counts: Whether its restore points are usable; otherwise only its objects are recorded.
         """
         standing = manifest.standing
         if counts and standing is not None and self._first_ms < 0:
@@ -124,11 +125,11 @@ class Planner:
 
     @property
     def last_ms(self) -> int:
-        """The newest moment so far that is not too late; -1 for none."""
+        """The latest restore point so far at or before the requested time; -1 for none."""
         return self._last_ms
 
     def step_back_ms(self) -> int | None:
-        """The exact moment shortly before an inexact one; None for none, or for no need.
+        """The exact restore point shortly before an inexact one; None if absent or unneeded.
 
         Raises:
             NoRestorePointError: As for `plan`.
@@ -138,7 +139,7 @@ class Planner:
         return self._exact_ms if is_near else None
 
     def topic_names(self) -> list[str]:
-        """The topics at the moment.
+        """The topics at the restore point.
 
         Raises:
             NoRestorePointError: As for `plan`.
@@ -146,7 +147,7 @@ class Planner:
         return list(self._state().topics)
 
     def _state(self) -> ClusterState:
-        """The metadata at the moment."""
+        """The metadata at the restore point."""
         found = self._last_ms >= 0 and (self._passed or self._at_ms in (NEWEST_MS, self._last_ms))
         if not found and self._first_ms < 0:
             raise NoRestorePointError("no complete restore point yet", -1, -1)
@@ -163,12 +164,13 @@ class Planner:
         """Build the plan of the restore.
 
         Args:
-            chosen: Names of topics; None for all, and the brokers' own.
-            recent: Leave out the records of manifests before the first one that counts.
+            chosen: Topic names; None for all, including internal topics.
+            recent: Omit the records of manifests before the first restorable one.
 
         Raises:
-            NoRestorePointError: The time lies before the first moment, or behind the last one.
-            MissingRecordsError: Records of the moment are in no piece.
+            NoRestorePointError: The time lies before the first restore point, or after the last
+                one.
+            MissingRecordsError: The backup lacks records of the restore point.
         """
         state = self._state()
         wanted = None if chosen is None else set(chosen)
@@ -189,7 +191,7 @@ class Planner:
         )
 
     def _recent(self, parts: dict[int, Part]) -> dict[int, Part]:
-        """Let logs begin behind their earlier records; a coordination log is whole or left out."""
+        """Start each log after its older records; a coordination log is kept whole or omitted."""
         found = {}
         for key, part in parts.items():
             before = None if key in self._void_then else self._saved_before.get(key)

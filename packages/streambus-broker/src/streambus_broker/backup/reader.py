@@ -1,4 +1,4 @@
-"""Reading a backup back: its manifests in order, the stretches of time that it has, every byte."""
+"""Reads a backup: iterates over manifests, lists restorable time ranges, and verifies objects."""
 
 from __future__ import annotations
 
@@ -33,24 +33,24 @@ if TYPE_CHECKING:
 _AT_ONCE = 32
 _VERIFIED_AT_ONCE = 4
 STRETCH_MS = 30_000
-"""Two moments that are further apart have a gap between them."""
+"""Two restore points that are further apart have a gap between them."""
 
 
 class History(NamedTuple):
-    """A manifest, and whether its moments can still be restored."""
+    """A manifest, and whether its restore points can still be restored."""
 
     manifest: Manifest
     counts: bool
 
 
 async def history(place: Repository, volumes_max: int = 0) -> AsyncGenerator[History, None]:
-    """Read all manifests in order, some ahead: out of volumes, and the newest ones singly.
+    """Read all manifests in order, with read-ahead: first volumes, then single manifests.
 
-    With ``volumes_max`` the history begins so many volumes before its end.
+    ``volumes_max`` limits the history to that many of the newest volumes.
 
     Raises:
         DamagedObjectError: A manifest or a volume is corrupt, or does not follow the one before it.
-        OSError: One is missing, or the store fails.
+        OSError: An object is missing, or the store fails.
     """
     horizons = await place.marks(HORIZONS)
     horizon = horizons[-1].number if horizons else 0
@@ -111,7 +111,7 @@ async def _read(place: Repository, where: Mark | int) -> list[tuple[Manifest, by
 
 
 class Stretch(NamedTuple):
-    """A time without gaps, whose moments are all exact or all inexact; they are a second apart."""
+    """A gapless range of restore points, a second apart, that are all exact or all inexact."""
 
     first_ms: int
     last_ms: int
@@ -121,13 +121,13 @@ class Stretch(NamedTuple):
 
 
 async def stretches(place: Repository) -> tuple[list[Stretch], DamagedObjectError | None]:
-    """List the times that can be restored, and the damage that ends them; None for no damage.
+    """Return the restorable time ranges, and the corruption that ends them, if any.
 
     Raises:
         OSError: The store fails.
     """
     found: list[Stretch] = []
-    saved_bytes = 0  # in no stretch yet: a first moment may need many manifests
+    saved_bytes = 0  # not in a range yet: the first may need many manifests
     try:
         async for manifest, counts in history(place):
             if not counts:
@@ -143,7 +143,7 @@ async def stretches(place: Repository) -> tuple[list[Stretch], DamagedObjectErro
 
 
 def _extend(found: list[Stretch], manifest: Manifest) -> None:
-    """Add the moments of the next manifest."""
+    """Add the restore points of the next manifest."""
     for moment in manifest.moments:
         follows = found and moment.time_ms - found[-1].last_ms <= STRETCH_MS
         if not follows or moment.is_exact != found[-1].is_exact:
@@ -158,7 +158,7 @@ class Verified(NamedTuple):
     Attributes:
         objects: The number of objects read.
         size_bytes: Their total size.
-        problems: One sentence for each that is damaged or missing, and one if there is no moment.
+        problems: A message for each corrupt or missing object, or for a lack of restore points.
     """
 
     objects: int
@@ -169,11 +169,11 @@ class Verified(NamedTuple):
 async def verify(
     place: Repository, share: float, random: Random, told: Callable[[int], None]
 ) -> Verified:
-    """Plan the oldest and the newest moment, read saved objects, and check every byte of them.
+    """Plan the oldest and newest restore points, and verify the saved objects.
 
     Args:
-        place: The backup.
-        share: The share of objects that is read, above 0 and up to 1; all manifests always are.
+        place: The backup repository.
+        share: The fraction of objects to read, in (0, 1]. Manifests are always read.
         random: Chooses the sample.
         told: Called with the bytes of each object that was read.
     """
@@ -227,7 +227,7 @@ async def verify(
 
 
 def _unplannable(planner: Planner) -> list[str]:
-    """Name the records that the planner's moment lacks: only that shows a missing old volume."""
+    """Report records missing from the plan; only this check detects a lost old volume."""
     try:
         planner.plan()
     except MissingRecordsError as error:

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from streambus_broker.environment import ObjectStore
 
 _THREAD_BYTES = 64 * 1024
-"""Smaller objects are hashed at once: a thread would take longer."""
+"""Smaller objects are hashed inline, which is faster than using a thread."""
 _MANIFEST = re.compile(rf"{MANIFESTS}/([0-9]{{12}})")
 
 
@@ -40,7 +40,7 @@ def load_key(path: str) -> bytes | None:
     """Read the key of encrypted backups: 64 hexadecimal digits in a file. None for no path.
 
     Raises:
-        BackupError: It cannot be read, or is no key.
+        BackupError: The file is unreadable, or does not contain a key.
     """
     if not path:
         return None
@@ -68,13 +68,13 @@ class Repository:
         self.store = store
         self._key = key
 
-    # --- whose it is ---------------------------------------------------------------------------
+    # --- ownership -------------------------------------------------------------------------------
 
     async def owner(self) -> str | None:
-        """The cluster that writes here; None where nobody has yet.
+        """The id of the cluster that owns this backup; None if unclaimed.
 
         Raises:
-            BackupError: It cannot be read, or not with this key.
+            BackupError: The repository is unreadable, or needs another key.
         """
         try:
             body = await self.read(OWNER)
@@ -96,7 +96,7 @@ class Repository:
         """Claim the backup for a cluster, or check that the cluster owns it.
 
         Raises:
-            BackupError: The place belongs to another cluster, it is not writable, or the store
+            BackupError: The repository belongs to another cluster, it is not writable, or the store
                 lacks conditional writes.
         """
         body = json.dumps({"cluster_id": cluster_id}).encode()
@@ -145,10 +145,10 @@ class Repository:
         return Sealing(name, self._key)
 
     async def finish(self, sealing: Sealing) -> bytes:
-        """Store an object that was begun; give its digest.
+        """Store an object that was begun; return its digest.
 
         Raises:
-            FileExistsError: There is one of this name.
+            FileExistsError: An object with this name exists.
             OSError: The store fails.
         """
         sealed = sealing.finish()
@@ -156,7 +156,7 @@ class Repository:
         return digest_of(sealed)
 
     async def create(self, name: str, body: bytes) -> bytes:
-        """Store an object; give its digest.
+        """Store an object; return its digest.
 
         Raises:
             FileExistsError, OSError: As for `finish`.
@@ -169,11 +169,11 @@ class Repository:
         return await self.finish(sealing)
 
     async def read(self, name: str, digest: bytes = b"") -> bytes | memoryview:
-        """Give an object's body.
+        """Return an object's body.
 
         Raises:
             DamagedObjectError: The object is corrupt, or needs another key.
-            FileNotFoundError: It is not there.
+            FileNotFoundError: The object is missing.
             OSError: The store fails.
         """
         sealed = await self.store.read(name)
@@ -184,16 +184,16 @@ class Repository:
     # --- manifests -----------------------------------------------------------------------------
 
     async def marks(self, folder: str) -> list[Mark]:
-        """The volumes or horizons that there are, in order.
+        """List the volumes or horizons, in order.
 
         Raises:
-            DamagedObjectError: Something else is among them.
+            DamagedObjectError: The folder contains a foreign object.
             OSError: The store fails.
         """
         return [Mark.of(name) for name in await self.store.names(folder)]
 
     async def manifest_numbers(self, first: int) -> list[int]:
-        """The numbers of single manifests from one on, in order.
+        """List the numbers of single manifests, starting at ``first``.
 
         Other names are ignored: file managers and editors leave files in folders.
 
@@ -205,21 +205,21 @@ class Repository:
         return [int(found[1]) for name in names if (found := _MANIFEST.fullmatch(name))]
 
     async def read_volume(self, mark: Mark) -> list[tuple[Manifest, bytes]]:
-        """Give the manifests of a volume, with their digests.
+        """Return the manifests of a volume, with their digests.
 
         Raises:
             DamagedObjectError: The volume is corrupt.
-            OSError: It is not there, or the store fails.
+            OSError: The object is missing, or the store fails.
         """
         name = mark.name(VOLUMES)
         return decode_volume(name, await self.read(name))
 
     async def read_manifest(self, number: int) -> tuple[Manifest, bytes]:
-        """Give a manifest and its digest.
+        """Return a manifest and its digest.
 
         Raises:
             DamagedObjectError: The manifest is corrupt.
-            OSError: It is not there, or the store fails.
+            OSError: The object is missing, or the store fails.
         """
         name = manifest_name(number)
         sealed = await self.store.read(name)
@@ -229,11 +229,11 @@ class Repository:
         return manifest, digest_of(sealed)
 
     async def create_manifest(self, manifest: Manifest) -> bytes:
-        """Store the next manifest; give its digest.
+        """Store the next manifest; return its digest.
 
         Raises:
             FileExistsError: Another writer has stored a manifest with that number.
-            OSError: The store fails; the manifest may be there all the same.
+            OSError: The store fails; the manifest may be there anyway.
         """
         return await self.create(manifest_name(manifest.number), encode_manifest(manifest))
 
@@ -241,7 +241,7 @@ class Repository:
 def opener(
     key_file: str, open_store: Callable[[str], ObjectStore] | None
 ) -> Callable[[str], Repository]:
-    """Give a function that opens the backup at a URL.
+    """Return a function that opens the backup at a URL.
 
     Args:
         key_file: The file with the key of encrypted backups; empty for plain ones.

@@ -1,4 +1,4 @@
-"""Restore a planned moment: a whole backup into an empty cluster, or topics into any cluster.
+"""Executes a restore plan: a whole backup into an empty cluster, or topics into any cluster.
 
 The log of each partition is the checkpoint, as for every import: a restore that was killed resumes
 when it is run again. So only the last request of a partition waits for the disk.
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     Batch = tuple[BatchHeader, bytes | memoryview]
 
 _READS_MAX, _READ_BYTES_MAX = 32, 32 * 1024 * 1024
-"""Objects that are read while others are imported, and their size together."""
+"""Read-ahead limits: the number of objects, and their total size."""
 _ASKED_AT_ONCE = 16
 
 
@@ -56,8 +56,8 @@ class PartitionRestore:
     Args:
         importer: The importer for the target cluster.
         where: The partition in the target cluster.
-        part: The partition as it was at the moment.
-        whole: Whether a whole cluster is restored: then every byte stays.
+        part: The partition as it was at the restore point.
+        whole: Whether a whole cluster is restored, in which case batches are imported verbatim.
     """
 
     def __init__(
@@ -71,11 +71,11 @@ class PartitionRestore:
         self._position = -1  # the end of the log in the target
 
     async def begin(self) -> None:
-        """Ask how far an earlier restore came."""
+        """Fetch the target's end offset, to resume an interrupted restore."""
         self._position = (await self._importer.position(self._where)).next_offset
 
     def take(self, name: str, data: bytes | memoryview) -> Iterator[Chunk]:
-        """Give the batches of a saved piece that the target lacks.
+        """Return the batches of a saved piece that the target lacks.
 
         Raises:
             DamagedObjectError: A batch is corrupt.
@@ -87,12 +87,12 @@ class PartitionRestore:
             raise DamagedObjectError(name, f"has a damaged batch of {where}: {exc}") from exc
 
     def rest(self) -> Iterator[Chunk]:
-        """Give the held-back batches, and then the log's original end."""
+        """Return the held-back batches, and then the log's original end."""
         yield from self._chunks(_detached(self._settled.rest()))
         yield Chunk(b"", self._end.end_offset)
 
     def _counting(self, data: bytes | memoryview) -> Iterator[Batch]:
-        """The batches that the target gets, as it gets them."""
+        """Yield the batches to import, in the form that the target stores."""
         for header, batch in iterate_batches(data):
             if header.next_offset > self._end.end_offset:
                 return
@@ -134,7 +134,7 @@ class PartitionRestore:
         self._position = end
 
     async def sync(self) -> None:
-        """Wait until all of the log is on disk, also what an earlier restore has imported."""
+        """Wait until the whole log is durable, including batches from an interrupted restore."""
         if end := self._position:
             start = self._end.start_offset
             await self._importer.append(
@@ -142,11 +142,11 @@ class PartitionRestore:
             )
 
     async def has_lost(self) -> bool:
-        """Whether the log ends before the batches that it has taken."""
+        """Whether the target has lost batches that it accepted."""
         return (await self._importer.position(self._where)).next_offset < self._position
 
     async def add(self, batches: bytes, count: int) -> None:
-        """Append batches behind the saved ones, in their last epoch, with so many records."""
+        """Append ``count`` records after the restored batches, in their last leader epoch."""
         epoch, start = self._end[0], read_batch_header(batches).base_offset
         if start + count <= self._position:
             return  # an interrupted run has added them
@@ -175,7 +175,7 @@ async def restore_records(
     """Import the records of a plan.
 
     Args:
-        place: The backup.
+        place: The backup repository.
         plan: The plan of the restore.
         importer: The importer for the target cluster, where the topics are importing.
         names: The name of each topic in the target cluster.
@@ -183,8 +183,8 @@ async def restore_records(
         told: Called with the bytes of each object that was read.
 
     Raises:
-        DamagedObjectError: A saved object is damaged; nothing behind it was imported.
-        ClientError: The target does not take the records.
+        DamagedObjectError: A saved object is corrupt; nothing after it was imported.
+        ClientError: The target rejects the records.
         OSError: The backup cannot be read.
     """
     while True:
@@ -198,7 +198,7 @@ async def restore_records(
             await _import(place, plan, partitions, whole=whole, told=told)
         except ImportConflictError:
             if not any([await each.has_lost() for each in partitions.values()]):
-                raise  # else a broker of the target had a power cut: go on where its logs end
+                raise  # otherwise a target broker lost power: resume from its end offsets
         else:
             return
 
@@ -241,7 +241,7 @@ async def _import(
 async def _for_each(
     partitions: Iterable[PartitionRestore], ask: Callable[[PartitionRestore], Awaitable[None]]
 ) -> None:
-    """Make a request for each partition, a limited number at a time."""
+    """Create a request for each partition, a limited number at a time."""
     waiting = iter(partitions)
 
     async def work() -> None:
@@ -256,7 +256,7 @@ async def _for_each(
 async def _bodies(
     place: Repository, objects: Iterable[SavedObject]
 ) -> AsyncGenerator[tuple[SavedObject, bytes | memoryview], None]:
-    """Read objects in order, some ahead."""
+    """Read objects in order, with read-ahead."""
     waiting, size_bytes = iter(objects), 0
     reading: deque[tuple[SavedObject, asyncio.Task[bytes | memoryview]]] = deque()
     try:
@@ -279,7 +279,7 @@ async def _bodies(
 
 @asynccontextmanager
 async def _task_group() -> AsyncIterator[asyncio.TaskGroup]:
-    """Give a task group that raises its first error alone."""
+    """Provide a task group that raises its first error instead of an exception group."""
     try:
         async with asyncio.TaskGroup() as tasks:
             yield tasks

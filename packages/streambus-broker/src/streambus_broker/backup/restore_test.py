@@ -1,8 +1,8 @@
-"""The controller restores its backup now and then: a backup counts once it was restored.
+"""Periodic restore tests, which prove that the backup can be restored.
 
 Another process does the work (``commands/rehearsal.py``), so the broker's requests do not wait for
-it. That process restores the newest moment into a broker of its own: all the metadata, and as many
-records as `backup_rehearsal_bytes` allows.
+it. That process restores the newest restore point into a broker of its own: all the metadata, and
+as many records as `backup_rehearsal_bytes` allows.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 LOOK_S = 60.0
 _AGAIN_S = 600.0
-"""A rehearsal that has failed is repeated after this time, at the latest."""
+"""The longest delay before a failed restore test is retried."""
 _LIMIT_S = 6 * 3600.0
 _VOLUMES_MAX, _PIECES_MAX = 256, 500_000
 """Bounds for the history that is planned, about a day: a plan holds all its pieces in memory."""
@@ -35,15 +35,15 @@ main(sys.argv[1])
 
 
 class RestoreTests:
-    """The rehearsals of one backup by one controller.
+    """The restore tests of one backup by one controller.
 
     Args:
         node: This broker.
         url: The backup's folder or bucket.
 
     Attributes:
-        restored_ms: The newest moment that was restored; -1 for none.
-        problem: Why the last rehearsal has failed; None if it has not.
+        restored_ms: The newest restore point that was restored; -1 for none.
+        problem: Why the last restore test has failed; None if it has not.
     """
 
     def __init__(self, node: Node, url: str) -> None:
@@ -54,7 +54,7 @@ class RestoreTests:
         self._due_s = 0.0
 
     async def rehearse_if_due(self) -> None:
-        """Restore the newest moment, unless the last rehearsal is recent.
+        """Restore the newest restore point, unless the last restore test is recent.
 
         Raises:
             BackupError: The restore has failed.
@@ -86,7 +86,7 @@ def _folder_of(node: Node) -> str:
 
 
 async def clear(node: Node) -> None:
-    """Delete the scratch broker's folder: after a rehearsal, and at the start after a power cut."""
+    """Delete the scratch broker's folder: after a test, and at startup in case of a crash."""
     if os.path.isdir(folder := _folder_of(node)):  # noqa: ASYNC240 - cheaper than a thread
         import shutil  # loads the compression libraries, which a start does not need
 
@@ -94,10 +94,10 @@ async def clear(node: Node) -> None:
 
 
 async def _run(task: str) -> str:
-    """Run the process; give its answer: the moment, or why it has failed."""
+    """Run the subprocess; return its output: the restore point's time, or an error message."""
     with subprocess.Popen(  # noqa: S603, ASYNC220 - this program's own modules; once an hour
         [sys.executable, "-c", _START, task, *sys.path],
-        stdin=subprocess.PIPE,  # it ends when this is closed, so also with a broker that is killed
+        stdin=subprocess.PIPE,  # the child exits on EOF, even if the broker is killed
         stdout=subprocess.PIPE,
         stderr=subprocess.DEVNULL,
     ) as process:

@@ -1,9 +1,10 @@
-"""Adapts the metadata of a restored moment to what has happened since. Pure.
+"""Adapts a restore point's metadata to changes made after that point. Pure.
 
 Rules:
-    1. No id is given out again: not those of later moments, nor those of another restore.
-    2. Access is that of the moment, because a later change may be the reason for the restore. The
-       operator is told which revoked access returns, and can choose to keep it revoked.
+    1. No id is given out again: not those of later restore points, nor those of another restore.
+    2. Permissions are restored as they were, because a later change may be the reason for the
+       restore. The operator is told which revoked access returns, and can choose to keep it
+       revoked.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
     from streambus_broker.controller.state import ClusterState
 
 _SKIPPED_SHARE = 8
-"""A restore skips up to one in so many of the unused schema ids."""
+"""A restore skips at most the number of unused schema ids divided by this."""
 _AGE_S_MAX = 100_000_000
 """Three years; a wrong clock must not use up the 31 bits of leader epochs."""
 
@@ -29,13 +30,13 @@ def skip_ids(saved: ClusterState, newest: ClusterState, cluster_id: str, age_s: 
     """Raise the counters of ids and leader epochs; the controller adds a fixed margin.
 
     Restores of one backup do not know of each other. So each cluster begins its schema ids at a
-    random place, and a later restore has higher leader epochs: clients ignore lower ones.
+    random value, and a later restore has higher leader epochs: clients ignore lower ones.
 
     Args:
-        saved: The moment's metadata, which is changed.
-        newest: The metadata of the backup's newest moment.
+        saved: The restore point's metadata, which is changed.
+        newest: The metadata of the backup's newest restore point.
         cluster_id: The id of the new cluster.
-        age_s: The age of the newest moment.
+        age_s: The age of the newest restore point.
     """
     saved.index = max(saved.index, newest.index) + min(max(0, age_s), _AGE_S_MAX)
     saved.next_producer_id = max(saved.next_producer_id, newest.next_producer_id)
@@ -45,7 +46,7 @@ def skip_ids(saved: ClusterState, newest: ClusterState, cluster_id: str, age_s: 
 
 
 def returning_access(saved: ClusterState, newest: ClusterState) -> list[str]:
-    """Describe the access that the saved moment gives, and that was revoked later."""
+    """Describe the access that the saved restore point gives, and that was revoked later."""
     return [
         *sorted(_access(saved) - _access(newest)),
         *(
@@ -66,7 +67,7 @@ def returning_access(saved: ClusterState, newest: ClusterState) -> list[str]:
 
 
 def narrow_access(saved: ClusterState, newest: ClusterState) -> list[str]:
-    """Keep only the access that both moments give; describe each difference for the operator."""
+    """Keep only the access that both restore points give; describe each difference for the operator."""
     earlier, later = _access(saved), _access(newest)
     passwords = {
         user: keys for user, keys in newest.users.passwords.items() if user in saved.users.passwords

@@ -3,12 +3,12 @@
 Every step may be interrupted and is repeated by the next round:
 
 1. Each `STANDING_EVERY` manifests are put together in a volume. The single ones are deleted some
-   volumes later, so that nobody who reads them is cut off.
-2. A *horizon* is created: moments before its manifest cannot be restored from then on. The horizon
-   is one day older than the retention period.
-3. An object is deleted if no moment from the horizon on needs any of its pieces. Each piece is then
-   below the log's start, or its partition is gone. A volume goes after all of its objects, unless
-   it voids pieces of an earlier volume.
+   volumes later, so that concurrent readers can finish.
+2. A *horizon* is created: restore points before its manifest cannot be restored from then on. The
+   horizon is one day older than the retention period.
+3. An object is deleted if no restore point from the horizon on needs any of its pieces. Each piece
+   is then below the log's start, or its partition is gone. A volume is deleted after all of its
+   objects, unless it voids pieces of an earlier volume.
 """
 
 from __future__ import annotations
@@ -34,15 +34,15 @@ if TYPE_CHECKING:
 GRACE_MS = 24 * 60 * 60 * 1000
 """How long a restore that is in progress has to finish before expired data is deleted."""
 _SINGLE_VOLUMES = 4
-"""Volumes whose manifests are also there as single ones."""
+"""The number of recent volumes whose manifests are also kept as single objects."""
 _SWEPT = 50
-"""Old volumes that are looked through in one round."""
+"""The number of old volumes scanned per round."""
 
 
 def is_needed(saved: SavedObject, standing: Standing) -> bool:
-    """Whether a moment after a standing needs a piece of an object.
+    """Whether a restore point after a checkpoint needs a piece of an object.
 
-    A new partition has saved pieces before a moment names it. All of them are needed.
+    A new partition has saved pieces before a restore point names it. All of them are needed.
     """
     return any(
         piece.next_offset > standing.ends[piece.partition_id].start_offset
@@ -53,7 +53,7 @@ def is_needed(saved: SavedObject, standing: Standing) -> bool:
 
 
 async def fold(place: Repository) -> None:
-    """Put manifests together in volumes, and delete single ones that are in old volumes.
+    """Merge manifests into volumes, and delete the single manifests of old volumes.
 
     Raises:
         DamagedObjectError: A manifest is corrupt.
@@ -66,7 +66,7 @@ async def fold(place: Repository) -> None:
         found = [await place.read_manifest(first + each) for each in range(STANDING_EVERY)]
         standing = found[0][0].standing
         mark = Mark(first, max(0, standing.last_ms) if standing else 0)
-        with contextlib.suppress(FileExistsError):  # an attempt before has come so far
+        with contextlib.suppress(FileExistsError):  # an earlier attempt created this volume
             await place.create(mark.name(VOLUMES), encode_volume(found))
         volumes.append(mark)
         first += STANDING_EVERY
@@ -80,8 +80,8 @@ class RetentionResult(NamedTuple):
     """The result of a round of `let_go`.
 
     Attributes:
-        swept: The volume that the round has come to, by the number of its first manifest.
-        first_ms: The first moment from the horizon on; -1 if none is known.
+        swept: The last volume scanned, identified by its first manifest's number.
+        first_ms: The first restore point from the horizon on; -1 if none is known.
     """
 
     swept: int
@@ -89,11 +89,11 @@ class RetentionResult(NamedTuple):
 
 
 async def let_go(place: Repository, before_ms: int, swept: int = 0) -> RetentionResult:
-    """Delete the objects that no moment from a given time on needs.
+    """Delete the objects that no restore point from a given time on needs.
 
     Args:
-        place: The backup.
-        before_ms: The time; the grace is on top of that.
+        place: The backup repository.
+        before_ms: The cutoff time, before `GRACE_MS` is subtracted.
         swept: `RetentionResult.swept` of the last round.
 
     Raises:
@@ -107,7 +107,7 @@ async def let_go(place: Repository, before_ms: int, swept: int = 0) -> Retention
     horizon = old[-1]
     known = await place.marks(HORIZONS)
     if not known or known[-1].number < horizon.number:
-        with contextlib.suppress(FileExistsError):  # an attempt before has come so far
+        with contextlib.suppress(FileExistsError):  # an earlier attempt created this marker
             await place.create(horizon.name(HORIZONS), b"")
         await place.store.delete([each.name(HORIZONS) for each in known])
     kept = [manifest for manifest, _ in await place.read_volume(horizon)]

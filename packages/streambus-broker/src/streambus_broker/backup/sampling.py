@@ -1,4 +1,4 @@
-"""Shrinks the plan of a restore to a number of bytes, for a rehearsal. Pure."""
+"""Shrinks the plan of a restore to a number of bytes, for a restore test. Pure."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ if TYPE_CHECKING:
 def sampled(plan: Plan, bytes_max: int, random: Random) -> Plan:
     """Keep all metadata, and the records of partitions in random order while they fit.
 
-    The first partition that does not fit keeps a random stretch of its log, and the rest stay
-    empty. A stretch has whole pieces, so it may be larger by a piece at each end.
+    The first partition that does not fit keeps a random range of its log, and the rest stay empty.
+    A range has whole pieces, so it may be larger by a piece at each end.
     """
     windows = _windows(plan, bytes_max, random)
     parts: dict[int, Part] = {}

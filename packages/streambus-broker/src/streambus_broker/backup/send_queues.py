@@ -1,7 +1,7 @@
 """Sends the saved batches of a restore to their partitions.
 
-Each partition has a queue and one request under way. So the target works while the next objects
-are read, and many small pieces share one request and one sync.
+Each partition has a queue and one request in flight. So the target works while the next objects are
+read, and many small pieces share one request and one sync.
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ _REQUESTS_MAX = 64
 
 
 class Chunk(NamedTuple):
-    """Consecutive batches of a partition, and the offset at which its log ends behind them."""
+    """Consecutive batches of a partition, and the log end offset after them."""
 
     batches: bytes
     end: int
 
 
 class SendQueues:
-    """The queues of all partitions, within one limit of bytes.
+    """The send queues of all partitions, with a shared byte limit.
 
     Args:
         tasks: Runs the requests. Leaving it waits for them, and raises their errors.

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 _AnswerT = TypeVar("_AnswerT")
 
 TIMEOUT_S = 30.0
-"""For one request, with all its attempts."""
+"""The timeout of one request, including retries."""
 _GIVES_UP_S = 25
 """The time at which obstore stops retrying, before its caller times out."""
 _SCHEMES = {
@@ -41,7 +41,7 @@ _DRAFT = re.compile(r"#\d+$")
 
 
 def check_url(url: str) -> str:
-    """Give a URL in the form in which the cluster keeps it: without a slash at its end.
+    """Normalize a backup URL to the form that the cluster stores, without a trailing slash.
 
     Raises:
         BackupError: It names neither a folder nor a bucket, or holds credentials.
@@ -68,7 +68,7 @@ def check_url(url: str) -> str:
 
 
 def open_store(url: str) -> ObjectStore:
-    """Open the folder or bucket of a URL; nothing is asked of it yet.
+    """Open the folder or bucket at a URL, without sending a request.
 
     Raises:
         BackupError: The URL is wrong, the folder is not there, or a bucket needs obstore.
@@ -111,7 +111,7 @@ class _Folder:
             if name != OWNER:
                 _see_mounted(self._folder)
             _create_file(self._folder, name, data)
-            _see_mounted(self._folder)  # it may have gone meanwhile
+            _see_mounted(self._folder)  # the share may have been unmounted meanwhile
 
         await _in_thread(self._url, name, put)
 
@@ -144,7 +144,7 @@ class _Bucket:
     """An `ObjectStore` in a bucket.
 
     Args:
-        url: For errors.
+        url: The bucket's URL, for error messages.
         store: The obstore client.
     """
 
@@ -186,8 +186,8 @@ class _Bucket:
     async def _answer(self, name: str, ask: Callable[[], _AnswerT]) -> _AnswerT:
         """Run a request in a thread; raise the errors that `ObjectStore` documents.
 
-        Not by obstore's coroutines: their answers come from threads of its own, which abort the
-        process where Python is just ending.
+        Obstore's coroutines are not used: they complete on obstore's own threads, which abort the
+        process if Python is shutting down.
         """
         from obstore.exceptions import AlreadyExistsError, BaseError
 
@@ -236,19 +236,19 @@ def _files_below(folder: str, prefix: str) -> Iterator[str]:
 
 
 def _see_mounted(folder: str) -> None:
-    """See that a folder is still the one where the backup was begun.
+    """Check that the backup's folder is still mounted.
 
     Raises:
-        OSError: It is not: where a share is unmounted, an empty folder of this machine is left.
+        OSError: The owner file is missing, as in the empty mount point of an unmounted share.
     """
     if not os.path.exists(os.path.join(folder, OWNER)):
         raise OSError(f"{folder} has no file {OWNER!r}: the share is not mounted here")
 
 
 def _create_file(folder: str, name: str, data: bytes | memoryview) -> None:
-    """Create a file that a power cut leaves whole or absent: it gets its name after its sync.
+    """Create a file atomically: sync it first, then link it to its final name.
 
-    An empty manifest would end the backup for good.
+    An empty manifest would end the backup permanently.
 
     Raises:
         FileExistsError: There is a file of this name.

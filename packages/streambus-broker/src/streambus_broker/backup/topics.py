@@ -39,7 +39,7 @@ def choose(pattern: str, target: str, names: Iterable[str]) -> dict[str, str]:
     Args:
         pattern: A name, in which ``*`` stands for anything: ``orders.*``.
         target: The name in the target, where ``*`` stands for the same; empty for the same name.
-        names: The topics in the backup; the brokers' own are never chosen.
+        names: The topics in the backup; internal topics are never chosen.
 
     Raises:
         ValueError: Nothing matches, or two topics would get one name.
@@ -73,7 +73,7 @@ def without_retention(plan: Plan) -> Plan:
 
 
 async def revoked_later(place: Repository, plan: Plan) -> list[str]:
-    """Describe the access that a plan restores although a later moment has revoked it."""
+    """Describe the access that a plan restores although a later restore point has revoked it."""
     saved = ClusterState()
     saved.load(plan.metadata)
     newest, _ = await _newest_moment(place, plan)
@@ -81,7 +81,7 @@ async def revoked_later(place: Repository, plan: Plan) -> list[str]:
 
 
 async def with_revocations(place: Repository, plan: Plan) -> tuple[Plan, list[str]]:
-    """Limit a plan to the access that the newest moment gives too; describe each difference."""
+    """Remove later revoked access from a plan; also describe each difference."""
     saved = ClusterState()
     saved.load(plan.metadata)
     newest, _ = await _newest_moment(place, plan)
@@ -115,7 +115,7 @@ async def restore_cluster(
 
 
 async def _newest_moment(place: Repository, plan: Plan) -> tuple[ClusterState, int]:
-    """The metadata and the time of the newest readable moment, which may be the plan's."""
+    """The metadata and time of the latest readable restore point, possibly the plan's own."""
     encoded, time_ms = b"", plan.time_ms
     with suppress(DamagedObjectError, OSError):  # later damage must not prevent this restore
         async for manifest, _ in history(place, volumes_max=1):
@@ -138,7 +138,7 @@ async def restore_topics(
     names: dict[str, str],
     told: Callable[[int], None],
 ) -> None:
-    """Bring topics back under their names, or others; the other topics stay as they are.
+    """Restore topics under their original or new names; other topics are unchanged.
 
     Raises:
         BackupError: One of the names is taken.
@@ -185,7 +185,7 @@ async def _unfinished(plan: Plan, admin: AsyncAdmin, names: dict[str, str]) -> P
     """Leave out the topics that an interrupted run of the same restore has opened already.
 
     Raises:
-        BackupError: One of the names is taken, or waits for the records of another moment.
+        BackupError: A name is taken, or has an unfinished restore from another restore point.
     """
     taken = {each.name for each in await admin.list_topics()}
     opened, is_begun = [], False

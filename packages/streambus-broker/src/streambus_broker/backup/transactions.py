@@ -1,8 +1,8 @@
-"""Ends transactions that nobody would end after a restore. Pure.
+"""Ends transactions that would otherwise hang after a restore. Pure.
 
-A moment notes the ends of logs within some milliseconds. So a transaction's marker may lie beyond
-the partition's noted end, or the coordinator may have learned of a partition too late. Such a
-transaction would stay open there for good, and readers of committed records would stand still. The
+A restore point collects end offsets over some milliseconds. So a transaction's marker may lie
+beyond the partition's noted end, or the coordinator may have learned of a partition too late. Such
+a transaction would stay open there permanently, and readers of committed records would stall. The
 restore writes the outcome that the coordinator knows, and otherwise aborts the transaction. With a
 reused id, the known outcome is that of the producer's previous transaction.
 """
@@ -27,7 +27,7 @@ class OpenTransactions:
 
     Args:
         parts: Every restored partition, by id.
-        time_ms: The moment; markers carry it.
+        time_ms: The restore point's time, used as the markers' timestamp.
     """
 
     def __init__(self, parts: Mapping[int, Part], time_ms: int) -> None:
@@ -36,7 +36,7 @@ class OpenTransactions:
         self._open: dict[int, dict[int, int]] = {}  # by partition; with the producer's epoch
 
     def play(self, partition_id: int, batches: bytes | memoryview) -> None:
-        """Replay a part of a partition's log, up to its end at the moment."""
+        """Replay a part of a partition's log, up to its end at the restore point."""
         found = self._open.setdefault(partition_id, {})
         end = self._parts[partition_id].end.end_offset
         for header, _ in iterate_batches(batches):
@@ -49,13 +49,13 @@ class OpenTransactions:
                 found[header.producer_id] = header.producer_epoch
 
     def markers(self, shards: Iterable[Shard]) -> Iterator[tuple[int, bytes, int]]:
-        """Give the markers that partitions lack.
+        """Return the markers that partitions lack.
 
         Args:
-            shards: All of the coordination log, at the moment.
+            shards: All of the coordination log, at the restore point.
 
         Yields:
-            A partition's id, the batches behind its end, and how many records these have.
+            A partition's id, the batches to append, and their record count.
         """
         known = {
             transaction_id: value

@@ -1,7 +1,7 @@
 """Every broker's part in a backup: report where its partitions end, and save given ranges.
 
-It keeps no position of its own. The controller names the missing ranges, so that nothing is lost or
-left out when leaders change.
+The broker keeps no position. The controller requests the missing ranges, so no records are skipped
+when leadership changes.
 """
 
 from __future__ import annotations
@@ -89,7 +89,7 @@ class Uploader:
     # --- where partitions end ------------------------------------------------------------------
 
     def ends(self, request: BackupEndsRequest) -> BackupEndsResponse:
-        """BACKUP_ENDS."""
+        """Handle BACKUP_ENDS: report the end offsets that have changed."""
         node = self._node
         if node.closing or node.lapsed():
             return BackupEndsResponse(
@@ -116,7 +116,7 @@ class Uploader:
         return BackupEndsResponse(0, None, self._token, tuple(changed))
 
     async def pause(self, request: BackupPauseRequest) -> BackupPauseResponse:
-        """BACKUP_PAUSE."""
+        """Handle BACKUP_PAUSE: pause or resume transaction commits."""
         if not request.duration_ms:
             self._commits.resume()
         elif not await self._commits.pause(request.duration_ms / 1000):
@@ -126,7 +126,7 @@ class Uploader:
     # --- saving --------------------------------------------------------------------------------
 
     async def save(self, request: BackupSaveRequest) -> BackupSaveResponse:
-        """BACKUP_SAVE."""
+        """Handle BACKUP_SAVE: upload the requested ranges as one object."""
         try:
             place = await self._at(request.url)
             node = self._node
@@ -150,7 +150,7 @@ class Uploader:
         """The backup at a URL; check once that this cluster owns it.
 
         Raises:
-            BackupError: It is another's, or cannot be opened or read.
+            BackupError: The backup belongs to another cluster, or cannot be opened or read.
         """
         if self._place is None or self._place.url != url:
             place = self._open_place(url)
@@ -161,10 +161,10 @@ class Uploader:
     async def _gather(
         self, spans: tuple[BackupSpan, ...], bytes_max: int, sealing: Sealing
     ) -> list[SavedPiece]:
-        """Add committed batches of partitions that are led here, as many as there is room for.
+        """Add committed batches of the partitions that this broker leads, up to ``bytes_max``.
 
-        The partitions share the room by their backlog. So a restore finds several partitions in
-        each object, and imports them at the same time.
+        The partitions share the space in proportion to their backlog. So a restore finds several
+        partitions in each object, and imports them at the same time.
 
         Raises:
             StorageError: A log cannot be read.
@@ -197,24 +197,25 @@ class Uploader:
                 offset = _end_of(batches, span.stop_offset)
                 await pace.after_read(len(batches))
             is_behind |= sealing.size_bytes >= limit
-            if offset > start and replica.leading is leading:  # else the log may be another
+            # Otherwise the log may have been truncated.
+            if offset > start and replica.leading is leading:
                 piece = (span.partition_id, start, offset, position, sealing.size_bytes - position)
                 pieces.append(SavedPiece(*piece, replica.stored.epochs.epoch_before(offset)))
         self._is_behind = is_behind
         return pieces
 
     async def _synced(self, replica: Replica, offset: int) -> str | None:
-        """Wait until records that a leader has reported as committed are synced; else say why not.
+        """Wait until the records reported as committed are synced; return the error, if any.
 
-        With followers they are synced already. A new leader's high watermark must not count: it may
-        stand still for lack of in-sync replicas, and would hold up the whole backup.
+        A partition with followers has synced them already. Do not wait for a new leader's high
+        watermark: it may stall for lack of in-sync replicas, and block the whole backup.
         """
         if replica.leading is not None and replica.leading.followers:
             return None
         return await committed(self._node, replica, offset)
 
     def _read(self, replica: Replica, offset: int, stop: int, bytes_max: int) -> bytes | None:
-        """Read some batches; None where they were deleted, or the log was truncated meanwhile."""
+        """Read some batches; None if they were deleted, or the log was truncated meanwhile."""
         log = replica.stored.log
         if replica.leading is None or log.next_offset < stop or offset < log.log_start_offset:
             return None
@@ -223,7 +224,7 @@ class Uploader:
     # --- testing what was saved ----------------------------------------------------------------
 
     async def check(self, request: BackupCheckRequest) -> BackupCheckResponse:
-        """BACKUP_CHECK."""
+        """Handle BACKUP_CHECK: read an object back, and compare it with the logs."""
         saved = request.saved
         try:
             place = await self._at(request.url)
@@ -267,15 +268,15 @@ class Uploader:
 
 
 def _holds(replica: Replica, piece: SavedPiece) -> bool:
-    """Whether a log shows the records of a piece; an unclean election or a reversal cuts some."""
+    """Whether a log still has a piece's records; unclean elections and reversals truncate."""
     stored, end = replica.stored, piece.next_offset
     return end <= stored.log.high_watermark and stored.epochs.epoch_before(end) == piece.last_epoch
 
 
 def _end_of(batches: bytes, stop_offset: int) -> int:
-    """The offset behind the last batch; where there is none, the rest of the span is a gap.
+    """The offset after the last batch; ``stop_offset`` if the rest of the range is empty.
 
-    Cost: one look at the length of each batch, for which the event loop waits.
+    Cost: reads the length of each batch, on the event loop.
     """
     last = position = 0
     while position < len(batches):

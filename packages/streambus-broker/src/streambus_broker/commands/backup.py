@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 EXIT_FAILED, EXIT_EXISTS, EXIT_CHECK_FAILED = 1, 6, 8
 _TIMEOUT_S = 40.0
-"""Longer than the controller waits for a store, so that its answer names the cause."""
+"""Longer than the controller's store timeout, so that its response can report the cause."""
 _INEXACT = "newer restore points need `restore --inexact`: a partition is offline or stuck"
 
 
@@ -66,8 +66,9 @@ def start(
 ) -> None:
     """Start saving all committed records continuously.
 
-    The brokers do that by themselves, with the credentials of their own environment. Losing the
-    whole cluster then costs the last ten seconds at most. Called again, it changes URL or options.
+    The brokers upload in the background, with the credentials in their own environment. If the
+    whole cluster is lost, at most the last ten seconds are lost. Run the command again to change
+    the URL or options.
     """
     with _admin(brokers, timeout_s) as admin:
         status = admin.start_backup(
@@ -83,7 +84,7 @@ def stop(
     brokers: Brokers = SERVERS,
     timeout_s: TimeoutS = _TIMEOUT_S,
 ) -> None:
-    """Stop the backup; the data saved so far stays."""
+    """Stop the backup; existing backup data is kept."""
     with _admin(brokers, timeout_s) as admin:
         admin.stop_backup()
     typer.echo("backup stopped; existing backup data is kept")
@@ -95,7 +96,7 @@ def status(
     brokers: Brokers = SERVERS,
     timeout_s: TimeoutS = _TIMEOUT_S,
 ) -> None:
-    """Show how far the cluster is saved; ends with 8 while something keeps it from going on."""
+    """Show the backup's progress; exits with 8 if the backup is blocked."""
     with _admin(brokers, timeout_s) as admin:
         found = admin.backup_status()
     if not found.url:
@@ -106,7 +107,7 @@ def status(
 
 
 def show_status(found: BackupStatus, output: Output) -> None:
-    """Write a backup's status, for people or for programs."""
+    """Print a backup's status as text or JSON."""
     if output is not Output.table:
         write_json(asdict(found), output)
         return
@@ -139,9 +140,9 @@ def list_moments(
     brokers: Brokers = SERVERS,
     timeout_s: TimeoutS = _TIMEOUT_S,
 ) -> None:
-    """List the times that can be restored; between them there was no backup.
+    """List the time ranges that can be restored.
 
-    A damaged or missing manifest ends the list, and the command ends with 8.
+    A damaged or missing manifest ends the list, and the command exits with 8.
     """
     place = open_backup(url, key, brokers, timeout_s)
     with reading(place):
@@ -169,7 +170,7 @@ def verify_backup(
     brokers: Brokers = SERVERS,
     timeout_s: TimeoutS = _TIMEOUT_S,
 ) -> None:
-    """Read the backup, and check every byte; ends with 8 if something is damaged or missing."""
+    """Read the backup, and check every byte; exits with 8 if something is damaged or missing."""
     place = open_backup(url, key, brokers, timeout_s)
     with reading(place):
         found = asyncio.run(verify(place, sample / 100, random.SystemRandom(), lambda _: None))
@@ -187,10 +188,10 @@ def key(
         typer.Argument(parser=options.optional_path, metavar="FILE", help="Key file to create."),
     ],
 ) -> None:
-    """Make a key for encrypted backups.
+    """Create a key for encrypted backups.
 
-    Give it to every broker (`backup_key = FILE`), and keep a copy elsewhere: without it nobody can
-    restore.
+    Configure the key on every broker (`backup_key = FILE`), and keep a copy elsewhere: the backup
+    cannot be restored without it.
     """
     try:
         number = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
@@ -208,7 +209,7 @@ def open_backup(url: str, key_file: str, brokers: str, timeout_s: float) -> Repo
     """Open the backup at a URL, or the cluster's own backup if no URL is given.
 
     Raises:
-        typer.Exit: It cannot be opened.
+        typer.Exit: The backup cannot be opened.
     """
     if not url:
         with _admin(brokers, timeout_s) as admin:
@@ -223,10 +224,10 @@ def open_backup(url: str, key_file: str, brokers: str, timeout_s: float) -> Repo
 
 @contextmanager
 def reading(place: Repository) -> Iterator[None]:
-    """Say in one line why a backup cannot be read.
+    """Report an error from reading the backup in one line.
 
     Raises:
-        typer.Exit: It cannot.
+        typer.Exit: The backup cannot be read.
     """
     try:
         if asyncio.run(place.owner()) is None:
@@ -239,7 +240,7 @@ def reading(place: Repository) -> Iterator[None]:
 
 
 def when(time_ms: int | None) -> str:
-    """Write a time for people, as `--at` takes it."""
+    """Format a time in the form that `--at` accepts."""
     if time_ms is None:
         return "-"
     moment = dt.datetime.fromtimestamp(time_ms / 1000).astimezone()
@@ -251,12 +252,12 @@ def _admin(brokers: str, timeout_s: float) -> Admin:
 
 
 def _expanded(url: str) -> str:
-    """Make a path that starts with ``~`` or ``.`` absolute; a bare name may be a bucket's."""
+    """Create a path that starts with ``~`` or ``.`` absolute; a bare name may be a bucket's."""
     return os.path.abspath(options.path(url)) if url.startswith(("~", ".")) else url
 
 
 def _quantity(name: str, text: str, option: str) -> int | None:
-    """Read a time or a number of bytes, with its unit; None for no text."""
+    """Parse a duration or a size with its unit; None for an empty string."""
     if not text:
         return None
     try:

@@ -1,4 +1,4 @@
-"""``streambus security renew``, ``revoke`` and ``rotate``: the life of certificates."""
+"""``streambus security renew``, ``revoke`` and ``rotate``: the certificate lifecycle."""
 
 from __future__ import annotations
 
@@ -54,11 +54,11 @@ DEFAULT_DATA_DIR = Path("streambus-data")
 
 
 def found_authority(certificate: Path | None, key: Path | None) -> Authority:
-    """Make a new authority, or take over a company's own one.
+    """Create a new CA, or load an existing one.
 
     Raises:
-        AuthorityError: Only one of both files is named, they are no authority's, or the root
-            certificate is missing.
+        AuthorityError: Only one of the two files is given, they are not a CA's certificate and key,
+            or the root certificate is missing.
     """
     from streambus_broker.security.authority import Authority, AuthorityError, read_authority
 
@@ -74,10 +74,10 @@ def found_authority(certificate: Path | None, key: Path | None) -> Authority:
 
 
 def renew(data_dir: DataDir = DEFAULT_DATA_DIR, profile: Profile = "default") -> None:
-    """Make new certificates for the same owners, where the authority's key is.
+    """Renew this machine's certificates; needs the CA private key.
 
-    Brokers renew theirs by themselves. This is for your own client profile, and for a cluster whose
-    certificates have all ended: it needs no broker.
+    Brokers renew their certificates automatically. Use this command for your client profile, or if
+    all of a cluster's certificates have expired. No broker has to be running.
     """
     from streambus_broker.security.authority import Authority
     from streambus_broker.security.renewal import renew_folder
@@ -103,8 +103,9 @@ def rotate(
 ) -> None:
     """Switch to a new certificate authority, without a restart or lost connections.
 
-    The old one counts, too, until `--drop`. By then every user needs a new certificate. Brokers get
-    theirs by themselves within ten minutes; `--drop` is refused while one of them has an old one.
+    The old CA stays trusted until `--drop`. By then every user needs a new certificate. Brokers
+    renew automatically within ten minutes; `--drop` is refused while any broker has an old
+    certificate.
     """
     from streambus_broker.security.authority import Authority
     from streambus_broker.security.renewal import renew_folder
@@ -138,11 +139,11 @@ def rotate(
 
 
 def _check_renewed(authority: Authority, servers: str, timeout_s: float) -> None:
-    """See that every broker shows a certificate that this authority alone accepts.
+    """Check that every broker presents a certificate that is valid without the old CAs.
 
     Raises:
-        typer.Exit: One does not, or does not answer, and would be cut off.
-        ClientError: No broker can be asked.
+        typer.Exit: A broker has an old certificate or does not respond, and would be cut off.
+        ClientError: No broker is reachable.
     """
     from streambus_broker.security.presented import is_accepted
 
@@ -173,10 +174,10 @@ def token(
     brokers: Brokers = SERVERS,
     timeout_s: TimeoutS = TIMEOUT_S,
 ) -> None:
-    """Make a token with which new brokers join: each gets a certificate for it, once.
+    """Create a join token, which each new broker can exchange once for a certificate.
 
-    Give it to them as a file: `streambus serve --join HOST:PORT --token FILE`. A file that the
-    output is redirected to becomes readable for its owner alone.
+    Pass the token as a file: `streambus serve --join HOST:PORT --token FILE`. If the output is
+    redirected to a file, that file is made readable by its owner only.
     """
     try:
         chosen = [int(each) for each in numbers.split(",")]
@@ -200,9 +201,9 @@ def revoke(
     brokers: Brokers = SERVERS,
     timeout_s: TimeoutS = TIMEOUT_S,
 ) -> None:
-    """Refuse every certificate that a user or a broker has by now, and end its connections.
+    """Revoke all current certificates of a user or broker, and close its connections.
 
-    A certificate that is made later counts: `streambus security issue`.
+    Certificates issued later with `streambus security issue` are valid.
     """
     name, is_broker, _ = owner.partition("@")
     try:

@@ -27,17 +27,17 @@ _WIDE = {
 
 
 def check_cluster(servers: str, security: Security, timeout_s: float) -> Iterator[Checked]:
-    """Ask a cluster who may enter, who may do more than most, and how its brokers are.
+    """Check a cluster for anonymous access, broad grants and security health problems.
 
     Raises:
-        ClientError: No broker answers, or the caller is no administrator.
+        ClientError: No broker responds, or the caller is not an administrator.
     """
     with Admin(servers, security=security, request_timeout_ms=timeout_s * 1000) as admin:
         brokers = admin.cluster().brokers
         grants = admin.alter_grants()
         components = [(each.node_id, one) for each in admin.health() for one in each.components]
         backup_url = ""
-        with suppress(ClientError):  # only the controller tells; the rest is known without it
+        with suppress(ClientError):  # needs the controller; the other checks do not
             backup_url = admin.backup_status().url
     if backup_url.startswith("file://"):
         yield from check_backup(Path(backup_url.removeprefix("file://")))

@@ -1,4 +1,4 @@
-"""The question before a command that cannot be undone."""
+"""The confirmation prompt for commands that cannot be undone."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ import typer
 
 
 def confirm(question: str, *, yes: bool) -> None:
-    """Ask before anything is written.
+    """Prompt for confirmation, unless ``yes`` is set.
 
     Raises:
-        typer.BadParameter: There is no terminal on which to ask.
-        typer.Exit: The answer was no.
+        typer.BadParameter: Stdin is not a terminal.
+        typer.Exit: The user declined.
     """
     if yes:
         return

@@ -1,4 +1,4 @@
-"""``streambus demo``: the main job for all to see."""
+"""``streambus demo``: an end-to-end demonstration of crash safety."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ def demo(
 ) -> None:
     """Stream files through a real broker, kill it with SIGKILL on the way, and lose nothing.
 
-    With --brokers 3 it is a cluster: the broker that leads most is killed, the others continue.
+    With --brokers 3 the demo runs a cluster, and kills the broker that leads the most partitions.
 
     Every line becomes a record whose key is its file; a second process consumes them. Then three
-    workers count the lines in transactions, and one of them is killed. Without files, the source
-    files around the program are taken. Ends with 0 only if every byte came back, in order, and
+    workers count the lines in transactions, and one of them is killed. Without files, the demo uses
+    source files from its own installation. Exits with 0 only if every byte came back, in order, and
     each line counted once.
     """
     if brokers != 1 and not 3 <= brokers <= 9:

@@ -18,10 +18,10 @@ class _Layout(argparse.HelpFormatter):
 
 
 class FlagParser(argparse.ArgumentParser):
-    """Parses flags alone.
+    """An argument parser for commands without positional arguments.
 
     Args:
-        command: As it is typed.
+        command: The command's name, as typed.
         description: The command's description in its help.
 
     Attributes:
@@ -41,7 +41,7 @@ class FlagParser(argparse.ArgumentParser):
         self.options.add_argument("-h", "--help", action="help", help="Show this help.")
 
     def format_help(self) -> str:
-        """Write the help."""
+        """Format the help text."""
         return super().format_help().replace("usage: ", "Usage: ", 1)
 
     def error(self, message: str) -> NoReturn:

@@ -10,7 +10,7 @@ import typer
 
 
 class Output(StrEnum):
-    """How a result is written."""
+    """The output format."""
 
     table = "table"
     json = "json"

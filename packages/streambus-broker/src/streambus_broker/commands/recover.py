@@ -42,7 +42,7 @@ def recover(
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Skip the confirmation.")] = False,
     output: OutputOption = Output.table,
 ) -> None:
-    """Make a new cluster of the survivors, after a majority of the voters is lost for good.
+    """Rebuild a cluster from the surviving brokers, after most voters are permanently lost.
 
     Stop all brokers first. Every broker that is not named is removed, and acknowledged records may
     be lost: see --dry-run. If the command is interrupted, run it again.
@@ -99,7 +99,7 @@ def _with_interrupted(surveys: list[Survey], survivors: list[Survivor]) -> list[
 
 
 def _export(surveys: list[Survey], path: str, output: Output) -> None:
-    """Write a new file for its owner alone: the metadata includes password hashes."""
+    """Write a new file that only its owner can read: the metadata includes password hashes."""
     try:
         with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
             file.write(encode_surveys(surveys))

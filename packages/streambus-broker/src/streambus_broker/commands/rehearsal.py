@@ -1,7 +1,8 @@
-"""The process in which a controller rehearses a restore (`streambus_broker.backup.restore_test`).
+"""The subprocess that runs a restore test (`streambus_broker.backup.restore_test`).
 
-It takes the steps of ``streambus restore`` against a new broker in a scratch folder, and reads the
-records back. That broker has a certificate authority of its own, so nobody else can connect.
+The process runs the steps of ``streambus restore`` against a new broker in a scratch folder, and
+reads the records back. That broker has a certificate authority of its own, so nobody else can
+connect.
 """
 
 from __future__ import annotations
@@ -35,11 +36,11 @@ if TYPE_CHECKING:
 _TIMEOUT_MS = 600_000
 """The process has the lowest priority, and a busy machine leaves it little time."""
 _ROOM_FACTOR, _ROOM_BYTES = 3, 256 * 1024**2
-"""The free space that a rehearsal needs: so many times its records, and so many bytes more."""
+"""A restore test needs free space of this factor times its records, plus this many bytes."""
 
 
 def main(task: str) -> None:
-    """Rehearse; write the restored moment, or the reason for a failure, to standard output."""
+    """Run a restore test; write the restore point's time, or the error, to stdout."""
     url, key_file, folder, *limits = json.loads(task)
     os.nice(19)
     threading.Thread(target=_end_with_broker, args=(folder,), daemon=True).start()
@@ -57,12 +58,13 @@ def _end_with_broker(folder: str) -> None:
 
 
 def rehearse(place: Repository, folder: Path, bytes_max: int, volumes_max: int) -> int:
-    """Restore the newest moment into a broker in a folder, which is emptied first; give its time.
+    """Restore the latest restore point into a scratch broker; return the restore point's time.
 
-    It takes up to ``bytes_max`` of the records that the newest ``volumes_max`` volumes name.
+    The folder is emptied first. At most ``bytes_max`` of the records in the newest ``volumes_max``
+    volumes are restored.
 
     Raises:
-        BrokerError, ClientError, OSError: The restore has failed, or there is no room for it.
+        BrokerError, ClientError, OSError: The restore failed, or disk space is insufficient.
     """
     whole = asyncio.run(read_planner(place, NEWEST_MS, volumes_max)).plan(recent=True)
     plan = without_retention(sampled(whole, bytes_max, SystemRandom()))
@@ -79,7 +81,7 @@ def rehearse(place: Repository, folder: Path, bytes_max: int, volumes_max: int) 
 
 
 def _secure(folder: Path) -> Security:
-    """Write the certificates of a broker with this data directory; give its administrator's."""
+    """Write the scratch broker's certificates; return the administrator's credentials."""
     authority = Authority.found()
     for name, pair in (
         ("broker", authority.issue(BROKER, "1", ["127.0.0.1"])),

@@ -1,4 +1,4 @@
-"""``streambus restore``: bring a whole cluster or single topics back to a moment."""
+"""``streambus restore``: point-in-time restore of a whole cluster or single topics."""
 
 from __future__ import annotations
 
@@ -70,11 +70,11 @@ def restore(
         typer.Option("--keep-revocations", help="Leave out access that was revoked after --at."),
     ] = False,
 ) -> None:
-    """Bring a cluster back as it was at a moment, all partitions and groups alike.
+    """Restore a cluster's partitions and groups to one point in time.
 
-    Without --topic the target has to be a new cluster, which has had no topics: it gets topics,
-    records, groups, users, grants and settings. With --topic records come into any cluster, beside
-    its own topics. Run the same command again to resume an interrupted restore.
+    Without --topic the target must be a new cluster that has never had topics. Topics, records,
+    groups, users, grants and settings are restored. With --topic the matching topics are restored
+    into any cluster, next to its own. Run the same command again to resume an interrupted restore.
     """
     if target and not topic:
         raise typer.BadParameter("needs --topic", param_hint="--as")
@@ -112,7 +112,7 @@ def restore(
 
 
 async def _review_access(place: Repository, plan: Plan, *, keep_revocations: bool) -> Plan:
-    """Print the access that has changed since the moment; return the plan to carry out."""
+    """Print access changes made since the restore point; return the plan to execute."""
     if keep_revocations:
         plan, lines = await with_revocations(place, plan)
         heading = "note     access has changed since this restore point:"
@@ -128,7 +128,7 @@ async def _review_access(place: Repository, plan: Plan, *, keep_revocations: boo
 
 
 def _no_exact_moment(place: Repository, plan: Plan) -> BackupError:
-    """Name the choice between whole transactions and the newest records, and its price."""
+    """Build the error that offers a choice between whole transactions and the newest records."""
     remedy = "no earlier restore point is exact: pass --inexact to restore this one"
     if plan.exact_ms >= 0:
         lost = dt.timedelta(seconds=round((plan.time_ms - plan.exact_ms) / 1000))
@@ -140,10 +140,10 @@ def _no_exact_moment(place: Repository, plan: Plan) -> BackupError:
 
 
 def _time_of(text: str) -> int:
-    """Read `--at`.
+    """Parse `--at`.
 
     Raises:
-        typer.BadParameter: It is no time.
+        typer.BadParameter: The value is not a time.
     """
     if not text:
         return NEWEST_MS
@@ -155,10 +155,11 @@ async def _plan(
 ) -> tuple[Plan, dict[str, str]]:
     """Return the plan of the restore, and the new names of the chosen topics.
 
-    Unless ``inexact`` is set, an inexact moment gives way to an exact one shortly before it.
+    Unless ``inexact`` is set, an inexact restore point is replaced by an exact one shortly before
+    it.
 
     Raises:
-        BackupError: There is no such moment, or no such topic.
+        BackupError: There is no such restore point, or no such topic.
         BrokerError, OSError: The backup is damaged or cannot be read.
     """
     planner = await read_planner(place, at_ms)
@@ -184,7 +185,7 @@ async def _plan(
 async def _restore(
     place: Repository, plan: Plan, names: dict[str, str], brokers: str, timeout_ms: float
 ) -> None:
-    """Carry a plan out, and tell every second how far that is."""
+    """Execute a plan, and print the progress every second."""
     done_bytes, told_s = 0, time.monotonic()
 
     def told(size_bytes: int) -> None:

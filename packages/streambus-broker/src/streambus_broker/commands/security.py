@@ -34,10 +34,9 @@ if TYPE_CHECKING:
 EXIT_FAILED, EXIT_USAGE, EXIT_EXISTS, EXIT_CHECK_FAILED = 1, 2, 6, 8
 _HERE = ("localhost", "127.0.0.1", "::1")
 _DRAFT = ".streambus-init-draft"
-"""`init` deletes a folder of this name, so it must be no name that an operator would choose."""
+"""`init` deletes any folder with this name, so an operator must be unlikely to choose it."""
 _OWN_PROFILE = ".own-profile"
-"""A file in the draft with a copy of its profile's certificate. Other profiles may share the
-authority."""
+"""A file in the draft with a copy of its profile's certificate. Other profiles may share the CA."""
 
 app = typer.Typer(no_args_is_help=True, help="Manage TLS certificates.")
 
@@ -74,11 +73,11 @@ def init(
         typer.Option(parser=options.path, metavar="FILE", help="Private key of that CA."),
     ] = None,
 ) -> None:
-    """Make everything that an encrypted cluster needs: once, on the first machine.
+    """Create the CA and TLS certificates of a cluster; run once, on the first machine.
 
-    The folder 'security' in the data directory gets an authority and the broker's certificate. The
-    administrator's certificate becomes this user's client profile, which `streambus` uses from
-    then on. Each further broker has a folder of its own there, to be moved to its machine.
+    The folder 'security' in the data directory gets a CA and the broker's certificate. The
+    administrator's certificate becomes this user's client profile, which `streambus` uses from then
+    on. Each further broker gets a subfolder, to be moved to its machine.
     """
     folder, draft = data_dir / "security", data_dir / _DRAFT
     home = Security.folder_of(profile)
@@ -95,12 +94,12 @@ def init(
         authority.check_valid()
     except AuthorityError as exc:
         _fail(str(exc), EXIT_USAGE)
-    # The draft gets its name last, so a killed command can be repeated. The profile of that
-    # command goes first, while the old draft still shows whose it is.
+    # The draft is renamed last, so an interrupted command can be rerun. Delete that command's
+    # profile first, while the old draft still identifies it.
     for name in ("client.key", "ca.crt", "client.crt"):  # the last one identifies the profile
         (home / name).unlink(missing_ok=True)
     shutil.rmtree(draft, ignore_errors=True)
-    for each in (data_dir, draft):  # as mere parents they would be open to everybody
+    for each in (data_dir, draft):  # implicitly created parents would be world-readable
         each.mkdir(mode=0o700, parents=True, exist_ok=True)
     first, *others = places
     for node_id in others:
@@ -109,7 +108,7 @@ def init(
     _write_broker(authority, draft, first, places[first][0])
     sync_folder(data_dir)
     written = home.resolve()
-    if written.is_relative_to(folder.resolve()):  # it moves there with the draft
+    if written.is_relative_to(folder.resolve()):  # the profile moves with the draft
         written = draft / written.relative_to(folder.resolve())
     admin = _user_files(authority, "admin")
     write_files(draft, {_OWN_PROFILE: admin["client.crt"]})
@@ -144,9 +143,9 @@ def issue(
         ),
     ] = None,
 ) -> None:
-    """Make a certificate for one more user or broker, or a new one in place of an old one.
+    """Issue a new or replacement certificate for a user or broker.
 
-    A running broker takes new files over within ten seconds.
+    A running broker reloads changed files within ten seconds.
     """
     from streambus_broker.security.authority import Authority, write_files
 
@@ -181,7 +180,7 @@ def check(
     """Find security gaps: on this machine, and in the cluster if it runs.
 
     Checks certificates, keys and files. Reports brokers that admit anonymous clients, and users
-    with unusually broad rights. Ends with 8 if something is wrong.
+    with unusually broad permissions. Exits with 8 if something is wrong.
     """
     from streambus_broker.commands.checking import check_cluster
     from streambus_broker.security.checking import check_data, check_folder, check_password

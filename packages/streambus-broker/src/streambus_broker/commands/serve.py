@@ -41,7 +41,7 @@ def run_arguments(arguments: Sequence[str]) -> int:
     Args:
         arguments: Without the program's name and without ``serve``.
     """
-    gc.disable()  # nothing that importing makes is garbage; on again when the broker serves
+    gc.disable()  # imports create no garbage; enabled again once the broker is ready
     given = vars(_parser().parse_args(arguments))
     try:
         require_supported_system()
@@ -82,7 +82,7 @@ def _refuse(error: ConfigError, log_stream: TextIO | None = None) -> int:
 
 
 def _say_error(text: str, operation: str, category: str, log_stream: TextIO | None) -> None:
-    """Say why the broker ends, on standard error and in its log. Only a terminal gets no JSON."""
+    """Report a fatal error on stderr and in the log: as text on a terminal, otherwise as JSON."""
     for stream in {sys.stderr, log_stream or sys.stderr}:
         if stream is sys.stderr and stream.isatty():
             stream.write(f"{text}\n")
@@ -145,7 +145,7 @@ def tune_collector() -> None:
 
 
 def _parser() -> FlagParser:
-    """Make a flag of every setting."""
+    """Build a parser with a flag for every setting."""
     parser = FlagParser(
         "streambus serve",
         "Run a broker until SIGTERM or SIGINT; a second signal stops it at once."

@@ -29,15 +29,15 @@ def notify(state: str) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
         try:
             sender.sendto(state.encode(), address)
-        except OSError as error:  # nobody listens any more: that ends no broker
+        except OSError as error:  # a missing listener must not stop the broker
             logging.getLogger(__name__).warning("cannot send %s to systemd: %s", state, error)
 
 
 def begin_anew() -> None:
     """Re-execute this process's command, with the release that is installed now.
 
-    Its supervisor sees the same process continue. Nothing is handed on but the environment, the
-    arguments and the standard streams: all other files are closed by the system.
+    The supervisor sees the same process continue. Only the environment, the arguments and the
+    standard streams are inherited; the system closes all other files.
     """
     sys.stdout.flush()
     sys.stderr.flush()
@@ -45,10 +45,11 @@ def begin_anew() -> None:
 
 
 def stop_on_signals(loop: asyncio.AbstractEventLoop, stop: asyncio.Event) -> None:
-    """Stop in good order on SIGTERM and SIGINT, and at once on a second one.
+    """Shut down gracefully on SIGTERM or SIGINT, and immediately on a second signal.
 
     SIGHUP stops a broker whose terminal is closed. Elsewhere it means "reload your configuration
-    and reopen your logs" (logrotate, ``systemctl reload``); there is neither, so it does nothing.
+    and reopen your logs" (logrotate, ``systemctl reload``); the broker supports neither, and
+    ignores the signal.
     """
 
     def stopped(number: int) -> None:

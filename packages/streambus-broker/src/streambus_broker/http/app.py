@@ -48,7 +48,7 @@ class _Server(uvicorn.Server):
     """A uvicorn server that leaves the signals, and ports with TLS, to the broker.
 
     Attributes:
-        ending: Set with ``should_exit``, which this server does not look at ten times a second.
+        ending: Set together with ``should_exit``, so that the server need not poll that flag.
     """
 
     def __init__(self, config: uvicorn.Config) -> None:
@@ -70,7 +70,7 @@ class _Server(uvicorn.Server):
 
     @contextlib.contextmanager
     def capture_signals(self) -> Generator[None, None, None]:
-        """Capture nothing."""
+        """Install no signal handlers."""
         yield
 
 
@@ -78,7 +78,7 @@ MOUNTS: tuple[Mount, ...] = (health_routes, metrics_routes, console_routes)
 
 
 def _gone(request: Request, error: Exception) -> Response:
-    """Send no answer: a disconnect in mid-request is not the broker's fault."""
+    """Ignore a client that disconnects mid-request; that is not a broker error."""
     del request, error
     return Response(status_code=400)
 
@@ -131,6 +131,6 @@ async def serve_http(broker: BrokerView, listener: socket.socket) -> None:
         with anyio.CancelScope(shield=True):
             await serving
             for connection in list(server.server_state.connections):
-                connection.transport.abort()  # TLS waits for clients that do not close, for ever
+                connection.transport.abort()  # a TLS shutdown could wait forever for the client
             await asyncio.sleep(0)
         said.removeHandler(handler)

@@ -1,9 +1,9 @@
-"""Access control for HTTP with TLS: a caller needs the right to see the cluster.
+"""Authentication and authorization for HTTPS: callers must be allowed to describe the cluster.
 
-They show a certificate, or log in with name and password, or with a token.
+A caller authenticates with a client certificate, a password or a token.
 
-Only ``/health/live``, ``/health/ready`` and ``/health/started`` are free. Parts with rights of
-their own (`OWN_RIGHTS`) learn who calls, and judge for themselves.
+Only ``/health/live``, ``/health/ready`` and ``/health/started`` need no authentication. Paths in
+`OWN_RIGHTS` receive the caller's identity, and do their own authorization.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 OWN_RIGHTS = frozenset(
     {"", "compatibility", "config", "console", "contexts", "decode", "mode", "schemas", "subjects"}
 )
-"""Paths with these prefixes check rights themselves: ``scope["state"]["caller"]`` names the
+"""Paths with these prefixes check permissions themselves: ``scope["state"]["caller"]`` names the
 caller."""
 
 _ASK = {"WWW-Authenticate": 'Basic realm="streambus"'}
@@ -40,12 +40,12 @@ class AuthMiddleware:
     """Answers 401 to an unauthenticated client, and 403 to a client without the grant.
 
     Args:
-        app: Serves the others.
-        credentials: Say whose certificates count.
+        app: Serves authorized requests.
+        credentials: Validates client certificates.
         state: The metadata, with the grants.
         transport: The connection.
         audit: Records logins and refusals.
-        logins: Judges the header ``Authorization``.
+        logins: Verifies the ``Authorization`` header.
     """
 
     def __init__(
@@ -64,7 +64,7 @@ class AuthMiddleware:
         self._audit = audit
         self._logins = logins
         self._address = str((transport.get_extra_info("peername") or ("",))[0])
-        self._known: tuple[bytes, Users, Principal] | None = None  # the login that was good
+        self._known: tuple[bytes, Users, Principal] | None = None  # the last verified login
         self._noted: Principal | None = None
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -89,7 +89,7 @@ class AuthMiddleware:
             self._note("http describe cluster", caller)
 
         async def send_while_known(message: Message) -> None:
-            """End a stream with its caller's certificate, password or token."""
+            """Abort a stream once the caller's credential is no longer valid."""
             if message.get("more_body") and await self._identify(header) != caller:
                 self._transport.abort()
             else:
@@ -106,16 +106,16 @@ class AuthMiddleware:
         return caller
 
     async def _read(self, header: bytes) -> Principal | None:
-        """The user that a login names.
+        """Authenticate the user in an ``Authorization`` header.
 
-        A page has many requests, and judging a password is slow on purpose. So a verified password
-        stays valid for its connection, until any user or password changes.
+        A page has many requests, and verifying a password is slow on purpose. So a verified
+        password stays valid for its connection, until any user or password changes.
         """
         users = self._state.users
         if self._known is not None and self._known[0] == header and self._known[1] is users:
             return self._known[2]
         caller = await self._logins.read_header(self._address, header.decode("latin-1"))
-        if caller is not None and header[:6].lower() == b"basic ":  # a token ends by itself
+        if caller is not None and header[:6].lower() == b"basic ":  # tokens expire: do not cache
             self._known = (header, users, caller)
         return caller
 
@@ -126,12 +126,12 @@ class AuthMiddleware:
         if caller is None or caller.domain != self._credentials.own.domain:
             return None
         if not self._credentials.trusts(self._transport.get_extra_info("sslcontext")):
-            self._transport.abort()  # an authority was dropped: a new handshake decides
+            self._transport.abort()  # a CA was dropped: a new handshake decides
             return None
         return caller if self._credentials.left_s(certificate) > 0 else None
 
     def _note(self, what: str, caller: Principal | None) -> None:
-        """Write a refusal to the audit log; the path is the client's own text."""
+        """Write a refusal to the audit log, without the path, which the client controls."""
         if self._audit is not None:
             self._audit.note("refusal", caller, self._address, what)
 
@@ -139,13 +139,13 @@ class AuthMiddleware:
 def gated(
     credentials: Credentials, state: ClusterState, audit: AuditLog | None, logins: Logins
 ) -> type[HttpProtocol]:
-    """Make the protocol class whose connections each have their gate."""
+    """Create a protocol class that wraps each connection in `AuthMiddleware`."""
 
     class Gated(HttpProtocol):
-        """HTTP/1.1 behind a gate."""
+        """HTTP/1.1 with access control."""
 
         def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]  # as uvicorn's
-            """Look at the certificate."""
+            """Install the middleware for this connection."""
             super().connection_made(transport)
             self.app = cast(
                 "ASGIApp", AuthMiddleware(self.app, credentials, state, transport, audit, logins)

@@ -97,7 +97,7 @@ async def _links(broker: BrokerView) -> tuple[LinkDescription, ...] | None:
 
 
 def health_metrics(health: ClusterHealth) -> Iterator[Metric]:
-    """The three answers, and the findings by code."""
+    """Yield the three availability gauges, and the counts of findings by code."""
     for name, text, holds in (
         ("write", "every partition accepts records with acks=all", health.can_write),
         ("read", "every acknowledged record can be read", health.can_read),

@@ -1,4 +1,4 @@
-"""The console's place on the HTTP port. It is loaded on the first request for a page."""
+"""Mounts the console on the HTTP port, and loads it on the first page request."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ PATH = "/console"
 
 
 class _Later:
-    """Loads the console for the first request, on a thread: the broker serves on meanwhile."""
+    """Imports the console on first use, on a thread so that the broker keeps serving."""
 
     def __init__(self, broker: BrokerView) -> None:
         self._broker = broker
@@ -31,24 +31,24 @@ class _Later:
         if self._app is None:
             name = "streambus_broker.http.console.app"
             module = await anyio.to_thread.run_sync(import_module, name)
-            if self._app is None:  # somebody else may have waited, too
+            if self._app is None:  # a concurrent request may have loaded it
                 self._app = module.make_console(self._broker)
         await self._app(scope, receive, send)
 
 
 async def _front(request: Request) -> Response:
-    """Redirect browsers to the console; give other clients a sign of life."""
+    """Redirect browsers to the console; return an empty JSON object to other clients."""
     if "text/html" in request.headers.get("accept", ""):
         return Response(status_code=303, headers={"Location": "console/"})
     return JSONResponse({})
 
 
 async def _folder(request: Request) -> Response:
-    """Lead to the folder, in which every other address is relative."""
+    """Redirect to the path with a trailing slash, which relative URLs need."""
     del request
     return Response(status_code=303, headers={"Location": "console/"})
 
 
 def console_routes(broker: BrokerView) -> Sequence[BaseRoute]:
-    """Make the routes."""
+    """Create the routes."""
     return (Route("/", _front), Route(PATH, _folder), Mount(PATH, app=_Later(broker)))

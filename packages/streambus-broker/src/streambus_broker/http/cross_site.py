@@ -1,12 +1,12 @@
-"""Requests that a browser sends for pages of other sites.
+"""Protection against cross-site request forgery (CSRF) and DNS rebinding.
 
-A browser reaches ports on its own machine, and sends a login that it knows, whichever page asks.
+Any page can make a browser send requests to local ports, with the browser's stored credentials.
 
-- A page may send a form to any address. The browser then names the page's site, and changes of the
-  schemas are refused. The console's forms have a secret of their own (`console.changing`).
-- A site may give its own name the address 127.0.0.1. Then its pages may even read what a broker
-  answers. Without authentication, only the request's host name reveals this. So a port on loopback
-  answers only to its own names.
+- CSRF: a page can post a form to any address. The browser reports the page's origin, and such
+  schema changes are rejected. The console's forms carry a CSRF token (`console.forms`).
+- DNS rebinding: a site can resolve its own name to 127.0.0.1, and then read the broker's responses.
+  Without authentication, only the Host header reveals this. So a loopback port accepts only its own
+  host names.
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ if TYPE_CHECKING:
 
 
 def host_of(scope: Scope) -> str:
-    """The name or address by which a client calls this broker; empty where it makes no sense.
+    """The host name in the request's Host header; empty if malformed.
 
-    A client that gives none is no browser: its host counts as ``localhost``.
+    A client without the header is not a browser, and defaults to ``localhost``.
     """
     return _hostname(dict(scope["headers"]).get(b"host", b"localhost"))
 
@@ -44,7 +44,7 @@ def _hostname(header: bytes) -> str:
 
 @lru_cache(maxsize=16)
 def is_address(host: str) -> bool:
-    """Whether a host is named by its address, or is this machine: no site can have such a name."""
+    """Whether a host is an IP address or localhost, and so safe from DNS rebinding."""
     if host == "localhost" or host.endswith(".localhost"):
         return True
     try:
@@ -55,10 +55,10 @@ def is_address(host: str) -> bool:
 
 
 def is_from_page(scope: Scope) -> bool:
-    """Whether a page that may be another site's has a browser send a change.
+    """Whether a modifying request may come from another site's page.
 
-    Browsers name the page's site with each change. Only where the connection is safe from others
-    do they also say whether it is this one.
+    Browsers send ``Origin`` with every such request, but ``Sec-Fetch-Site`` only over secure
+    connections.
     """
     headers = dict(reversed(scope["headers"]))  # the first of each name counts
     site = headers.get(b"sec-fetch-site")
@@ -68,10 +68,10 @@ def is_from_page(scope: Scope) -> bool:
 
 
 class OwnNames:
-    """Refuses requests to other names than a port on loopback has.
+    """Rejects requests to a loopback port whose Host header is not one of the broker's names.
 
     Args:
-        app: Serves the others.
+        app: Serves accepted requests.
         names: This broker's host names, beside its addresses.
     """
 

@@ -1,8 +1,10 @@
-"""``/health/live``, ``ready`` and ``started`` answer 200, or 503 with reasons; ``/health`` has all.
+"""Health endpoints: the probes ``/health/live``, ``ready`` and ``started``, and ``/health``.
 
-A broker has started once its replicas are in sync: then the next one may be replaced. Where copying
-takes longer than ten minutes, it counts as started all the same. Kubernetes, which waits for that,
-would otherwise kill it, and the copy would start over.
+A probe returns 200, or 503 with reasons. ``/health`` returns the full report.
+
+A broker counts as started once its replicas are in sync, so that a rolling restart can proceed. It
+also counts as started after ten minutes of catching up. Otherwise Kubernetes would kill it, and the
+copy would start over.
 """
 
 from __future__ import annotations
@@ -28,7 +30,7 @@ _COPYING_MS_MAX = 600_000
 
 
 def health_routes(broker: BrokerView) -> Sequence[Route]:
-    """Make the routes."""
+    """Create the routes."""
     for_all = is_open(broker)
 
     async def live(_: Request) -> Response:

@@ -1,7 +1,7 @@
-"""The last ten minutes of a broker, in a few numbers: for curves without a second system.
+"""The last ten minutes of a broker's activity, for charts without a monitoring system.
 
-It is kept from the start, since an operator wants to see the recent past. It costs a look at
-counters that are there anyway, and 40 KB.
+Sampling begins at startup, so that the first page view shows the recent past. It reads existing
+counters, and takes 40 KB.
 """
 
 from __future__ import annotations
@@ -30,10 +30,10 @@ class Sample(NamedTuple):
     """A broker's activity between two samples.
 
     Attributes:
-        at_ms: When the time ended.
+        at_ms: The end of the sampling interval.
         in_bytes_per_s: Batches that producers sent.
         out_bytes_per_s: Batches that consumers got.
-        slow_ms: 99 of 100 requests of producers and consumers were handled faster.
+        slow_ms: The 99th percentile of produce and fetch handling time.
         lag: Unprocessed records of the groups that this broker coordinates.
     """
 
@@ -116,10 +116,10 @@ class History:
 
 
 def percentile_ms(counts: Sequence[int], share: float) -> float:
-    """Estimate a percentile of requests that were counted by the bit length of their nanoseconds.
+    """Estimate a latency percentile from power-of-two buckets of nanoseconds.
 
     Returns:
-        The time in ms, 0 where nothing was counted; within its power of two it is interpolated.
+        The time in ms, 0 if nothing was counted; within its power of two it is interpolated.
     """
     wanted = sum(counts) * share
     for bits, count in enumerate(counts):

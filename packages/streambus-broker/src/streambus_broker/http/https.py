@@ -1,4 +1,4 @@
-"""The HTTP port with TLS: as the data port, but for those whom it lets wait.
+"""The HTTP port with TLS; it differs from the data port only in admission control.
 
 An orchestrator's probe must succeed even under hostile traffic. So the port refuses no connection.
 If too many handshakes are unfinished, it drops the oldest.
@@ -30,7 +30,7 @@ class HttpsPort(TlsPort):
 
     Args:
         server: The data port, with which the handshakes are shared.
-        listener: Bound, and closed with the port.
+        listener: The bound socket, which is closed with the port.
         credentials: The certificates; each new client gets the current ones.
         make: Creates the protocol for a new connection.
         timeout_s: For the whole TLS handshake.
@@ -74,5 +74,5 @@ class HttpsPort(TlsPort):
     def protocol_without_tls(self, accepted: socket.socket, arrival: Arrival) -> None:
         """Answer a plaintext request with an error that a browser can show."""
         del arrival
-        accepted.recv(64 * 1024)  # unread bytes would turn the answer into a reset
+        accepted.recv(64 * 1024)  # unread bytes would turn the response into a reset
         accepted.send(_REFUSAL % (len(_PLAIN), _PLAIN))

@@ -1,8 +1,7 @@
-"""An HTTP caller: native requests through the pipeline, without a data port.
+"""An in-process connection that sends native requests on behalf of an HTTP caller.
 
-Pages and REST calls make the same requests as clients of the data port. The same rights, quotas and
-audit log apply. So a `LocalConnection` is a connection that carries nothing, and its requests pass every
-stage of `requests.pipeline`.
+Pages and REST calls make the same requests as clients of the data port. The requests pass through
+every stage of `requests.pipeline`, so the same permissions, quotas and audit log apply.
 """
 
 from __future__ import annotations
@@ -37,15 +36,15 @@ _Answer = TypeVar("_Answer", bound=tuple[Any, ...])
 
 
 class _Nowhere(asyncio.Transport):
-    """A transport on which nothing travels."""
+    """A transport that carries no data."""
 
     def is_closing(self) -> bool:
-        """Whether nobody waits for answers."""
+        """Return False: a local connection never closes."""
         return False
 
 
 class _Question(Call):
-    """A request whose answer stays in this process."""
+    """A request whose response stays in this process."""
 
     __slots__ = ("_ready", "_request", "found")
 
@@ -58,11 +57,11 @@ class _Question(Call):
 
     @property
     def size_bytes(self) -> int:
-        """Length that the request would have; asked for where the caller has a quota."""
+        """The request's encoded size; needed only if the caller has a quota."""
         return len(encode_message(self._request, self.version))
 
     def finish(self, message: Any) -> bytes:
-        """Keep the answer."""
+        """Keep the response."""
         if self.api is ApiKey.FETCH:  # these two handlers give plain tuples, for speed
             message = FetchResponse(0, tuple(FetchedPartition(*each) for each in message))
         elif self.api is ApiKey.PRODUCE:
@@ -76,24 +75,24 @@ class _Question(Call):
         return b""
 
     def deliver(self, frame: bytes) -> None:
-        """Wake who waits."""
+        """Wake the waiting caller."""
         del frame
         self.connection.pending -= 1
         if not self._ready.done():
             self._ready.set_result(None)
 
     async def wait(self) -> None:
-        """Wait for an answer that was promised for later."""
+        """Wait for a deferred response."""
         await self._ready
 
     async def pause(self) -> None:
-        """Hold the answer back for as long as the data port would not read from the caller."""
+        """Delay the response by the throttle time that the data port would apply."""
         if self.throttle_ms:
             await asyncio.sleep(min(self.throttle_ms, self.rest_ms_max) / 1000)
 
 
 def _sized(message: Any, call: Call) -> bytes:
-    """Encode an answer, for its size alone."""
+    """Encode a response, for its size alone."""
     return encode_message(message, call.version)
 
 
@@ -101,9 +100,9 @@ class LocalConnection(Connection):
     """Sends an HTTP caller's requests through the pipeline.
 
     Args:
-        broker: The broker that is asked.
+        broker: The local broker.
         caller: The authenticated caller; None if the broker does not authenticate.
-        address: Where from.
+        address: The caller's address.
     """
 
     __slots__ = ("_pipeline",)
@@ -120,7 +119,7 @@ class LocalConnection(Connection):
         """Do nothing: `ask` waits by itself."""
 
     def hold_requests(self) -> None:
-        """Do nothing: one request of a visitor does not hold up another."""
+        """Do nothing: local requests do not block each other."""
 
     def release_requests(self) -> None:
         """See `hold_requests`."""
@@ -130,7 +129,7 @@ class LocalConnection(Connection):
 
         Args:
             request: The message, as a client of the data port would send it.
-            answer: The type of its answer.
+            answer: The type of its response.
 
         Raises:
             RefusedError: The caller may not do this, or the request was refused as a whole.
@@ -156,10 +155,10 @@ class LocalConnection(Connection):
     async def delegate(
         self, request: tuple[Any, ...], ask: Callable[[], Awaitable[_Answer]]
     ) -> _Answer:
-        """Have another broker serve a request by ``ask``; quota and audit log count it here.
+        """Forward a request with ``ask``, applying this broker's quotas and audit log.
 
         Raises:
-            RefusedError: The caller may not do this. Or as ``ask``.
+            RefusedError: The caller is not authorized, or ``ask`` raised this error.
         """
         question = self._question(request)
         self._pipeline.admit(question, request)
@@ -170,7 +169,7 @@ class LocalConnection(Connection):
         return answer
 
     async def pay(self, limit: str, amount: int) -> None:
-        """Count use outside the pipeline against the caller's quota, and wait as for a request."""
+        """Charge usage outside the pipeline to the caller's quota, and throttle if needed."""
         meter, now_s = self._pipeline.meter_of(self), self.server.loop.time()
         if meter is not None:
             meter.spend(limit, amount, now_s)

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from uvicorn.protocols.http.httptools_impl import RequestResponseCycle
 
 HEAD_BYTES_MAX = 64 * 1024
-"""A request's line and headers may have so many bytes; so may a chunk's header, or the trailers."""
+"""The size limit for a request line with its headers, for a chunk header, and for trailers."""
 _PIECES_MAX, _PIECE_BYTES_MAX = 16, 4096
 """In one turn of the event loop: blank lines or tiny chunks must not hold up the data port."""
 _BLANK_LINE = b"\r\n\r\n"
@@ -36,7 +36,7 @@ _SEAM_BYTES = len(_BLANK_LINE) - 1
 
 
 class _HeadError(Exception):
-    """A head that the parser accepts and this port refuses; the message quotes nothing of it."""
+    """A request head that parses but is rejected; the message never quotes the request."""
 
 
 class _Flow(FlowControl):
@@ -75,7 +75,7 @@ class BoundedProtocol(HttpToolsProtocol):
 
     def data_received(self, data: bytes) -> None:
         """Parse up to the end of the current request, and keep the rest."""
-        if self._is_in_body and self.is_idle:  # many clients read an early answer only afterwards
+        if self._is_in_body and self.is_idle:  # many clients read only after sending the body
             self._unset_keepalive_if_required()
             self.timeout_keep_alive_task = self.loop.call_later(
                 self.timeout_keep_alive, self.timeout_keep_alive_handler
@@ -90,7 +90,7 @@ class BoundedProtocol(HttpToolsProtocol):
             self._go_on()
 
     def _go_on(self) -> None:
-        """Parse what may be parsed now; read on unless too much waits."""
+        """Parse buffered data, and pause reading if too much remains."""
         if not self._is_put_off:
             self._parse()
         if self.transport.is_closing():
@@ -147,7 +147,7 @@ class BoundedProtocol(HttpToolsProtocol):
         return b"\r\n".join(lines) + _BLANK_LINE
 
     def _refuse(self, problem: str) -> None:
-        """Answer 400, unless the request has another answer already; close the connection."""
+        """Answer 400, unless the request has another response already; close the connection."""
         message = f"Invalid HTTP request: {problem}"
         self.logger.warning(message)
         if self._is_in_body and self.cycle.response_started:

@@ -1,10 +1,10 @@
-"""HTTP/1.1 connections that nobody can occupy: a new one takes the place of the oldest idle one.
+"""HTTP/1.1 connections that evict the oldest idle connection when the port is full.
 
 uvicorn answers 503 to everybody while too many connections are open, and closes none that has never
 sent a request. A few idle clients would make an orchestrator believe that the broker is dead. So
-would clients that never send the rest of a request, or never read an answer. If no connection is
-idle, the oldest of these stalled connections is closed. Where all are served, only orchestrators
-are answered.
+would clients that never send the rest of a request, or never read a response. If no connection is
+idle, the oldest of these stalled connections is closed. If all connections are active, a new one
+may only request health probes.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ if TYPE_CHECKING:
     from starlette.types import ASGIApp, Receive, Scope, Send
 
 FREE = frozenset({"/health/live", "/health/ready", "/health/started"})
-"""Orchestrators ask for these: without a certificate, and however busy the port is."""
+"""The health probes, which are served without authentication, even if the port is full."""
 
 
 class _Standing:
-    """Serves a connection that found no place."""
+    """Serves only health probes, on a connection over the limit."""
 
     def __init__(self, app: ASGIApp) -> None:
         self._app = app
@@ -41,10 +41,10 @@ class HttpProtocol(BoundedProtocol):
     _opened_s = 0.0
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]  # as uvicorn's
-        """Make room where there is none."""
+        """Evict an idle or stalled connection if the port is full."""
         super().connection_made(transport)
         self._opened_s = self.loop.time()
-        places, self.limit_concurrency = self.limit_concurrency, None  # uvicorn knows no exceptions
+        places, self.limit_concurrency = self.limit_concurrency, None  # uvicorn would reject probes
         if places is None or len(self.connections) < places:
             return
         others = (each for each in self.connections if isinstance(each, HttpProtocol))
@@ -58,5 +58,5 @@ class HttpProtocol(BoundedProtocol):
 
     @property
     def waits_for_client(self) -> bool:
-        """Whether the broker waits for the client to send a request or to read an answer."""
+        """Whether the broker waits for the client to send a request or to read a response."""
         return self.is_idle or self.cycle.more_body or self.flow.write_paused

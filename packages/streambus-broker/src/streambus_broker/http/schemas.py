@@ -1,6 +1,6 @@
 """The schema registry on the root of the HTTP port, as serializers expect it.
 
-``http://HOST:PORT`` is what they are given as the registry's address.
+Serializers use ``http://HOST:PORT`` as the registry URL.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 MEDIA_TYPE = "application/vnd.schemaregistry.v1+json"
 BODY_BYTES_MAX = 8 * 1024 * 1024
-"""A schema of 1 MiB may take six times as much where its characters are escaped."""
+"""JSON escaping can make a 1 MiB schema six times as large."""
 _PART_CHARACTERS = 64 * 1024
 _CONTENT_TYPE = (b"content-type", MEDIA_TYPE.encode())
 _json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
@@ -41,7 +41,7 @@ async def _pay_nothing(limit: str, amount: int) -> None:
 
 
 async def _in_parts(found: Sequence[Any], pay: Pay) -> AsyncIterator[str]:
-    """Write a list as JSON while its reader takes it: all schemas together have up to 256 MiB."""
+    """Stream a list as JSON, because all schemas together may take 256 MiB."""
     parts, size = ["["], 0
     for number, each in enumerate(found):
         text = _json(each)
@@ -51,7 +51,7 @@ async def _in_parts(found: Sequence[Any], pay: Pay) -> AsyncIterator[str]:
             await pay(BYTES_OUT, size)
             yield "".join(parts)
             parts, size = [], 0
-            await asyncio.sleep(0)  # others run also where the reader is fast
+            await asyncio.sleep(0)  # yield to other tasks even if the reader is fast
     await pay(BYTES_OUT, size)
     yield "".join((*parts, "]"))
 
@@ -59,7 +59,7 @@ async def _in_parts(found: Sequence[Any], pay: Pay) -> AsyncIterator[str]:
 class SchemaPaths:
     """Serves the registry's paths, and passes all others on.
 
-    It stands before starlette's router, which would add a tenth to each call.
+    This bypasses starlette's router, which would add 10% to each call.
 
     Args:
         app: Serves all other paths.
@@ -93,7 +93,7 @@ class SchemaPaths:
         caller = scope["state"].get("caller")
         pay = _pay_nothing if caller is None else LocalConnection(self._broker, caller, address).pay
         await pay(BYTES_IN, len(body))
-        # A subject may have a slash in its name: only those of the path itself part it.
+        # Split before unquoting, because a subject's name may contain a slash.
         path = scope["raw_path"].decode("latin-1").partition("?")[0]
         parts = path.strip("/").split("/")
         ask = Ask(

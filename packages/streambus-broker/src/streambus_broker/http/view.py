@@ -35,24 +35,24 @@ if TYPE_CHECKING:
 
 
 class BrokerView(Protocol):
-    """A running broker, to be read only.
+    """A read-only view of a running broker.
 
     Attributes:
         node: Its partitions, and the metadata.
         quorum: The metadata quorum.
         control: The broker's role as controller.
-        pipeline: The way of every request; `http.visitor` sends requests through it.
+        pipeline: The request pipeline, used by `http.local_connection`.
         handlers: Request handlers with counters.
         coordinators: The group coordinators.
-        ends: Where the partitions that groups read end.
-        logins: Judges logins.
+        ends: The end offsets of the partitions that groups read.
+        logins: Authenticates clients.
         schemas: The schema registry.
-        conductor: The broker's role in backups.
+        conductor: The backup coordinator.
         links: The service that runs links between clusters.
         status: Reports this broker's share of the cluster's health.
         jobs: The background work.
         scrubber: Looks for damage on the disk.
-        lag: How late the event loop is.
+        lag: The event loop's delay.
         history: The broker's activity in the last ten minutes.
     """
 
@@ -86,10 +86,10 @@ class BrokerView(Protocol):
         """Events that were not logged."""
 
     def health(self) -> Health:
-        """Judge how the broker does."""
+        """Assess the broker's health."""
 
     def logger(self, component: str) -> Logger:
-        """Make the logger of a component."""
+        """Create the logger of a component."""
 
     def more_metrics(self, *, detail: bool = False) -> Iterator[Metric]:
         """Yield the metrics that a subclass of the broker adds."""
@@ -102,7 +102,7 @@ Mount = Callable[[BrokerView], Sequence[BaseRoute]]
 def is_open(broker: BrokerView) -> bool:
     """Whether the HTTP port requires no authentication.
 
-    So it is without certificates, and while a cluster changes over to them.
+    That is the case without certificates, and while a cluster migrates to TLS.
     """
     credentials = broker.node.server.credentials
     return credentials is None or credentials.optional

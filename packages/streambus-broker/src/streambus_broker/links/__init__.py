@@ -1,20 +1,20 @@
 """Links between clusters: read-only copies of topics, at the offsets that they have in the source.
 
     source                                 copying cluster
-    any broker    ◄── LINK_TOPICS ───  every broker: which topics, which leaders     `running`
-                                       the controller: create, stop, promote         `conducting`
-    leaders       ◄── LINK_FETCH ────  leaders: append as an import does             `pulling`
+    any broker    ◄── LINK_TOPICS ───  every broker: which topics, which leaders     `link`
+                                       the controller: create, stop, promote         `reconciler`
+    leaders       ◄── LINK_FETCH ────  leaders: append as an import does             `fetcher`
     coordinators  ◄── LINK_GROUPS ───  the controller, which tells the coordinators  `offsets`
-    `serving`
+    `source_handlers`
 
 Rules:
     1. The metadata log holds the state of a link, and each copy's log is its own checkpoint. So a
        new leader or controller needs nothing from its predecessor.
-    2. The source hands out only records that are committed, synced, and not part of an open or
-       aborted transaction. A copy holds no transactions, so a promotion never waits for one.
-    3. A copy stops for good where the source's log does not continue it (`continuity`).
-    4. A reversal syncs the records that it removes to a file before it truncates (`rewinding`).
+    2. The source serves only records that are committed, synced, and not part of an open or aborted
+       transaction. A copy holds no transactions, so a promotion never waits for one.
+    3. A copy stops permanently if the source's log does not continue it (`continuity`).
+    4. A reversal syncs the records that it removes to a file before it truncates (`truncation`).
 
 Start here: `planning` decides what the controller does. ``controller/link_records.py`` has the
-states. A broker imports this package only once it has a link, or is asked by one.
+states. A broker imports this package only once it has a link, or receives a request from one.
 """

@@ -1,4 +1,4 @@
-"""Operators' requests about links: ALTER_LINK and DESCRIBE_LINKS. Every action may be repeated."""
+"""Handlers for ALTER_LINK and DESCRIBE_LINKS. Every action is idempotent."""
 
 from __future__ import annotations
 
@@ -45,7 +45,8 @@ _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,99}")
 _TOPIC_PATTERN = re.compile(r"[A-Za-z0-9._*-]{1,249}")
 _NEW = LinkRecord("", ("*",), ("*",), "")
 _SOURCE_S = 2.5
-"""Shorter than a client's first attempt, or it would blame the controller for a silent source."""
+"""Shorter than a client's first attempt, so that the client reports the source's timeout instead of
+the controller's."""
 _SCHEMAS = "(schemas)"
 """Stands for the schemas in a list of topics; no topic can have this name."""
 _AT_ONCE = "`--now` promotes the copies as they are"
@@ -60,8 +61,8 @@ async def alter_link(node: Node, request: AlterLinkRequest, schema_problem: str 
         schema_problem: Why the link cannot copy a schema, as last seen; None if it can.
 
     Raises:
-        RefusedError: It is refused; nothing was changed.
-        UncertainError: The metadata quorum did not answer.
+        RefusedError: The request is rejected; nothing was changed.
+        UncertainError: The metadata quorum did not respond.
     """
     _check(request)
     name, action = request.name, request.action
@@ -97,7 +98,7 @@ async def alter_link(node: Node, request: AlterLinkRequest, schema_problem: str 
     if action in ("create", "reverse", "alter"):
         with contextlib.suppress(
             RefusedError, UncertainError
-        ):  # the next round does it, or says why
+        ):  # the next round retries, and reports the error
             await _create_copies(node, name)
 
 
@@ -132,7 +133,7 @@ def _check_still_open(state: ClusterState, name: str) -> None:
 
 
 def _check_not_rewinding(state: ClusterState, link: Link) -> None:
-    """Keep a link that has cut a topic, and has yet to set its groups back."""
+    """Refuse to delete a link that has truncated a topic but not yet rewound its groups."""
     for topic, copy in link.copies(state):
         if copy.state == REWINDING and any(cut.shortens for cut in copy.cuts.values()):
             raise _invalid(
@@ -164,7 +165,7 @@ async def _created(node: Node, request: AlterLinkRequest, known: LinkRecord | No
 
 
 async def _verified(node: Node, name: str, record: LinkRecord) -> LinkRecord:
-    """See that a link can work; give it with the source's identity."""
+    """Validate a link; return its record with the source's cluster id and brokers."""
     answer = await _ask(node, record._replace(brokers=()), LinkTopicsRequest(record.topics))
     if answer.cluster_id == node.state.cluster.cluster_id:
         raise _invalid(

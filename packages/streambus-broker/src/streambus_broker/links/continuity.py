@@ -1,8 +1,8 @@
-"""Whether one cluster's log continues another's, and what a copy keeps of a batch. Pure.
+"""Detects gaps and divergence between a source log and its copy, and converts batches. Pure.
 
-A copy names its end by an offset and the source's leader epoch of its last batch. The source judges
-that as it judges a follower (KIP-101: truncate by epoch). Unlike a follower, a copy never truncates
-by itself: it may hold the only remaining replica of those records.
+A copy names its end by an offset and the source's leader epoch of its last batch. The source
+validates that position like a follower's (KIP-101: truncate by epoch). Unlike a follower, a copy
+never truncates by itself: it may hold the only remaining replica of those records.
 """
 
 from __future__ import annotations
@@ -30,12 +30,12 @@ def common_offset(epochs: LeaderEpochs, log_end: int, copy: LogEnd) -> int:
 
 
 def why_broken(offset: int, cleaned_to: int | None, data: LinkData) -> str | None:
-    """Say why the source's log does not continue a copy; None where nothing shows that.
+    """Explain why the source's log does not continue a copy; None if no break is detected.
 
     Args:
         offset: The copy's end. A new copy, at 0, begins where the source begins.
         cleaned_to: The partition's entry in `CopyRecord.cleaned`; None for none.
-        data: The source's answer.
+        data: The source's response.
     """
     if data.error == ErrorCode.IMPORT_CONFLICT:
         return f"the source has lost records before offset {offset}, which the copy still has"
@@ -50,12 +50,12 @@ def why_broken(offset: int, cleaned_to: int | None, data: LinkData) -> str | Non
 
 
 def detached(batches: bytes) -> Iterator[tuple[BatchHeader, bytes]]:
-    """Give the source's batches as the copy stores them: without producers and markers.
+    """Return the source's batches as the copy stores them: without producers and markers.
 
     Compaction marks are kept, so the copy removes the same records as its source.
 
     Raises:
-        BatchError: A batch is damaged; those before it were given.
+        BatchError: A batch is corrupt; the batches before it were yielded.
     """
     view, position = memoryview(batches), 0
     while position < len(view):
@@ -90,7 +90,7 @@ class QuietPoint:
         self._open: set[int] = set()
 
     def take(self, header: BatchHeader) -> None:
-        """Take in the next batch."""
+        """Process the next batch."""
         if is_marker(header):
             self._open.discard(header.producer_id)
         elif header.flags & TRANSACTIONAL:

@@ -1,7 +1,8 @@
-"""Leaders of copies fetch from the source: one task and one connection for each leader there.
+"""Fetches records from the source, with one task and connection per source leader.
 
 The task does not wait for an append to be committed before it fetches again. It leaves a partition
-out while two of its appends are uncommitted, so a partition without followers holds no other up.
+out while two of its appends are uncommitted, so a partition without followers does not block the
+others.
 """
 
 from __future__ import annotations
@@ -41,7 +42,8 @@ if TYPE_CHECKING:
 RETRY_S = 0.5
 _WAIT_MS, _SHORT_WAIT_MS = 500, 10
 _PAUSE_S_PER_PARTITION = 0.000_2
-"""After a small answer. Each fetch names every partition, and a trickle must not fill a core."""
+"""The pause after a small response. Each fetch lists every partition, so low traffic could
+otherwise saturate a core."""
 _FETCH_S = 15.0
 _BYTES_MIN, _BYTES_MAX = 64 * KIB, 8 * MIB
 
@@ -54,12 +56,12 @@ class LedCopy:
         replica: The partition.
 
     Attributes:
-        replica: As given.
-        lag: How far it is behind.
+        replica: The partition.
+        lag: The copy's lag behind the source.
         problem: Why the last attempt to copy it failed; None after a success.
         rests_until_s: When to try again after a failure, by the loop's clock.
-        served_s: When it got records last.
-        must_commit: The end of the last append but one.
+        served_s: When the copy last received records.
+        must_commit: The end offset of the second to last append.
     """
 
     def __init__(self, node: Node, replica: Replica) -> None:
@@ -67,7 +69,7 @@ class LedCopy:
         assert topic.copy is not None
         assert replica.leading is not None
         self.replica = replica
-        # Until the copy has caught up under this leader, its newest record has to tell its age.
+        # Until the copy catches up under this leader, estimate the lag from its newest record.
         newest_ms = replica.stored.log.max_timestamp_ms
         age_ms = 0 if newest_ms < 0 else max(0, node.own_time_ms() - newest_ms)
         self.lag = Lag(node.steady_s() - age_ms / 1000)
@@ -91,7 +93,7 @@ class LedCopy:
         return self._leading.high_watermark
 
     def end(self) -> LogEnd:
-        """Where the log ends.
+        """Return the log's end offset and source epoch.
 
         Raises:
             StorageError: Its last batch cannot be read.
@@ -99,22 +101,22 @@ class LedCopy:
         stored = self.replica.stored
         if self._end.offset != stored.log.next_offset:
             last, epoch = stored.store.last_header(stored.log), -1
-            if last is not None and last.leader_epoch >= self._first_epoch:  # else not a copied one
+            if last is not None and last.leader_epoch >= self._first_epoch:  # a copied batch
                 epoch = last.source_epoch
             self._end = LogEnd(stored.log.next_offset, epoch)
         return self._end
 
     def reached(self, end: LogEnd) -> None:
-        """Note where an append has left the log."""
+        """Record the log's end after an append."""
         self.must_commit, self._end = self._end.offset, end
 
     def position(self) -> LinkPosition:
-        """Where to fetch; raises as `end`."""
+        """Return the fetch position; raises the same errors as `end`."""
         replica = self.replica
         return LinkPosition(replica.topic, self._source_id, replica.partition, *self.end())
 
     def progress(self, now_s: float) -> LinkProgress:
-        """How far the copy is; raises as `end`."""
+        """Return the copy's progress; raises the same errors as `end`."""
         lag, watermark = self.lag, self.high_watermark
         return LinkProgress(
             self.replica.partition_id, watermark, self.end(), lag.records(watermark),
@@ -129,7 +131,7 @@ class LinkFetcher:
         node: This broker.
         link: The link.
         address: The address of the source's broker.
-        copies: The partitions that it leads there, and this broker here.
+        copies: The partitions that this source broker and the local broker both lead.
     """
 
     def __init__(self, node: Node, link: Link, address: str, copies: Sequence[LedCopy]) -> None:
@@ -166,7 +168,7 @@ class LinkFetcher:
         asked_s = node.steady_s()
         request = LinkFetchRequest(wait_ms, self._bytes_max, positions)
         answer = await client.ask(request, LinkFetchResponse, _FETCH_S, self._address)
-        # On a slow network a smaller answer still arrives in time.
+        # On a slow network a smaller response still arrives in time.
         slow = node.steady_s() - asked_s > _FETCH_S / 4
         wanted_bytes = self._bytes_max // 2 if slow else self._bytes_max * 4
         self._bytes_max = max(_BYTES_MIN, min(wanted_bytes, _BYTES_MAX))
@@ -180,7 +182,7 @@ class LinkFetcher:
             await asyncio.sleep(len(ready) * _PAUSE_S_PER_PARTITION)
 
     async def _admits(self, copy: LedCopy, offset: int, data: LinkData) -> bool:
-        """Whether an answer may be appended now; stop the topic where the logs are broken."""
+        """Whether a response may be appended now; stops the topic on a gap or divergence."""
         node, link, number = self._node, self._link, copy.replica.partition
         moved = copy.replica.stored.log.next_offset != offset
         if moved or not copy.is_led or node.state.links.get(link.name) != link.record:
@@ -219,7 +221,7 @@ class LinkFetcher:
                 batches = detached(data.batches)
                 await append_imported(node, replica, batches, data.end, now_s + TIMEOUT_S)
                 copy.reached(data.end)
-            finally:  # a single replica is synced only where somebody waits for that
+            finally:  # a single replica syncs only if there is a waiter
                 if copy.is_led and log.next_offset > max(before, copy.high_watermark):
                     call_when_committed(node, replica, log.next_offset, self._wake)
         copy.problem = None

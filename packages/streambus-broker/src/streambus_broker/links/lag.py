@@ -1,7 +1,8 @@
 """How far the copy of one partition is behind its source. Pure.
 
-The lag in time is the recovery point: the copy has committed all that the source had committed so
-long ago. It is measured on this broker's steady clock, and grows while the source is silent.
+The time lag is the age of the recovery point: the copy has committed everything that the source had
+committed at that time. It is measured on this broker's monotonic clock, and grows while the source
+is unreachable.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ class Lag:
         complete_s: An estimate of when the copy was complete last, on the steady clock.
 
     Attributes:
-        behind_bytes: Bytes that the source had not sent at its last answer; UNKNOWN before one.
+        behind_bytes: Bytes that the source had not sent at its last response; UNKNOWN before one.
         measured: Whether the copy has caught up once, so that the estimate is replaced.
     """
 
@@ -31,7 +32,7 @@ class Lag:
         self._goals: deque[tuple[int, float]] = deque()
 
     def heard(self, source_end: int, behind_bytes: int, asked_s: float) -> None:
-        """Note the source's high watermark, from the answer to a request sent at ``asked_s``."""
+        """Note the source's high watermark, from the response to a request sent at ``asked_s``."""
         self._source_end, self.behind_bytes = source_end, behind_bytes
         if self._goals and self._goals[-1][0] == source_end:
             self._goals.pop()
@@ -46,7 +47,7 @@ class Lag:
             self.measured = True
 
     def records(self, high_watermark: int) -> int:
-        """Offsets that the copy lacked at the source's last answer; UNKNOWN before one."""
+        """Offsets that the copy lacked at the source's last response; UNKNOWN before one."""
         return UNKNOWN if self._source_end == UNKNOWN else max(0, self._source_end - high_watermark)
 
     def time_ms(self, high_watermark: int, now_s: float) -> int:

@@ -131,7 +131,7 @@ class RunningLink:
                 await work()
             except FAILURES as error:
                 self._note(str(error))
-            except Exception as error:  # noqa: BLE001 - a fault of our own, or a source's nonsense
+            except Exception as error:  # noqa: BLE001 - a bug, or a malformed response
                 self._node.server.unexpected(ApiKey.LINK_FETCH, error)
                 self._note(repr(error))
             await asyncio.sleep(RETRY_S)
@@ -163,9 +163,9 @@ class RunningLink:
         self.problem = problem
 
     async def _watch(self, link: Link) -> None:
-        """List the source's topics again and again; the controller acts on each list.
+        """Poll the source's topic list; the controller reconciles after each poll.
 
-        It ends when the profile is replaced: a user without grants gets empty lists, and no error.
+        Returns when the profile is replaced: a user without grants gets empty lists, and no error.
         """
         request = LinkTopicsRequest(link.record.topics)
         stamp = profile_stamp(self._node, link.record)
@@ -189,7 +189,7 @@ class RunningLink:
                 await asyncio.sleep(pause_s)
 
     async def _copy_schemas(self, link: Link) -> None:
-        """Copy the schemas, beside the rounds: a large registry takes long."""
+        """Copy schemas separately from reconciliation, because a large registry is slow."""
         node = self._node
         if not self._local.quorum.is_controller:
             await asyncio.sleep(ROUND_S)

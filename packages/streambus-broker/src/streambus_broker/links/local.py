@@ -1,4 +1,4 @@
-"""The copying cluster, as the parts of a link need it: this broker, and the way to the others."""
+"""A link's access to the brokers of the destination cluster."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class Survey(NamedTuple):
     """The brokers' reports on a link.
 
     Attributes:
-        partitions: By id; a partition whose leader did not answer is missing.
+        partitions: By id; a partition whose leader did not respond is missing.
         problems: Problems that affect the whole link, the controller's first.
         group_count: How many groups the source showed last; -1 for unknown.
     """
@@ -41,7 +41,7 @@ class Local(NamedTuple):
         node: This broker.
         quorum: The metadata quorum.
         registry: The schema registry.
-        serve: Answers a request between brokers on this broker.
+        serve: Handles an inter-broker request locally.
     """
 
     node: Node
@@ -52,10 +52,10 @@ class Local(NamedTuple):
     async def ask(
         self, broker_id: int, request: tuple[Any, ...], response: type[_ResponseT]
     ) -> _ResponseT:
-        """Put a request to a broker of this cluster.
+        """Send a request to a broker of this cluster.
 
         Raises:
-            PeerError, RefusedError: It does not answer, or refuses.
+            PeerError, RefusedError: The broker does not respond, or rejects the request.
         """
         if broker_id == self.node.config.node_id:
             answer: _ResponseT = await self.serve(request)

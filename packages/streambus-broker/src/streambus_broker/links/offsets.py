@@ -1,4 +1,4 @@
-"""How the offsets of groups follow the source. Pure.
+"""Synchronizes consumer group offsets from the source. Pure.
 
 Rules:
     1. An offset never points beyond the committed end of the copy.

@@ -29,7 +29,7 @@ MISSING = (
 
 
 class Link(NamedTuple):
-    """A link as it was when a decision began."""
+    """A snapshot of a link's name and record."""
 
     name: str
     record: LinkRecord
@@ -50,7 +50,7 @@ class Link(NamedTuple):
         forks: tuple[LogEnd, ...] = (),
         cleaned: tuple[tuple[int, int], ...] = (),
     ) -> ChangeCopy:
-        """Make the command that moves a copy from its present state to another."""
+        """Create the command that moves a copy from its present state to another."""
         assert topic.copy is not None
         return ChangeCopy(
             self.name, self.record.revision, topic.name, topic.topic_id, topic.copy.state, after,
@@ -58,7 +58,7 @@ class Link(NamedTuple):
         )  # fmt: skip
 
     def stop(self, topic: TopicRecord, why: str) -> ChangeCopy:
-        """Make the command that stops a copy."""
+        """Create the command that stops a copy."""
         remedy = f"to copy it from the beginning: `streambus topic delete {topic.name}` here"
         return self.change(topic, STOPPED, f"{why}; {remedy}")
 
@@ -143,7 +143,7 @@ def plan(
 
 
 def _conflict(state: ClusterState, link: Link, here: TopicRecord, source: SourceTopic) -> str:
-    """Say why a topic of this cluster cannot follow the source's topic; empty where it can."""
+    """Explain why a topic of this cluster cannot follow the source's topic; empty if it can."""
     copy = here.read_only_copy
     if copy is not None and copy.link != link.name and copy.link in state.links:
         return f"link {copy.link!r} copies a topic of this name already"
@@ -184,6 +184,6 @@ def _copy(
 
 
 def _settings(source: SourceTopic) -> dict[str, int | bool | str]:
-    """The settings that a copy takes over; those of a later release are left out."""
+    """The settings that a copy inherits; unknown settings of later releases are omitted."""
     known, _ = parse_topic_settings(source.settings)
     return {key: value for key, value in known.items() if key not in _NOT_COPIED}

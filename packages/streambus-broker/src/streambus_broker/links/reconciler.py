@@ -1,4 +1,4 @@
-"""The controller's work for a link, in rounds. Each round begins with a fresh list of topics.
+"""The controller's reconciliation of a link. Each round starts with a fresh topic list.
 
 A promotion without loss takes these steps, and any controller can continue with them:
 
@@ -6,7 +6,8 @@ A promotion without loss takes these steps, and any controller can continue with
 2. Close the source's topics to producers.
 3. Wait until each copy has committed all that its closed source has.
 4. Copy the schemas and the groups' offsets once more, and seal the link.
-5. Note where each log ends, and open the topics. A promotion at once takes only this step.
+5. Note where each log ends, and open the topics. A forced promotion (``--now``) runs only this
+   step.
 """
 
 from __future__ import annotations
@@ -94,13 +95,13 @@ def moved_elsewhere(node: Node, listing: Listing) -> str | None:
 
 
 def _is_filled(source: SourceTopic) -> bool:
-    """Whether an importer writes to a topic: it refuses producers, and grows all the same."""
+    """Whether an importer writes to a topic: it refuses producers, and grows anyway."""
     origin = source.settings["imported_from"]
     return source.settings["importing"] == "true" and origin != "" and MOVED_TO not in origin
 
 
 class Reconciliation:
-    """One round. Every method raises one of `FAILURES` where the next round has to try again.
+    """One reconciliation round. Methods raise one of `FAILURES` if the next round must retry.
 
     Args:
         local: This cluster, of which this broker is the controller.
@@ -169,7 +170,7 @@ class Reconciliation:
         await self._node.propose(SetLink(self._link.name, record.revision, record))
 
     async def _end_rewinding(self) -> None:
-        """Let topics follow whose partitions are all cut, once their groups are set back."""
+        """Rewind the groups of fully truncated topics, and then resume following the source."""
         done = [
             topic
             for topic, copy in self._link.copies(self._node.state)
@@ -184,7 +185,7 @@ class Reconciliation:
     # --- a promotion without loss --------------------------------------------------------------
 
     async def _is_drained(self, client: AsyncLinkClient, listing: Listing, survey: Survey) -> bool:
-        """Take steps 1 to 3; say whether the copies are complete."""
+        """Run promotion steps 1 to 3; return whether the copies are complete."""
         node, link = self._node, self._link
         if problem := why_not_whole(node, link, listing):
             raise _waits(problem)
@@ -214,7 +215,7 @@ class Reconciliation:
             raise _waits(self._schemas.problem)
 
     async def _close(self, client: AsyncLinkClient, topics: Sequence[SourceTopic]) -> None:
-        """Make the source refuse producers, and tell them where the topics have moved."""
+        """Create the source refuse producers, and tell them where the topics have moved."""
         here = f"{address_text(*self._node.advertised)} (id {self._node.state.cluster.cluster_id})"
         settings: dict[str, str | None] = {"importing": "true", "imported_from": MOVED_TO + here}
         changes = tuple(TopicAlteration(each.name, -1, settings) for each in topics)
@@ -336,7 +337,7 @@ def _by_leader(leaders: Sequence[int]) -> dict[int, tuple[int, ...]]:
 
 
 async def finish_all(works: Iterable[Awaitable[object]]) -> None:
-    """Let all works end, then raise the first error: one topic's trouble holds no other up."""
+    """Await all tasks, then raise the first error, so one failing topic blocks no other."""
     for outcome in await asyncio.gather(*works, return_exceptions=True):
         if isinstance(outcome, BaseException):
             raise outcome

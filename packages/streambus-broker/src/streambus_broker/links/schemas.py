@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from streambus_client import AsyncLinkClient
 
 PROBLEM = "schemas: "
-"""The beginning of every problem with schemas."""
+"""The prefix of every schema problem message."""
 _PAGE = 250
 _PAUSE_S_MIN, _PAUSE_S_MAX = 1.0, 60.0
 _BYTES_PER_S = 256 * 1024
@@ -41,7 +41,7 @@ _OK, _NOT_FOUND = 200, 404
 class SchemaCopier:
     """Copies the schemas of one link; used on the controller.
 
-    Methods raise one of `source.FAILURES` where a later call has to try again.
+    Methods raise one of `source.FAILURES` if a later call must retry.
 
     Args:
         registry: This cluster's registry.
@@ -73,7 +73,7 @@ class SchemaCopier:
             await self._node.propose(ChangeSchemas(schemas.revision, next_id=next_id))
 
     async def copy(self, client: AsyncLinkClient, link: LinkRecord) -> None:
-        """Copy all that the source has now, and set `problem`."""
+        """Copy the source's current schemas, and set `problem`."""
         async with self._copying:
             self._read_bytes = 0
             versions = await self._list(client, deleted=True)
@@ -94,7 +94,7 @@ class SchemaCopier:
     async def _add(
         self, client: AsyncLinkClient, subject: str, sent: Sent, versions: Versions
     ) -> None:
-        """Add a version unless it is there.
+        """Add a version unless it exists.
 
         Raises:
             SchemaError: Its id stands for another schema here, or the registry refuses it.
@@ -156,7 +156,7 @@ class SchemaCopier:
             offset += _PAGE
 
     async def _get(self, client: AsyncLinkClient, path: str) -> Any:
-        """Read from the source's registry; None for something that it lacks."""
+        """Read from the source's registry; None if not found."""
         answer = await client.ask(SchemasRequest("GET", path, b""), SchemasResponse, TIMEOUT_S)
         if answer.error or answer.status not in (_OK, _NOT_FOUND):
             why = answer.detail or answer.body.decode(errors="replace")

@@ -48,7 +48,7 @@ class LinkService:
     Args:
         node: This broker.
         quorum: The metadata quorum.
-        coordinators: Those of this broker.
+        coordinators: This broker's coordinators.
         registry: The schema registry.
         jobs: Runs the links' tasks.
 
@@ -83,7 +83,7 @@ class LinkService:
                 del self.running[name]
 
     async def serve(self, call: Call, request: Any) -> Any:
-        """Answer any request about links."""
+        """Dispatch a link request to its handler."""
         match request:
             case LinkFetchRequest():
                 return await self._serving.fetch(call, request)
@@ -164,7 +164,7 @@ class LinkService:
     def _set_back(self, coordinator: Coordinator, names: Sequence[str]) -> None:
         sealed = {name for name, link in self._node.state.links.items() if not link.copies}
         common = {
-            # A promotion ends the copying: the common records behind the cut never come back.
+            # After a promotion, truncated common records are not copied again.
             topic.partitions[number].partition_id: cut.offset
             if topic.copy.link in sealed
             else cut.common_offset

@@ -1,7 +1,7 @@
 """How a broker reaches the source of a link.
 
 A link stores only the name of a profile. Each broker reads the profile's files from its own disk,
-whenever it opens a client. So no secret enters the metadata, a backup or an answer.
+whenever it opens a client. So no secret enters the metadata, a backup or a response.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ FAILURES = (ClientError, PeerError, RefusedError, UncertainError)
 
 
 def open_source(node: Node, link: LinkRecord) -> AsyncLinkClient:
-    """Make a client of a link's source; the caller closes it.
+    """Create a client of a link's source; the caller closes it.
 
     Raises:
         ClientError: The addresses or the profile's files cannot be used.
@@ -52,7 +52,7 @@ def _profile_folder(node: Node, link: LinkRecord) -> str:
 
 
 def profile_stamp(node: Node, link: LinkRecord) -> dict[str, int]:
-    """When each file of a link's profile was changed last; empty where there is none to read."""
+    """When each file of a link's profile was changed last; empty if there is none to read."""
     if link.profile:
         with contextlib.suppress(OSError), os.scandir(_profile_folder(node, link)) as files:
             return {each.name: each.stat().st_ctime_ns for each in files}
@@ -60,12 +60,12 @@ def profile_stamp(node: Node, link: LinkRecord) -> dict[str, int]:
 
 
 def address_text(host: str, port: int) -> str:
-    """Write an address as clients take it."""
+    """Format an address as ``host:port``, with brackets for IPv6."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 class Listing:
-    """The source's answer to LINK_TOPICS, arranged for look-ups.
+    """The source's response to LINK_TOPICS, arranged for look-ups.
 
     Attributes:
         topics: By name.
@@ -82,7 +82,7 @@ class Listing:
         """The address of a leader.
 
         Raises:
-            RefusedError: The partition has none.
+            RefusedError: The partition has no leader.
         """
         if leader not in self.addresses:
             raise RefusedError(ErrorCode.LEADER_NOT_AVAILABLE, "the source has offline partitions")
@@ -94,7 +94,7 @@ class Listing:
         """Ask the source's leaders where partitions begin and end now.
 
         Raises:
-            ClientError, RefusedError: A leader does not tell.
+            ClientError, RefusedError: A leader is unreachable, or returns an error.
         """
         by_leader: dict[str, list[LinkPosition]] = {}
         for topic, number in partitions:

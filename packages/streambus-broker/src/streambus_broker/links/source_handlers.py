@@ -1,4 +1,4 @@
-"""The source's side of a link. It keeps no state: the link is a client with the right to read."""
+"""The source's side of a link. Stateless: a link is just a client with read permission."""
 
 from __future__ import annotations
 
@@ -65,12 +65,12 @@ async def catch_up(quorum: MetadataQuorum) -> None:
 
 
 class SourceHandlers:
-    """The handlers.
+    """Handles the requests that a link sends to its source.
 
     Args:
         node: This broker.
         quorum: The metadata quorum.
-        coordinators: Those of this broker.
+        coordinators: This broker's coordinators.
     """
 
     def __init__(self, node: Node, quorum: MetadataQuorum, coordinators: Coordinators) -> None:
@@ -82,7 +82,7 @@ class SourceHandlers:
         return is_allowed(self._node.state, call.connection.principal, operation, kind, name)
 
     async def topics(self, call: Call, request: LinkTopicsRequest) -> LinkTopicsResponse:
-        """LINK_TOPICS."""
+        """Handle LINK_TOPICS: list the matching topics and their leaders."""
         check_patterns(*request.patterns)
         await catch_up(self._quorum)
         state, patterns = self._node.state, request.patterns
@@ -127,7 +127,7 @@ class SourceHandlers:
         return listed._replace(origin_cluster_id="" if link is None else link.cluster_id)
 
     async def groups(self, call: Call, request: LinkGroupsRequest) -> LinkGroupsResponse:
-        """LINK_GROUPS."""
+        """Handle LINK_GROUPS: return the committed offsets of the matching groups."""
         check_patterns(*request.topics, *request.groups)
         readable = {
             record.partition_id: topic.topic_id
@@ -163,7 +163,7 @@ class SourceHandlers:
     # --- records -------------------------------------------------------------------------------
 
     async def fetch(self, call: Call, request: LinkFetchRequest) -> LinkFetchResponse:
-        """LINK_FETCH; a link that is far over its quota learns only where the logs end."""
+        """Handle LINK_FETCH; a link far over its quota gets only the end offsets."""
         refuse_repeated_partitions(request.partitions, self._node.logs)
         found = await self._read_all(call, request)
         if request.wait_max_ms and all(
@@ -175,7 +175,7 @@ class SourceHandlers:
         return LinkFetchResponse(tuple(found))
 
     async def _wait(self, request: LinkFetchRequest) -> None:
-        """Wait until one of the partitions has grown, or the request's time is over."""
+        """Wait until a partition has new records, or the request times out."""
         node, grown = self._node, asyncio.Event()
         ids = {node.logs[each.topic, each.partition].partition_id for each in request.partitions}
         wait = Wait(grown.set, 1, tuple(ids))
@@ -243,7 +243,7 @@ class SourceHandlers:
             raise RefusedError(ErrorCode.IMPORT_CONFLICT, "the logs diverge")
         if log.high_watermark < leading.epoch_start and log.high_watermark <= end.offset:
             raise RefusedError(ErrorCode.OFFSET_NOT_AVAILABLE, "its leader has just changed")
-        if end.offset < log.log_start_offset:  # the link judges whether that is a gap
+        if end.offset < log.log_start_offset:  # the link decides whether this is a gap
             end = LogEnd(log.log_start_offset, -1)
         stable, batches = log.stable_offset, b""
         stop = min(stable, max(stored.durable, leading.high_watermark))  # the rest is not synced

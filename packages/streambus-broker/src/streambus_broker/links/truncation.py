@@ -1,11 +1,12 @@
-"""A reversal at the leader of one partition: find the last common record, save the tail, cut.
+"""Truncation for a link reversal: find the last common record, save the tail, and truncate.
 
 The leader only proposes the cut. Every replica truncates its own log when it applies that command
 (`ReplicaLog.rewind`), so no election brings the tail back. A leader that dies before then leaves a
 spare file, and its successor begins again.
 
-The cut lies before the last common record where the log could not be continued there. The link then
-copies those common records again. They are saved, too, in case the new source is lost before that.
+If copying could not resume at the last common record, the log is truncated further back. The link
+then copies those common records again. They are saved, too, in case the new source is lost before
+that.
 """
 
 from __future__ import annotations
@@ -42,14 +43,14 @@ class Truncator:
         self._records = CutRecords(node, self._log, self._check_led)
 
     async def run(self, link: Link, source: LinkData) -> None:
-        """Save the tail, and have it cut. After a failure the log is unchanged, or cut.
+        """Save the tail, and propose the truncation. A failure leaves no partial truncation.
 
         Args:
             link: The link.
             source: Where the partition begins and ends in the new source.
 
         Raises:
-            RefusedError, UncertainError: It has to be tried again.
+            RefusedError, UncertainError: The caller must retry.
             StorageError, ProtocolError, OSError: The log cannot be read, or the file written.
         """
         node, log, epoch = self._node, self._log, self._log.leader_epoch

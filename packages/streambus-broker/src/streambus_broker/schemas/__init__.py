@@ -1,5 +1,5 @@
-"""The schema registry: which schema a record's id stands for, and what new ones have to fit.
+"""The schema registry: maps ids to schemas, and checks the compatibility of new versions.
 
-Start here: `registry.Registry` answers requests, wherever they come from. `paths` has the calls of
-the REST API, `formats` what a schema means. That part runs in a process of its own (`worker`).
+Start here: `registry.Registry` handles requests from every port. `rest` implements the REST API.
+`formats` parses and compares schemas, in a subprocess (`worker`).
 """

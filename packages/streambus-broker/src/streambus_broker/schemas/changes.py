@@ -1,6 +1,6 @@
 """Changes of the registry: the current schemas and a request in, a `ChangeSchemas` out. Pure.
 
-A deletion only hides a version. A permanent deletion needs a hidden version that no schema refers
+A soft deletion hides a version. A permanent deletion needs a hidden version that no schema refers
 to. Even then the id stays taken: the same schema gets it back, and old records are readable again.
 """
 
@@ -38,7 +38,7 @@ DIRECTIONS = {
 IMPORT, READONLY = "IMPORT", "READONLY"
 MODES = (READWRITE, READONLY, IMPORT, "READONLY_OVERRIDE")
 SIZE_BYTES_MAX = 256 * 1024 * 1024
-"""All schemas together: every broker holds them in memory."""
+"""The limit on the total size of schemas, which every broker holds in memory."""
 SUBJECT_CHARACTERS_MAX = 1_000
 
 NOT_PERMITTED, REFERRED_TO = 42205, 42206
@@ -51,7 +51,7 @@ def rule_of(schemas: Schemas, subject: str) -> str:
 
 
 def mode_of(schemas: Schemas, subject: str) -> str:
-    """A subject's write mode; a closed registry closes all subjects."""
+    """A subject's write mode; a global READONLY_OVERRIDE applies to all subjects."""
     if schemas.mode == "READONLY_OVERRIDE":
         return READONLY
     record = schemas.subjects.get(subject)
@@ -59,7 +59,7 @@ def mode_of(schemas: Schemas, subject: str) -> str:
 
 
 def earlier(schemas: Schemas, subject: str) -> tuple[VersionRecord, ...]:
-    """The versions that a new one has to fit, newest first."""
+    """The versions that a new version must be compatible with, newest first."""
     record, rule = schemas.subjects.get(subject), rule_of(schemas, subject)
     if record is None or rule == "NONE":
         return ()
@@ -79,10 +79,10 @@ def known(
 
 
 def check_writable(schemas: Schemas, subject: str, sent: Sent | None = None) -> None:
-    """See that a subject may be changed.
+    """Check that a subject may be changed.
 
     Raises:
-        SchemaError: It may not, or not this way.
+        SchemaError: The subject's mode forbids this change.
     """
     mode = mode_of(schemas, subject)
     if mode in (READONLY, "READONLY_OVERRIDE"):
@@ -97,10 +97,10 @@ def check_writable(schemas: Schemas, subject: str, sent: Sent | None = None) -> 
 
 
 def _check_name(subject: str) -> None:
-    """See that a subject can have this name.
+    """Validate a subject name.
 
     Raises:
-        SchemaError: It cannot.
+        SchemaError: The name is invalid.
     """
     if not subject.strip() or len(subject) > SUBJECT_CHARACTERS_MAX or not subject.isprintable():
         detail = f"a subject has 1 to {SUBJECT_CHARACTERS_MAX:,} printable characters"
@@ -110,17 +110,17 @@ def _check_name(subject: str) -> None:
 def register(
     schemas: Schemas, subject: str, sent: Sent, digest: bytes, text: str
 ) -> tuple[ChangeSchemas, int]:
-    """Add a version; give the change and the schema's id.
+    """Add a version; return the change and the schema's id.
 
     Args:
-        schemas: As they are.
-        subject: Its name.
-        sent: The schema, with fixed references. It fits the earlier versions, and is none of them.
+        schemas: The current schemas.
+        subject: The subject's name.
+        sent: The schema, with resolved references. It must be new and compatible.
         digest: Its digest.
         text: The schema's text, as it is stored.
 
     Raises:
-        SchemaError: There is no room, or the id or version has another meaning already.
+        SchemaError: The registry is full, or the id or version belongs to another schema.
     """
     _check_name(subject)
     schema_id = sent.schema_id or _id_of(schemas, sent, digest) or schemas.next_id
@@ -152,9 +152,9 @@ def register(
 
 
 def _id_of(schemas: Schemas, sent: Sent, digest: bytes) -> int | None:
-    """Find the id of an equal schema that refers to the same subjects, or was deleted for good.
+    """Find the id of an equal schema with the same referenced subjects, or a hard-deleted one.
 
-    A digest does not cover those subjects. Readers fetch them, and need rights on them.
+    A digest does not cover those subjects. Readers fetch them, and need permissions on them.
 
     Cost: one look at each schema, if an equal one with references exists.
     """
@@ -172,10 +172,10 @@ def _id_of(schemas: Schemas, sent: Sent, digest: bytes) -> int | None:
 def delete_subject(
     schemas: Schemas, name: str, *, permanent: bool
 ) -> tuple[ChangeSchemas, list[int]]:
-    """Hide all versions of a subject, or delete it for good; give the change and the versions.
+    """Delete a subject softly or permanently; return the change and the version numbers.
 
     Raises:
-        SchemaError: There is none, it was not hidden before, or others refer to it.
+        SchemaError: The subject is missing, is referenced, or was not soft-deleted first.
     """
     subject = find_subject(schemas, name, deleted=True)
     check_writable(schemas, name)
@@ -201,10 +201,10 @@ def delete_subject(
 def delete_version(
     schemas: Schemas, name: str, number: int, *, permanent: bool
 ) -> tuple[ChangeSchemas, int]:
-    """Hide a version, or delete it for good; give the change and the version.
+    """Delete a version softly or permanently; return the change and the version number.
 
     Raises:
-        SchemaError: There is none, it was not hidden before, or others refer to it.
+        SchemaError: The version is missing, is referenced, or was not soft-deleted first.
     """
     subject = find_subject(schemas, name, deleted=True)
     version = find_version(schemas, name, number, deleted=True)
@@ -249,7 +249,7 @@ def _check_unreferred(
 def _forget(
     schemas: Schemas, name: str, after: SubjectRecord | None, gone: Iterable[VersionRecord]
 ) -> ChangeSchemas:
-    """Take versions out for good, with the texts that no other version has; ids stay taken."""
+    """Permanently remove versions, and texts that no other version uses; ids stay reserved."""
     left = {each.schema_id for each in after.versions} if after else set()
     bare = [
         schemas.records[schema_id]._replace(text="", references=(), more="")
@@ -280,8 +280,8 @@ def set_mode(schemas: Schemas, subject: str | None, mode: str, *, force: bool) -
     """Set the write mode; an empty mode resets it.
 
     Args:
-        schemas: As they are.
-        subject: Which one; None for all without a mode.
+        schemas: The current schemas.
+        subject: The subject; None to set the global default.
         mode: One of `MODES`.
         force: Allow imports even if schemas exist already.
 

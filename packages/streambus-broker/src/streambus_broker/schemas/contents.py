@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 KINDS = ("AVRO", "JSON", "PROTOBUF")
 TEXT_BYTES_MAX = 1024 * 1024
 OTHERS_MAX = 1_000
-"""Schemas that one may use, directly or not."""
+"""The most schemas that one schema may reference, directly or indirectly."""
 OTHERS_BYTES_MAX = 8 * 1024 * 1024
 LATEST = -1
 _KEPT = ("metadata", "ruleSet")
@@ -42,7 +42,7 @@ class Sent(NamedTuple):
     Attributes:
         kind: ``AVRO``, ``JSON`` or ``PROTOBUF``.
         text: The schema.
-        references: Others that it uses; a version may be `LATEST`.
+        references: The referenced schemas; a version may be `LATEST`.
         more: As `SchemaRecord.more`.
         schema_id: The id that an import gives it; 0 for none.
         version: The version to register; 0 for the next one.
@@ -83,7 +83,7 @@ def read_sent(body: Mapping[str, Any]) -> Sent:
         detail = f"{', '.join(refused)}: not supported; put tags in the schema or in metadata.tags"
         raise SchemaError(INVALID_SCHEMA, detail)
     omitted = tuple(key for key in _KEPT if body.get(key) is None)
-    # Clients send what a lookup gave them: -1 is as good as nothing.
+    # Clients echo values from a lookup, so treat -1 as absent.
     schema_id, version = max(schema_id, 0), max(version, 0)
     return Sent(kind, text, references, encode_kept(body), schema_id, version, omitted)
 
@@ -121,12 +121,12 @@ def find_subject(schemas: Schemas, name: str, *, deleted: bool = False) -> Subje
     """Find a subject that has versions.
 
     Args:
-        schemas: All of them.
-        name: The subject's.
+        schemas: The current schemas.
+        name: The subject's name.
         deleted: Whether to include a subject whose versions are all deleted.
 
     Raises:
-        SchemaError: There is none.
+        SchemaError: The subject does not exist.
     """
     subject = schemas.subjects.get(name)
     if subject is None or not (subject.versions if deleted else subject.living):
@@ -140,7 +140,7 @@ def find_version(
     """Find a version of a subject; `LATEST` is the newest that is not deleted.
 
     Raises:
-        SchemaError: There is none.
+        SchemaError: The subject or version does not exist.
     """
     subject = find_subject(schemas, name, deleted=deleted)
     versions = subject.versions if deleted else subject.living
@@ -158,7 +158,7 @@ def find_by_metadata(
     """Find the newest version of a subject whose metadata has all ``wanted`` properties.
 
     Raises:
-        SchemaError: There is none.
+        SchemaError: No version matches.
     """
     subject = find_subject(schemas, name, deleted=deleted)
     for version in reversed(subject.versions if deleted else subject.living):
@@ -169,10 +169,10 @@ def find_by_metadata(
 
 
 def record_of(schemas: Schemas, schema_id: int) -> SchemaRecord:
-    """Find a schema by its id, whatever was deleted but for good.
+    """Find a schema by its id, including soft-deleted schemas.
 
     Raises:
-        SchemaError: There is none.
+        SchemaError: The schema does not exist.
     """
     record = schemas.records.get(schema_id)
     if record is None or not record.text:
@@ -181,7 +181,7 @@ def record_of(schemas: Schemas, schema_id: int) -> SchemaRecord:
 
 
 def fixed(schemas: Schemas, references: tuple[Reference, ...]) -> tuple[Reference, ...]:
-    """Give references with the versions that they mean now.
+    """Resolve references to concrete version numbers.
 
     Raises:
         SchemaError: A reference names a version that does not exist.
@@ -201,12 +201,12 @@ def fixed(schemas: Schemas, references: tuple[Reference, ...]) -> tuple[Referenc
 
 
 def source_of(schemas: Schemas, text: str, references: tuple[Reference, ...]) -> Source:
-    """Put a schema together with everything that it uses.
+    """Collect a schema and its transitive references.
 
-    Where two of them use different schemas by one name, the nearest to the schema itself counts.
+    If one name refers to different schemas, the reference nearest to the root wins.
 
     Raises:
-        SchemaError: That is more than a schema may use.
+        SchemaError: The references exceed the count or size limit.
     """
     if not references:
         return text, ()
@@ -242,7 +242,7 @@ def digest_of(schemas: Schemas, sent: Sent, normal: bytes) -> bytes:
     """Compute a digest that is equal for equal schemas.
 
     Args:
-        schemas: All of them.
+        schemas: The current schemas.
         sent: The schema, with fixed references.
         normal: Its normal form.
     """
@@ -264,13 +264,13 @@ _PLAIN_FACTS = {kind: _facts(kind, [], "") for kind in KINDS}
 
 
 def referring(schemas: Schemas, subject: str, number: int, *, deleted: bool) -> list[int]:
-    """Give the ids of the schemas that use a version.
+    """Return the ids of the schemas that use a version.
 
     Args:
-        schemas: All of them.
+        schemas: The current schemas.
         subject: The subject of the version that is referred to.
         number: The number of that version.
-        deleted: Whether schemas count of which all versions are deleted.
+        deleted: Whether to include schemas whose versions are all soft-deleted.
 
     Cost: one look at each schema.
     """

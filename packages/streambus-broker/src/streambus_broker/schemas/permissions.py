@@ -1,8 +1,8 @@
-"""The rights to see and to change subjects. Pure.
+"""Authorization for schema subjects. Pure.
 
-A right on a topic also covers the subjects of its keys and values, ``TOPIC-key`` and
+A permission on a topic also covers the subjects of its keys and values, ``TOPIC-key`` and
 ``TOPIC-value``. Producers may register the schemas, and consumers may read them. Subjects with
-other names are granted by themselves: ``read``, ``write`` or ``manage subject:NAME``.
+other names need their own grant: ``read``, ``write`` or ``manage subject:NAME``.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ def topic_of(subject: str) -> str | None:
 
 
 class Permissions:
-    """One caller's rights in the registry.
+    """One caller's permissions in the registry.
 
     Args:
         state: The metadata, with grants and ACLs.
@@ -50,10 +50,10 @@ class Permissions:
         return topic is not None and is_allowed(self._state, caller, operation, "topic", topic)
 
     def check(self, operation: str, subject: str) -> None:
-        """Refuse what the caller may not do.
+        """Authorize an operation on a subject.
 
         Raises:
-            SchemaError: It may not.
+            SchemaError: The operation is not permitted.
         """
         if not self.may(operation, subject):
             assert self._caller is not None
@@ -65,10 +65,10 @@ class Permissions:
             raise SchemaError(FORBIDDEN, detail)
 
     def check_all(self, operation: str) -> None:
-        """Refuse what concerns all subjects, unless the caller may see or operate the cluster.
+        """Authorize a registry-wide operation, which needs a cluster permission.
 
         Raises:
-            SchemaError: It may not.
+            SchemaError: The operation is not permitted.
         """
         if not is_allowed(self._state, self._caller, operation, "cluster", ""):
             assert self._caller is not None

@@ -1,4 +1,4 @@
-"""The registry on one broker: every broker answers, and proposes changes to the metadata quorum.
+"""The registry on one broker: serves reads, and proposes changes to the metadata quorum.
 
 This module decides each change, based on this broker's view of the schemas. The quorum accepts it
 only if these are still the newest. Otherwise it is decided again, so that two brokers never give
@@ -37,7 +37,7 @@ CATCH_UP_S = 1.0
 _AGAIN_S = 0.1
 _TRIES_MAX = 20
 _KNOWN_MAX, _KNOWN_BYTES_MAX = 10_000, 32 * 1024 * 1024
-"""Texts whose digests are remembered, so that serializers need no second look at theirs."""
+"""Limits of the digest cache, which avoids parsing the schemas that serializers resend."""
 _MAGIC = 0
 _HEAD_BYTES = 5
 _DECODED_BYTES_MAX = 16 * 1024 * 1024
@@ -49,8 +49,8 @@ class Decoded(NamedTuple):
     Attributes:
         schema_id: The schema's id.
         kind: ``AVRO``, ``JSON`` or ``PROTOBUF``.
-        text: The value as JSON text; empty where it cannot be decoded.
-        problem: Why it cannot; else empty.
+        text: The value as JSON text; empty if it cannot be decoded.
+        problem: The decoding error; otherwise empty.
     """
 
     schema_id: int
@@ -60,7 +60,7 @@ class Decoded(NamedTuple):
 
 
 class Understood(NamedTuple):
-    """A schema that was sent, and could be read.
+    """A successfully parsed schema from a request.
 
     Attributes:
         sent: The schema, with fixed references.
@@ -75,10 +75,10 @@ class Understood(NamedTuple):
     objection: str
 
     def check_new(self) -> None:
-        """See that the schema may be added without an import.
+        """Check that the schema may be added without an import.
 
         Raises:
-            SchemaError: It may not.
+            SchemaError: The operation is not permitted.
         """
         if self.objection:
             raise SchemaError(42201, f"Invalid schema: {self.objection}")
@@ -89,7 +89,7 @@ class Author(NamedTuple):
 
     Attributes:
         caller: The authenticated caller; None if the broker does not authenticate.
-        address: Where the caller is.
+        address: The caller's address.
         what: The caller's action.
         about: The target of the action.
         pay: Counts one change against the caller's quota, and may wait.
@@ -130,7 +130,7 @@ class Registry:
         self._judge.close()
 
     def doubt(self) -> str:
-        """Why the callers' rights may be out of date on this broker; empty if they are not."""
+        """Why the callers' permissions may be out of date on this broker; empty if they are not."""
         try:
             if self.node.server.credentials is not None:
                 check_current(self.node, self._quorum)
@@ -139,7 +139,7 @@ class Registry:
         return ""
 
     async def refresh(self, *, patient: bool = False) -> bool:
-        """Learn everything that another broker has acknowledged; return whether that succeeded.
+        """Catch up with all acknowledged changes; return whether that succeeded.
 
         Args:
             patient: Wait up to `CATCH_UP_S` even if this broker knows no controller.
@@ -152,10 +152,10 @@ class Registry:
     # --- reading ---------------------------------------------------------------------------------
 
     async def read(self, sent: Sent) -> Understood:
-        """Understand a schema.
+        """Parse a schema, and compute its digest.
 
         Raises:
-            SchemaError: It is none.
+            SchemaError: The schema is invalid.
         """
         schemas = self.schemas
         if sent.references:
@@ -186,7 +186,7 @@ class Registry:
         return None
 
     def source(self, record: SchemaRecord) -> Source:
-        """A registered schema with everything that it uses."""
+        """A registered schema with its transitive references."""
         return contents.source_of(self.schemas, record.text, record.references)
 
     async def serialized(self, record: SchemaRecord) -> str:
@@ -199,15 +199,15 @@ class Registry:
     async def differences(
         self, sent: Sent, earlier: Sequence[tuple[int, int]], rule: str
     ) -> list[str]:
-        """Say why a schema does not fit earlier ones.
+        """List a schema's incompatibilities with earlier versions.
 
         Args:
             sent: The schema, with fixed references.
-            earlier: (version, schema id) of those.
+            earlier: The (version, schema id) of each earlier version.
             rule: A compatibility rule.
 
         Raises:
-            SchemaError: The schema is none.
+            SchemaError: The schema is invalid.
         """
         directions, schemas = changes.DIRECTIONS[rule], self.schemas
         records = [(number, schemas.records[schema_id]) for number, schema_id in earlier]
@@ -238,15 +238,16 @@ class Registry:
     ) -> list[Decoded | None]:
         """Decode keys or values of records, as serializers for this registry write them.
 
-        It never raises, and loads nothing before the first payload that names a schema. Give it a
-        whole page at once: all of them take one way to the process that decodes.
+        Never raises, and loads nothing until a payload has a schema id. Pass a whole page at once:
+        the payloads share one round trip to the worker process.
 
         Args:
             payloads: Keys or values as they were read.
-            rights: The caller's. A record can name any schema, and decoding shows its fields.
+            rights: The caller's permissions. A record can name any schema, and decoding shows its
+                fields.
 
         Returns:
-            One for each payload; None where it names no schema that the caller may read.
+            One for each payload; None if it names no schema that the caller may read.
         """
         found: list[Decoded | None] = [None] * len(payloads)
         chosen: dict[int, tuple[int, bytes]] = {}
@@ -280,12 +281,12 @@ class Registry:
     # --- changing --------------------------------------------------------------------------------
 
     async def change(self, author: Author, decide: Decide[_T]) -> _T:
-        """Apply a change; return the answer of ``decide``.
+        """Apply a change; return the result of ``decide``.
 
         Args:
             author: The caller and the action, written to the audit log before anything changes.
-            decide: Gives the change on the schemas as they are, and the answer. None for no change.
-                It is called again where another change came first.
+            decide: Returns the change for the current schemas (None for no change), and the result.
+                It is called again if another change came first.
 
         Raises:
             SchemaError: As ``decide`` does, or the metadata cannot change now.
@@ -321,7 +322,7 @@ class Registry:
                 audit.end_change(number, result, {})
 
     async def _make(self, decide: Decide[_T]) -> _T:
-        """Propose a change until it is made, or until its time is over."""
+        """Propose a change, retrying until it is applied or times out."""
         loop, problem = self.node.server.loop, "the registry is busy"
         ends_s = loop.time() + CHANGE_S
         while loop.time() < ends_s:
@@ -337,12 +338,12 @@ class Registry:
                     raise SchemaError(50001, problem) from error
                 await asyncio.sleep(_AGAIN_S)
             await self._quorum.catch_up(CATCH_UP_S)
-            if self._is_made(change):  # by a proposal whose answer was lost
+            if self._is_made(change):  # by a proposal whose response was lost
                 return answer
         raise SchemaError(50301, f"the schemas cannot change now: {problem}")
 
     def _is_made(self, change: ChangeSchemas) -> bool:
-        """Whether the schemas are as a change wanted them."""
+        """Whether the schemas already reflect a change."""
         schemas = self.schemas
         return (
             schemas.revision > change.revision
@@ -353,10 +354,10 @@ class Registry:
         )
 
     async def register(self, author: Author, subject: str, sent: Sent) -> int:
-        """Add a version to a subject, or find it there; give the schema's id.
+        """Add a version to a subject, or find it there; return the schema's id.
 
         Raises:
-            SchemaError: It is no schema, does not fit the earlier ones, or may not be added.
+            SchemaError: The schema is invalid or incompatible, or may not be added.
         """
         for _ in range(_TRIES_MAX):
             schemas = self.schemas
@@ -381,7 +382,7 @@ class Registry:
                     return None, there
                 rules = changes.rule_of(now, subject), changes.mode_of(now, subject)
                 if (now.subjects.get(subject), *rules) != judged:
-                    return None, 0  # it may not fit any more
+                    return None, 0  # compatibility must be checked again
                 contents.fixed(now, read.references)
                 return changes.register(now, subject, read, digest, text)
 
@@ -391,10 +392,10 @@ class Registry:
         raise SchemaError(50301, f"subject {subject} changes too often: try again")
 
     async def _check_fits(self, subject: str, sent: Sent) -> None:
-        """Refuse a schema that does not fit the earlier versions.
+        """Check that a schema is compatible with the earlier versions.
 
         Raises:
-            SchemaError: It does not.
+            SchemaError: The schema is incompatible.
         """
         schemas = self.schemas
         rule = changes.rule_of(schemas, subject)
@@ -409,7 +410,7 @@ class Registry:
 
 
 def _once_a_revision(decide: Decide[_T]) -> Decide[_T]:
-    """Keep a decision for as long as the schemas stay as they are."""
+    """Cache a decision until the registry's revision changes."""
     kept: dict[tuple[Schemas, int], tuple[ChangeSchemas | None, _T]] = {}
 
     def once(schemas: Schemas) -> tuple[ChangeSchemas | None, _T]:
@@ -423,14 +424,14 @@ def _once_a_revision(decide: Decide[_T]) -> Decide[_T]:
 
 
 def _id_if_same(sent: Sent, found: VersionRecord | None) -> int | None:
-    """The id of the version that a client wants to add, where it is there already."""
+    """The schema id of the requested version, if that version already exists."""
     if found is None or sent.schema_id not in (0, found.schema_id):
         return None
     return found.schema_id if sent.version in (0, found.number) else None
 
 
 def schema_id_of(payload: bytes | None) -> int | None:
-    """The id at the beginning of a key or value; None where there is none."""
+    """The id at the beginning of a key or value; None if there is none."""
     if payload is None or len(payload) < _HEAD_BYTES or payload[0] != _MAGIC:
         return None
     return int.from_bytes(payload[1:_HEAD_BYTES], "big")

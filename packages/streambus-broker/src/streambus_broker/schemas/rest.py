@@ -1,7 +1,8 @@
 """The calls of Confluent's REST API, without HTTP: method and path in, status and JSON out.
 
 Source: docs.confluent.io, "Schema Registry API Reference", and what clients of Python, Go and Java
-send. Unknown fields of a schema are ignored, as there; those of a configuration are refused.
+send. Unknown fields of a schema are ignored, as in Confluent's registry; those of a configuration
+are refused.
 """
 
 from __future__ import annotations
@@ -40,11 +41,11 @@ class Ask(NamedTuple):
 
     Attributes:
         method: ``GET``, ``POST``, ``PUT`` or ``DELETE``.
-        path: Its parts, decoded.
+        path: The decoded path segments.
         query: The parameters of the query string, in order; a name may be repeated.
-        body: As it was sent.
+        body: The raw request body.
         caller: The caller; None on a broker without authentication.
-        address: Where the caller is.
+        address: The caller's address.
         pay: Counts one change against the caller's quota, and may wait.
     """
 
@@ -61,8 +62,8 @@ class Answer(NamedTuple):
     """The response to a request.
 
     Attributes:
-        status: As over HTTP.
-        body: A value that JSON has.
+        status: The HTTP status code.
+        body: A JSON-serializable value.
     """
 
     status: int
@@ -70,7 +71,7 @@ class Answer(NamedTuple):
 
 
 async def answer(registry: Registry, ask: Ask) -> Answer:
-    """Answer a request; errors become answers, too."""
+    """Handle a request, converting errors to error responses."""
     try:
         body = await _Call(registry, ask).run()
     except SchemaError as error:
@@ -95,7 +96,7 @@ class _Call:
     async def run(self) -> Any:
         """Serve the request. Only a broker that has caught up may say that something is missing.
 
-        The right to read an id comes with its subjects, so a refusal may be outdated as well.
+        The permission to read an id comes with its subjects, so a refusal may be outdated as well.
         """
         ask, registry = self._ask, self._registry
         if ask.method not in ("GET", "POST", "PUT", "DELETE"):
@@ -292,7 +293,7 @@ class _Call:
         return told | ({"messages": found} if self._flag("verbose") else {})
 
     async def _decode(self) -> list[Any]:
-        """Decode records: a call of this registry alone. ``{"records": [base64, …]}``."""
+        """Decode ``{"records": [base64, …]}``; a StreamBus extension of the API."""
         records = self._body().get("records")
         if not isinstance(records, list) or len(records) > _LISTED_MAX:
             raise SchemaError(
@@ -310,7 +311,7 @@ class _Call:
     async def _register(self, subject: str) -> dict[str, int]:
         self._rights.check("write", subject)
         sent = self._sent()
-        if sent.schema_id:  # all subjects share the ids: the last one would leave none for others
+        if sent.schema_id:  # ids are global: importing the highest would exhaust them
             self._rights.check_all("operate")
         author = self._author("register_schema", subject=subject, type=sent.kind)
         return {"id": await self._registry.register(author, subject, sent)}
@@ -393,7 +394,7 @@ class _Call:
         """The schema in the request; an error about it may quote the schemas that it refers to.
 
         Raises:
-            SchemaError: It is none, or the caller may not see one of those.
+            SchemaError: The schema is invalid, or the caller may not read a referenced subject.
         """
         sent = read_sent(self._body())
         for each in sent.references:
@@ -407,7 +408,7 @@ class _Call:
             raise SchemaError(400, f"the request is not valid JSON: {error}") from error
         if not isinstance(found, dict):
             raise SchemaError(400, "the request is not a JSON object")
-        if b"\\ud" in self._ask.body.lower():  # only so can JSON hold half a character
+        if b"\\ud" in self._ask.body.lower():  # a lone surrogate can only appear as an escape
             try:
                 json.dumps(found, ensure_ascii=False).encode()
             except UnicodeEncodeError as error:
@@ -418,13 +419,13 @@ class _Call:
 
 
 class Text(str):
-    """A schema's text that is the whole answer: sent as it is."""
+    """A schema's text that is sent verbatim as the response body."""
 
     __slots__ = ()
 
 
 def _is_missing(error: BaseException | None) -> bool:
-    """Whether an error says that something is not there; a reference's error has it as cause."""
+    """Whether an error, or its cause, is a not-found error."""
     return isinstance(error, SchemaError) and (
         error.code in _MISSING or _is_missing(error.__cause__)
     )
@@ -441,7 +442,7 @@ def _described(record: SchemaRecord) -> dict[str, Any]:
 
 
 def _finite(text: str) -> float:
-    """Read a number of a request; no answer could hold ``NaN`` or ``1e999``."""
+    """Parse a float, rejecting ``NaN`` and ``1e999``, which a JSON response cannot hold."""
     if not math.isfinite(number := float(text)):
         raise ValueError(f"{text:.60} is not a finite number")
     return number

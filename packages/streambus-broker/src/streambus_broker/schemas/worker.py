@@ -1,4 +1,4 @@
-"""The process that reads schemas.
+"""The subprocess that parses schemas.
 
 A parser of untrusted text may crash, exhaust memory or never finish. Here that costs one request.
 The broker ends the process, and starts another one.
@@ -29,11 +29,11 @@ HEAD_BYTES = 4
 MEMORY_BYTES_MAX = 2 * 1024**3
 _FILES_MAX = 2_048
 _PARSED_MAX = 200
-"""Schemas that are kept as they were read."""
+"""The size of the cache of parsed schemas."""
 
 
 def main(limit_s: float) -> None:
-    """Answer until the broker is gone.
+    """Serve requests until the broker closes the connection.
 
     Args:
         limit_s: The process exits if a task takes longer, because the broker that would kill it may
@@ -41,7 +41,7 @@ def main(limit_s: float) -> None:
     """
     _limit()
     requests, answers = sys.stdin.buffer, os.fdopen(os.dup(1), "wb")
-    os.dup2(2, 1)  # nothing else may write there
+    os.dup2(2, 1)  # keep stray output out of the response stream
     while True:
         request = _receive(requests)
         if request is None:
@@ -61,12 +61,12 @@ def _answer(task: Callable[..., Any], arguments: Sequence[Any]) -> list[Any]:
         return [INVALID, str(error)]
     except ImportError as error:
         return [MISSING, str(error)]
-    except Exception as error:  # noqa: BLE001 - a library that trips over a text costs one request
+    except Exception as error:  # noqa: BLE001 - a parser failure affects one request
         return [INVALID, f"parsing failed: {error!r:.500}"]
 
 
 def _limit() -> None:
-    """Take no more memory than a schema can need, and leave no memory on disk after a crash.
+    """Limit memory use, and disable core dumps.
 
     Each import of a Protobuf schema is an open file, so allow as many as the system does.
     """
@@ -91,14 +91,14 @@ def _receive(stream: BinaryIO) -> Any:
 
 
 def unpack(body: bytes | bytearray) -> Any:
-    """Decode the bytes behind a message's length."""
+    """Decode a message body, without its length prefix."""
     return msgpack.unpackb(body, use_list=False, strict_map_key=False)
 
 
 def pack(message: Any) -> bytes:
     """Encode one message, with its length.
 
-    JSON can hold half a character, which UTF-8 cannot: it goes as JSON writes it.
+    Lone surrogates, which JSON allows but UTF-8 does not, are sent as escapes.
     """
     try:
         body = pack_value(message)
@@ -121,19 +121,19 @@ def _load(kind: str) -> None:
 
 
 def _read(kind: str, source: Any) -> tuple[bytes, str, str]:
-    """Give a schema's normal form, the text to keep, and the objection to adding it."""
+    """Return a schema's normal form, the text to keep, and the objection to adding it."""
     form, parsed = format_of(kind), _parse(kind, Source(*source))
     return form.normal(parsed), form.shown(parsed, source[0]), form.objection(parsed)
 
 
 def _compare(kind: str, source: Any, earlier: Any, directions: str) -> list[list[str]]:
-    """Compare a schema with earlier ones; give the differences of each.
+    """Compare a schema with earlier ones; return the differences of each.
 
     Args:
         kind: The format of all these schemas.
         source: The new schema.
-        earlier: The others.
-        directions: ``B`` where the new one reads what the others wrote, ``F`` the other way round.
+        earlier: The earlier schemas.
+        directions: ``B`` checks backward compatibility, and ``F`` forward compatibility.
     """
     form, new = format_of(kind), _parse(kind, Source(*source))
     found = []
@@ -147,18 +147,18 @@ def _compare(kind: str, source: Any, earlier: Any, directions: str) -> list[list
 
 
 def _serialize(source: Any) -> str:
-    """Give a Protobuf schema as a descriptor in base64."""
+    """Return a Protobuf schema as a descriptor in base64."""
     from streambus_broker.schemas.formats import protobuf
 
     return protobuf.serialized(_parse("PROTOBUF", Source(*source)))
 
 
 def _decode(schemas: dict[int, Any], records: Any) -> list[tuple[str, str]]:
-    """Decode records; give (JSON text, error) of each.
+    """Decode records; return (JSON text, error) of each.
 
     Args:
         schemas: (kind, source) by id.
-        records: (schema id, the bytes behind the id).
+        records: (schema id, the bytes after the id).
     """
     found = []
     for schema_id, data in records:
@@ -166,7 +166,7 @@ def _decode(schemas: dict[int, Any], records: Any) -> list[tuple[str, str]]:
         try:
             parsed = _parse(kind, Source(*source))
             found.append((format_of(kind).decode(parsed, data), ""))
-        except Exception as error:  # noqa: BLE001 - a library that trips over a record costs only it
+        except Exception as error:  # noqa: BLE001 - a decoder failure affects one record
             found.append(("", str(error) or type(error).__name__))
     return found
 

@@ -1,7 +1,7 @@
-"""Tasks for the worker process, which is started with the first schema and ended by a bad one.
+"""The client of the schema worker process, which is started on first use.
 
-A schema may take `ANSWER_S`; then the process is ended. So it is when it had nothing to do for a
-while. Requests that arrive meanwhile wait for the next worker.
+The worker is killed if a task exceeds `ANSWER_S`, or after an idle period. Requests that arrive
+meanwhile wait for the next worker.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 ANSWER_S = 10.0
 _WAITING_MAX = 100
-"""Requests that may wait for the process; more are refused as too many."""
+"""The most requests that may wait for the worker; further requests are rejected."""
 _INSTALL = (
     "pip install 'avro>=1.12,<2' 'googleapis-common-protos>=1.63' 'grpcio-tools>=1.70'"
     " 'jsonschema-rs>=0.66,<1' 'protobuf>=5.26' 'referencing>=0.28.4'"
@@ -43,8 +43,8 @@ class WorkerClient:
             arguments: The task's arguments.
 
         Raises:
-            SchemaError: The schema is none, or too much for the worker; libraries are missing; too
-                many requests wait; or the judge is closed.
+            SchemaError: The schema is invalid or exceeds the worker's limits, libraries are
+                missing, too many requests are waiting, or the client is closed.
         """
         if self._waiting >= _WAITING_MAX:
             raise SchemaError(42901, "too many schemas are being read: try again in a moment")
@@ -64,7 +64,7 @@ class WorkerClient:
         raise SchemaError(50101, detail)
 
     async def _converse(self, kinds: Collection[str], request: Sequence[Any]) -> Any:
-        """Have a worker answer a request; start one if there is none."""
+        """Send a request to the worker, starting one if necessary."""
         if self._worker is not None:
             answer = await _ask(self._worker, kinds, request)
             if answer is not None:
@@ -86,7 +86,7 @@ class WorkerClient:
             raise SchemaError(50301, "this broker is shutting down: use another broker")
 
     def close(self) -> None:
-        """Kill the worker, even if it is still starting. The judge refuses all later requests."""
+        """Kill the worker, even if it is still starting, and reject all later requests."""
         self._is_closed = True
         if self._worker is not None:
             self._worker.close()

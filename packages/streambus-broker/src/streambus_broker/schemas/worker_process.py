@@ -1,6 +1,6 @@
 """One worker process (`worker`) and the socket to it, as the broker sees them.
 
-The process has a deadline at all times: for its answer while it works, and for the next request
+The process has a deadline at all times: for its response while it works, and for the next request
 while it is idle. The broker kills it at the deadline.
 """
 
@@ -68,7 +68,7 @@ class WorkerProcess(asyncio.Protocol):
         return worker
 
     async def exchange(self, request: Sequence[Any], limit_s: float) -> Any:
-        """Send a request; return the answer, or None if the process has ended or took too long."""
+        """Send a request; return the response, or None if the process exits or times out."""
         if self._transport is None or self._transport.is_closing():
             return None
         self._transport.write(pack(request))
@@ -77,7 +77,7 @@ class WorkerProcess(asyncio.Protocol):
         try:
             return await self._answer
         except asyncio.CancelledError:
-            self.close()  # its answer would be matched to the next request
+            self.close()  # its response would be matched to the next request
             raise
 
     def close(self) -> None:
@@ -95,7 +95,7 @@ class WorkerProcess(asyncio.Protocol):
         self._transport = cast("asyncio.Transport", transport)
 
     def data_received(self, data: bytes) -> None:
-        """Collect an answer."""
+        """Collect a response."""
         self._received += data
         if len(self._received) < HEAD_BYTES + int.from_bytes(self._received[:HEAD_BYTES], "big"):
             return

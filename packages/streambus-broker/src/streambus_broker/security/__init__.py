@@ -1,4 +1,4 @@
-"""Authentication: certificates, their owners, and the TLS contexts made of them.
+"""Authentication (mTLS, SASL, OAuth), the certificate authority and the audit log.
 
 Start here: `principal` reads a name out of a certificate, `credentials` makes the contexts of a
 running broker, `authority` signs certificates for the ``streambus security`` command.

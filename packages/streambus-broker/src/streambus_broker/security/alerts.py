@@ -1,6 +1,6 @@
-"""TLS alerts that arrive: clients hear why the broker refuses their certificate.
+"""Delivers TLS alerts, so that clients learn why the broker rejected their certificate.
 
-OpenSSL writes an alert where a handshake fails. uvloop drops it, and closes the connection. To the
+OpenSSL writes an alert when a handshake fails. uvloop drops it, and closes the connection. To the
 client an expired certificate then looks like a broker at a limit.
 """
 
@@ -14,9 +14,9 @@ PROBLEMS: ContextVar[list[str]] = ContextVar("PROBLEMS")
 
 
 class Alerting(ssl.SSLObject):
-    """One end of a connection; asks for more after a failure, so that the alert is sent first.
+    """An SSL object that defers a handshake failure until its alert has been sent.
 
-    The next bytes of the client, or its end, then end the handshake. So does its time limit.
+    The handshake then fails when the client sends more data, disconnects or times out.
     """
 
     _failure: ssl.SSLError | None = None
@@ -25,8 +25,8 @@ class Alerting(ssl.SSLObject):
         """Continue with the handshake.
 
         Raises:
-            ssl.SSLWantReadError: The client has to say more, or was just refused.
-            ssl.SSLError: The handshake has failed, and the client was told.
+            ssl.SSLWantReadError: More data is needed, or the client was just rejected.
+            ssl.SSLError: The handshake failed, and the alert was sent.
         """
         if self._failure is not None:
             raise self._failure

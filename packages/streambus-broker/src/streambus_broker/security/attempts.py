@@ -2,11 +2,11 @@
 
 Rules:
 
-- A wrong login is answered late, and later with each further one from the same address.
-- Until then it holds one of a few slots, whether the client waits for the answer or not. While all
+- The response to a failed login is delayed, longer with each failure from the same address.
+- During the delay the login holds one of a few slots, even if the client disconnects. While all
   slots are held, no login from that address is checked.
-- A right login is answered at once. So a program with an old password costs its neighbours nothing,
-  and nobody can lock a user out.
+- A successful login is not delayed. So a client with an old password does not slow others at its
+  address, and an attacker cannot lock a user out.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class Attempts:
         self._addresses: dict[str, _Address] = {}
 
     def may_try(self, address: str, now_s: float) -> bool:
-        """Report whether a login from this address is judged now."""
+        """Whether a login from this address may be checked now."""
         known = self._addresses.get(network_of(address))
         if known is None:
             return True
@@ -43,7 +43,7 @@ class Attempts:
         return len(known.held_until_s) < PLACES
 
     def failed(self, address: str, now_s: float) -> float:
-        """Record a failed login; return the seconds by which to delay the answer."""
+        """Record a failed login; return the seconds by which to delay the response."""
         if len(self._addresses) >= _ADDRESSES_MAX:
             self._forget(now_s)
         known = self._addresses.setdefault(network_of(address), _Address())

@@ -2,15 +2,15 @@
 
 Rules:
 
-- A change is written down before it is made, and its outcome afterwards. Where that cannot be
-  written, nothing is changed; records flow on.
-- Deleting a topic makes room on a full disk. So some room is set aside for its entries.
+- A change is logged before it is made, and its outcome afterwards. If the log is not writable,
+  changes are rejected; producing and consuming continue.
+- Deleting a topic frees space on a full disk. So some space is reserved for its entries.
 - Logins and refusals that repeat are counted (`streambus_broker.security.tally`). Events that could
   not be written are counted, too, and the next entry says how many there were.
 - Callers choose names, so an entry holds only the beginning of a long one. Otherwise a few requests
   could push all earlier entries out of the log.
-- Each file begins with a whole entry. The oldest files go when all together are too large, and an
-  entry says so before they do.
+- Each file begins with a whole entry. The oldest files are deleted when the total size exceeds the
+  limit; the deletion is logged first.
 
 Format: `streambus_protocol.AuditReader`.
 """
@@ -38,31 +38,31 @@ TEND_S = 1.0
 _FILES = 16
 _SUFFIX = ".jsonl"
 _RESERVE = "RESERVE"
-"""An empty file that holds the room for deletions."""
+"""An empty file that reserves disk space for logging topic deletions."""
 _RESERVE_BYTES_MAX = 256 * 1024
 _PIECE_BYTES = 4 * 1024 * 1024
 _CHARACTERS_MAX = 1_000
 _ABSENT_MAX = 100
-"""The most names in a state that stand for nothing."""
+"""The most nonexistent resources that one logged state lists."""
 
 
 class AuditLog:
     """Appends sealed entries to the audit files, and reads them back.
 
     Args:
-        folder: Where its files are.
+        folder: The directory of the audit files.
         files: The file system.
         node_id: This broker.
         clock_ms: The wall clock, milliseconds since 1970.
-        bytes_max: Room for all files together.
+        bytes_max: The total size limit of the files.
         logger: Logs when the log cannot be written, and when it can again.
 
     Attributes:
         number: The number of the newest entry; 0 while there is none.
-        seal: Its hash.
-        synced: The newest entry that is on disk for sure, and its hash.
+        seal: The newest entry's hash.
+        synced: The number and hash of the newest durable entry.
         lost: Events that could not be written since the newest entry.
-        problem: Why nothing can be written; empty while it can.
+        problem: Why the log is not writable; empty if it is writable.
     """
 
     def __init__(
@@ -99,16 +99,16 @@ class AuditLog:
         self._try("start", {"version": __version__})
         self._take_reserve()
 
-    # --- what happens --------------------------------------------------------------------------
+    # --- events ----------------------------------------------------------------------------------
 
     def note(self, event: str, who: Principal | None, address: str, what: str) -> None:
-        """Write down what happened, or count it where it happened a moment ago.
+        """Log an event, or only count it if it repeats a recent event.
 
         Args:
             event: ``login``, ``no_login`` or ``refusal``.
             who: The caller; None if unknown.
-            address: Where the caller is.
-            what: How it logged in, or what it may not do.
+            address: The caller's address.
+            what: The authentication method, or the denied operation.
         """
         happening = Event(event, "" if who is None else str(who), address, _short(what))
         told = self._tally.is_new(happening, self._loop.time())
@@ -118,16 +118,16 @@ class AuditLog:
     def begin_change(
         self, who: Principal | None, address: str, what: str, before: Mapping[str, Any]
     ) -> int:
-        """Write down a change that is about to be made; give the entry's number.
+        """Log a change before it is made; return the entry's number.
 
         Args:
-            who: The caller; None where everybody may do everything.
-            address: Where the caller is.
+            who: The caller; None without authentication.
+            address: The caller's address.
             what: The API, in lower case.
             before: The state of the change's subject before the change.
 
         Raises:
-            RefusedError: It cannot be written down, and must not be made.
+            RefusedError: The change cannot be logged, and must not be made.
         """
         facts = _facts(Event("change", "" if who is None else str(who), address, what))
         facts["before"] = _short(before)
@@ -144,14 +144,14 @@ class AuditLog:
         """Log the outcome of a change.
 
         Args:
-            number: As `begin_change` gave it.
+            number: The entry number returned by `begin_change`.
             result: ``ok``, or the error.
             after: The state of the change's subject after the change.
         """
         self._try("outcome", {"of": number, "result": _short(result), "after": _short(after)})
 
     async def look_for(self, number: int, seal: str, *, is_new_directory: bool) -> None:
-        """Write down if the log lacks an entry that the cluster knows; once after each start.
+        """Log a finding if an entry known to the cluster is missing; runs once per start.
 
         Args:
             number: The entry's number.
@@ -159,7 +159,7 @@ class AuditLog:
             is_new_directory: Whether the broker began with an empty data directory.
 
         Raises:
-            RefusedError: The finding cannot be written down; call again.
+            RefusedError: The finding cannot be logged; retry.
             OSError: A file cannot be read.
         """
         if not self._was_compared and number >= min(self._numbers(), default=0):
@@ -217,11 +217,11 @@ class AuditLog:
         """Read whole lines.
 
         Args:
-            start: Number of the first entry; below 0 so many from the end.
-            bytes_max: As many bytes at most, and one line at least.
+            start: The first entry's number; negative values count from the end.
+            bytes_max: The size limit; at least one line is returned.
 
         Returns:
-            The lines, and the number of the entry behind them.
+            The lines, and the number of the next entry.
 
         Raises:
             OSError: A file cannot be read.
@@ -262,7 +262,7 @@ class AuditLog:
     # --- files ---------------------------------------------------------------------------------
 
     def _try(self, event: str, facts: Mapping[str, Any]) -> bool:
-        """Write an entry, or count it as lost; tells which."""
+        """Write an entry, or count it as lost; return whether it was written."""
         moment = datetime.fromtimestamp(self._clock_ms() / 1000, UTC).isoformat("T", "milliseconds")
         entry = {"number": self.number + 1, "time": moment, "broker": self._node_id, "event": event}
         if self.lost:
@@ -290,7 +290,7 @@ class AuditLog:
         self.problem = error.strerror or str(error)
 
     def _take_reserve(self) -> None:
-        """Set the room for deletions aside, if the disk has it. A former run's room is kept."""
+        """Reserve disk space for logging deletions, if possible; keeps an existing reserve."""
         if self._has_reserve:
             return
         files, path = self._files, self._reserve
@@ -301,13 +301,13 @@ class AuditLog:
             self._has_reserve = True
 
     def _spend_reserve(self) -> bool:
-        """Move the room to the newest file, where records cannot take it; say if there was any."""
+        """Move the reserved space to the newest audit file; return whether there was any."""
         self._has_reserve = False
         try:
             self._files.unlink(self._reserve)
         except OSError:
             return False
-        with contextlib.suppress(OSError):  # the entry may fit all the same
+        with contextlib.suppress(OSError):  # the entry may fit anyway
             if self._file is None:
                 self._file = self._create()
             self._file.reserve(self._file.size + self._reserve_bytes // 2)
@@ -333,7 +333,7 @@ class AuditLog:
                 return
 
     def _find_end(self) -> None:
-        """Learn number and hash of the newest entry."""
+        """Recover the number and hash of the newest entry."""
         for number in reversed(self._numbers()):
             reader = AuditReader()
             for _ in reader.read(self._content(number)):
@@ -371,7 +371,7 @@ def _facts(happening: Event) -> dict[str, Any]:
 
 
 def _short(told: Any) -> Any:
-    """Cut long texts, also within a state; leave out most of its names that stand for nothing."""
+    """Truncate long strings recursively, and limit the number of nonexistent resources."""
     if isinstance(told, str):
         return told if len(told) <= _CHARACTERS_MAX else f"{told[:_CHARACTERS_MAX]}..."
     if not isinstance(told, dict):

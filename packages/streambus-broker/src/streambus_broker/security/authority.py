@@ -1,7 +1,7 @@
 """The cluster's own certificate authority: makes keys and signs certificates, ECDSA P-256.
 
-The ``streambus security`` command imports this, and a broker when a certificate is renewed. To
-serve it needs the standard ``ssl`` alone.
+Imported by ``streambus security``, and by a broker only when it renews a certificate. Serving TLS
+needs only the standard ``ssl`` module.
 """
 
 from __future__ import annotations
@@ -33,10 +33,10 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 _SigningKey: TypeAlias = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
-"""An authority's; a company's own one often is RSA."""
+"""A CA's private key; existing corporate CAs often use RSA."""
 AUTHORITY_DAYS = 3650
 BROKER_DAYS = 90
-"""Brokers renew their certificates by themselves (`streambus_broker.security.renewal`)."""
+"""Brokers renew their certificates automatically (`streambus_broker.security.renewal`)."""
 USER_DAYS = 730
 _SLOW_CLOCKS = dt.timedelta(hours=1)
 _OURS = "StreamBus "
@@ -44,15 +44,15 @@ CERTIFICATE_FILE, KEY_FILE, BRIDGE_FILE = "ca.crt", "ca.key", "ca-bridge.crt"
 
 
 class AuthorityError(BrokerError):
-    """The authority's files are missing, or no authority's; say where they are."""
+    """The CA's files are missing or invalid."""
 
 
 class Pair(NamedTuple):
     """A certificate and its key, both as PEM.
 
     Attributes:
-        certificate: The public certificate, optionally followed by its chain to an authority.
-        key: Must stay with its owner.
+        certificate: The public certificate, optionally followed by its chain to a CA.
+        key: The private key.
     """
 
     certificate: bytes
@@ -62,15 +62,15 @@ class Pair(NamedTuple):
 class Authority:
     """Signs the certificates of one cluster.
 
-    A new authority has the name of the old one and another key. The old one signs it, which makes
-    the *bridge*: a peer that knows only the old authority still trusts what the new one signs.
+    A new CA has the name of the old one and another key. The old one signs it, which makes the
+    *bridge*: a peer that knows only the old CA still trusts what the new one signs.
 
     Args:
-        certificate: The authority's own certificate.
-        key: The authority's signing key.
-        older: Certificates of former authorities that still count, as PEM.
-        bridge: This authority's certificate as signed by the former one, as PEM; empty without one.
-        clock: Says when a certificate is made.
+        certificate: The CA's own certificate.
+        key: The CA's signing key.
+        older: Certificates of former CAs that are still trusted, as PEM.
+        bridge: This CA's certificate as signed by the former one, as PEM; empty without one.
+        clock: Returns the issue time of certificates.
 
     Attributes:
         domain: Its name, which every certificate carries.
@@ -93,17 +93,17 @@ class Authority:
 
     @classmethod
     def found(cls, clock: Callable[[], dt.datetime] | None = None) -> Authority:
-        """Make a new one, with a name that no other has; ``clock`` as in the constructor."""
+        """Create a CA with a unique name; ``clock`` is as in the constructor."""
         key = ec.generate_private_key(ec.SECP256R1())
         name = _name(_OURS + secrets.token_hex(8))
         return cls(_authority(name, key, name, key), key, clock=clock)
 
     @classmethod
     def load(cls, folder: Path) -> Authority:
-        """Read one from its folder, after finishing a write that a crash has cut short.
+        """Load a CA from its folder, after completing any write interrupted by a crash.
 
         Raises:
-            AuthorityError: There is none.
+            AuthorityError: The folder has no valid CA.
             OSError: That write cannot be finished.
         """
         finish_writing(folder)
@@ -112,7 +112,7 @@ class Authority:
         return read_authority(folder / CERTIFICATE_FILE, folder / KEY_FILE, crossing)
 
     def succeeded(self) -> Authority:
-        """Make the authority that follows this one; both count until the old one is dropped."""
+        """Create this CA's successor; both are trusted until the old CA is dropped."""
         key = ec.generate_private_key(ec.SECP256R1())
         name = self._certificate.subject
         bridge = _authority(name, key, name, self._key)
@@ -121,7 +121,7 @@ class Authority:
 
     @property
     def has_predecessor(self) -> bool:
-        """Whether an earlier rotation is unfinished: a former authority still counts."""
+        """Whether an earlier rotation is unfinished: a former CA is still trusted."""
         return bool(self._bridge and self._lasting_older())
 
     @property
@@ -131,17 +131,17 @@ class Authority:
         return any(each.issuer == each.subject for each in trusted)
 
     def _lasting_older(self) -> bytes:
-        """The other trusted certificates that have not ended, as PEM."""
+        """The other trusted certificates that have not expired, as PEM."""
         older = x509.load_pem_x509_certificates(self._older) if self._older else []
         return b"".join(_pem(each) for each in older if each.not_valid_after_utc > self._clock())
 
     def alone(self) -> Authority:
-        """This authority without its predecessors, whose certificates are then rejected."""
+        """This CA without its predecessors, whose certificates are then rejected."""
         return Authority(self._certificate, self._key)
 
     @property
     def trusted(self) -> bytes:
-        """The trust roots, as PEM: the certificates of this authority and of former ones."""
+        """The trust roots, as PEM: the certificates of this CA and of former ones."""
         return _pem(self._certificate) + self._older
 
     def files(self) -> dict[str, bytes]:
@@ -153,17 +153,17 @@ class Authority:
         }
 
     def check_valid(self) -> None:
-        """Refuse to sign what nobody would accept.
+        """Check that the CA can still issue valid certificates.
 
         Raises:
-            AuthorityError: The authority's own certificate has ended.
+            AuthorityError: The CA's own certificate has expired.
         """
         if self._certificate.not_valid_after_utc <= self._clock():
             advice = "`streambus security rotate` creates a new CA"
             raise AuthorityError(f"the CA certificate has expired; {advice}")
 
     def issue(self, kind: str, name: str, hosts: Iterable[str] = ()) -> Pair:
-        """Make a key and sign its certificate.
+        """Create a key and sign its certificate.
 
         Args:
             kind: ``broker`` or ``user``.
@@ -171,18 +171,17 @@ class Authority:
             hosts: Names and addresses under which clients reach a broker.
 
         Raises:
-            AuthorityError: The authority's own certificate has ended.
+            AuthorityError: The CA's own certificate has expired.
         """
         key = ec.generate_private_key(ec.SECP256R1())
         principal = Principal(self.domain, kind, name)
         return Pair(self._sign(key.public_key(), principal, hosts), _key_pem(key))
 
     def sign(self, request: bytes, principal: Principal, hosts: Iterable[str]) -> bytes:
-        """Sign a certificate for a key that stays where it was made.
+        """Issue a certificate for a certificate signing request (CSR).
 
         Args:
-            request: A signing request as PEM. Only its key counts; whom the certificate names is
-                for the caller to know.
+            request: The CSR as PEM. Only its key is used; the caller decides the owner.
             principal: The certificate's owner.
             hosts: Names and addresses under which clients reach a broker.
 
@@ -222,16 +221,15 @@ class Authority:
 
 
 def read_authority(certificate: Path, key: Path, bridge: bytes = b"") -> Authority:
-    """Read an authority's files.
+    """Read a CA's files.
 
     Args:
-        certificate: The certificate file: this authority's first, then former ones that are still
-            trusted.
+        certificate: The certificate file: this CA's first, then former ones that are still trusted.
         key: The key file, without a password.
         bridge: See `Authority`.
 
     Raises:
-        AuthorityError: The files are not an authority's, or do not belong together.
+        AuthorityError: The files are not a CA's, or do not belong together.
     """
     try:
         first, *others = x509.load_pem_x509_certificates(read_pem(certificate))
@@ -247,7 +245,7 @@ def read_authority(certificate: Path, key: Path, bridge: bytes = b"") -> Authori
 
 
 def make_request() -> Pair:
-    """Make a key and its signing request; the request takes the certificate's field."""
+    """Generate a key and its CSR; the CSR is returned in the ``certificate`` field."""
     key = ec.generate_private_key(ec.SECP256R1())
     request = x509.CertificateSigningRequestBuilder().subject_name(_name("renewal"))
     signed = request.sign(key, hashes.SHA256())
@@ -255,7 +253,7 @@ def make_request() -> Pair:
 
 
 def write_files(folder: Path, files: dict[str, bytes]) -> None:
-    """Write files into a folder, all of them or none; `_inherit_access` says who may read them.
+    """Write a set of files atomically; `_inherit_access` sets their permissions.
 
     Each file is synced as ``NAME.new``. A list of the names then commits them: after a crash,
     `finish_writing` renames the rest.
@@ -277,7 +275,7 @@ def write_files(folder: Path, files: dict[str, bytes]) -> None:
 
 
 def _inherit_access(descriptor: int, replaced: Path) -> None:
-    """Give a private file the owner and mode of the file that it replaces.
+    """Return a private file the owner and mode of the file that it replaces.
 
     So the broker's account can read what root writes for it. A file that replaces none gets only
     the owner of the folder's ``ca.crt``. A key stays private if everybody could read the old one.
@@ -304,7 +302,7 @@ def finish_writing(folder: Path) -> None:
 
 
 def sync_folder(folder: Path) -> None:
-    """Make the names in a folder survive a power cut."""
+    """Fsync a directory, so that its entries survive a power cut."""
     RealFileSystem().sync_directory(os.fspath(folder))
 
 
@@ -314,7 +312,7 @@ def _authority(
     issuer: x509.Name,
     issuer_key: _SigningKey,
 ) -> x509.Certificate:
-    """Make an authority's certificate; below it there may be one successor."""
+    """Create a CA certificate whose path length allows one successor."""
     usage = x509.KeyUsage(
         digital_signature=False,
         content_commitment=False,
@@ -335,7 +333,7 @@ def _authority(
 
 
 def _domain(certificate: x509.Certificate) -> str:
-    """The name of an authority; a company's own one is known by its whole subject."""
+    """A CA's domain; for an external CA, a hash of its whole subject."""
     names = certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
     common = str(names[0].value) if names else ""
     if common.startswith(_OURS):

@@ -23,12 +23,12 @@ WARN_DAYS = 28
 
 
 class Checked(NamedTuple):
-    """One thing that was looked at.
+    """The result of one check.
 
     Attributes:
         owner: The certificate's owner, or the kind of the checked item.
-        ends: The last day of a certificate.
-        file: Where it is.
+        ends: The certificate's expiry date.
+        file: The location of the checked item.
         problem: The problem and its remedy; empty if there is none.
     """
 
@@ -39,7 +39,7 @@ class Checked(NamedTuple):
 
 
 def check_folder(folder: Path, now: dt.datetime) -> Iterator[Checked]:
-    """Look at every certificate in a folder and below it, in the order of their paths."""
+    """Check every certificate in a folder, recursively and in path order."""
     for path in sorted(folder.rglob("*.crt")):
         if path.name == BRIDGE_FILE:
             continue
@@ -82,7 +82,7 @@ def check_password(profile: Path) -> Iterator[Checked]:
 
 
 def _reading_problem(path: Path, above: Path) -> str:
-    """Whether others may come to a path; one closed folder above it is enough."""
+    """Report a path that other users can read; a private parent folder protects it."""
     if all(stat.S_IMODE(each.stat().st_mode) & 0o055 for each in (path, above)):
         return f"others on this machine may read it; chmod -R go= {above}"
     return ""
@@ -99,7 +99,7 @@ def _end_problem(certificate: x509.Certificate, path: Path, now: dt.datetime) ->
 
 
 def _key_problem(certificate: x509.Certificate, path: Path) -> str:
-    """Check the key beside a certificate; an authority's key may be elsewhere."""
+    """Check the key beside a certificate; a CA's key may be elsewhere."""
     key_path = path.with_suffix(".key")
     try:
         if stat.S_IMODE(key_path.stat().st_mode) & 0o077:

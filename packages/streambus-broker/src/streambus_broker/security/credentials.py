@@ -2,11 +2,11 @@
 
 Rules:
 
-- TLS 1.3 alone. A client certificate at the data port must come from the same authority. A client
-  without a certificate must log in.
-- The files are looked at every ten seconds. New ones are tried out before they are used; bad
-  ones leave the old ones in force, and are in the log.
-- A certificate that clients would refuse is noticed at the start: the broker greets itself first.
+- TLS 1.3 only. A client certificate at the data port must come from the same CA. A client without a
+  certificate must log in.
+- The files are polled every ten seconds. New files are validated before use; invalid files are
+  logged, and the old certificates stay in use.
+- A certificate that clients would refuse is detected at startup, by an in-memory handshake.
 """
 
 from __future__ import annotations
@@ -37,8 +37,8 @@ CERTIFICATE, KEY = "broker.crt", "broker.key"
 COMMITTED_FILE = "committed-files"
 """Lists the files that `authority.write_files` has yet to put in place."""
 KEY_GROUP = "prime256v1"
-"""Every client of TLS 1.3 knows it (RFC 8446, 9.1). Strangers could choose ffdhe8192 otherwise, of
-which a few each second keep a broker from everything else."""
+"""Every TLS 1.3 client supports this group (RFC 8446, 9.1). Otherwise untrusted clients could
+choose ffdhe8192, and saturate the broker with a few handshakes per second."""
 _STEPS_MAX = 10
 _NOT_BEGUN = 9  # X509_V_ERR_CERT_NOT_YET_VALID
 _HAS_ENDED = 10  # X509_V_ERR_CERT_HAS_EXPIRED
@@ -52,9 +52,9 @@ class CredentialsError(BrokerError):
     """The certificates of a broker cannot be used; the broker does not start without them.
 
     Attributes:
-        folder: Where they are.
+        folder: The certificate folder.
         problem: A description of the problem.
-        has_ended: Whether the certificate was good, and has ended.
+        has_ended: Whether the certificate has expired.
     """
 
     def __init__(
@@ -72,22 +72,22 @@ class Credentials:
     Args:
         folder: Holds ``ca.crt``, ``broker.crt`` and ``broker.key``.
         node_id: The broker that the certificate must name.
-        optional: Whether others may still come without one.
+        optional: Whether to accept peers without a certificate.
 
     Attributes:
         optional: Whether clients and brokers without certificates are served as well.
         revoked: Owner → second since 1970; the owner's certificates up to then are refused.
-        when_reloaded: Called after new files were taken over.
+        when_reloaded: Called after new files were loaded.
         folder: Where the files are.
         own: The certificate's owner.
-        hosts: Under which names and addresses clients reach this broker, by the certificate.
-        begins_s: From when the certificate counts, in seconds since 1970.
-        expires_s: When the certificate ends, in seconds since 1970.
-        authority_expires_s: When the first authority above the certificate ends, likewise.
-        is_rotating: Whether two authorities of one name count, as between ``rotate`` and its drop.
-        data: For clients and brokers that connect; those without a certificate have to log in.
-        http: For HTTP, where a certificate may be missing.
-        peer: For connections to other brokers.
+        hosts: The host names and addresses in the certificate.
+        begins_s: When the certificate becomes valid, in Unix seconds.
+        expires_s: When the certificate expires, in Unix seconds.
+        authority_expires_s: The earliest expiry of a CA in the chain, in Unix seconds.
+        is_rotating: Whether two CAs of one name are trusted, as between ``rotate`` and its drop.
+        data: The data port's TLS context; clients without a certificate must log in.
+        http: The HTTP port's TLS context; client certificates are optional.
+        peer: The TLS context for connections to other brokers.
 
     Raises:
         CredentialsError: A file is missing or unreadable, or the certificate is not this broker's.
@@ -119,20 +119,20 @@ class Credentials:
         """The channel binding for a login on a new connection; None if there is none.
 
         Args:
-            context: That the connection was encrypted with: the present one, or the one before.
+            context: The connection's TLS context: the current or the previous one.
         """
         return None if context is None else self._end_points.get(context)
 
     def trusts(self, context: ssl.SSLContext | None) -> bool:
-        """Whether every authority still counts that a connection's context has accepted."""
+        """Whether all CAs of a connection's TLS context are still trusted."""
         return context in self._trusted
 
     def look(self, now_ms: int, logger: Logger) -> None:
-        """Use new files, if there are any; warn of a certificate that ends soon.
+        """Reload changed files, and warn if a certificate expires soon.
 
         Args:
             now_ms: Milliseconds since 1970.
-            logger: Told of both.
+            logger: Logs reloads and warnings.
         """
         stamps = self._stamps()
         if stamps != self._seen:
@@ -167,7 +167,7 @@ class Credentials:
 
     @property
     def has_authority(self) -> bool:
-        """Whether the authority's key is here, too, so that this broker can sign."""
+        """Whether the CA's key is here, too, so that this broker can sign."""
         return os.path.exists(self._path(AUTHORITY_KEY))
 
     def owner_of(self, certificate: Mapping[str, Any] | None) -> Principal | None:
@@ -184,11 +184,11 @@ class Credentials:
 
     @staticmethod
     def left_s(certificate: Mapping[str, Any]) -> float:
-        """How many seconds a certificate still counts."""
+        """Seconds until a certificate expires."""
         return ssl.cert_time_to_seconds(str(certificate["notAfter"])) - time.time()
 
     def trusted(self) -> bytes:
-        """The certificates of the authorities that count, as they are on disk."""
+        """Read the trusted CA certificates from disk."""
         return read_pem(self._path(AUTHORITY))
 
     def _stamps(self) -> list[tuple[int, int]]:
@@ -210,7 +210,7 @@ class Credentials:
         data = self._context(ssl.PROTOCOL_TLS_SERVER)
         data.verify_mode = ssl.CERT_OPTIONAL
         peer = self._context(ssl.PROTOCOL_TLS_CLIENT)
-        peer.check_hostname = False  # a broker is known by its number: `network.peers`
+        peer.check_hostname = False  # `network.peers` verifies the node id instead
         try:
             certificate, in_der = _greet(data, peer)
         except ssl.SSLError as exc:
@@ -242,7 +242,7 @@ class Credentials:
         self.hosts = [name for kind, name in names if kind in ("DNS", "IP Address")]
 
     def _context(self, protocol: int) -> ssl.SSLContext:
-        """The one place where the broker makes a context."""
+        """Create a TLS context; all of the broker's contexts come from here."""
         context = ssl.SSLContext(protocol)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.set_ecdh_curve(KEY_GROUP)
@@ -264,10 +264,10 @@ class Credentials:
 
 
 def _chain_end_s(certificate: Mapping[str, Any], trusted: Sequence[Mapping[str, Any]]) -> float:
-    """When the first of a certificate's authorities ends, up to the root; in seconds since 1970.
+    """The earliest expiry among the CAs in a certificate's chain, in Unix seconds.
 
-    Among authorities of one name the longest counts, as after a rotation. If the certificate's
-    issuer is not in the list, the longest of all counts.
+    If several CAs share a name, as after a rotation, the latest expiry applies. If the issuer is
+    not in the list, the latest expiry of all applies.
     """
 
     def end_s(authority: Mapping[str, Any]) -> float:
@@ -281,14 +281,14 @@ def _chain_end_s(certificate: Mapping[str, Any], trusted: Sequence[Mapping[str, 
 
 
 def _near_end(left_s: float) -> str:
-    """Say when a certificate ends; empty if that needs no warning yet."""
+    """Describe a certificate's expiry; empty if no warning is due."""
     if left_s >= WARN_S:
         return ""
     return f"expires in {int(left_s // 86_400)} days" if left_s > 0 else "has expired"
 
 
 def made_s(certificate: Mapping[str, Any]) -> float:
-    """When a certificate was made, in seconds since 1970. Ours count from an hour before that."""
+    """A certificate's issue time in Unix seconds; StreamBus backdates its own by an hour."""
     begins_s = ssl.cert_time_to_seconds(str(certificate["notBefore"]))
     issuer = {name: value for part in certificate.get("issuer", ()) for name, value in part}
     return begins_s + (3600 if str(issuer.get("commonName", "")).startswith("StreamBus ") else 0)
@@ -298,7 +298,7 @@ def _greet(server: ssl.SSLContext, client: ssl.SSLContext) -> tuple[dict[str, ob
     """Run a handshake in memory; return the server's certificate, parsed and as DER.
 
     Raises:
-        ssl.SSLError: One refuses the other.
+        ssl.SSLError: The handshake failed.
     """
     up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
     ends = [client.wrap_bio(down, up), server.wrap_bio(up, down, server_side=True)]

@@ -15,10 +15,10 @@ _ID_BYTES, _SECRET_BYTES = 6, 20
 
 
 class TokenText(NamedTuple):
-    """A token.
+    """A parsed join token.
 
     Attributes:
-        authorities: The hash of the authorities' certificates, in hexadecimal.
+        authorities: The hash of the CAs' certificates, in hexadecimal.
         token_id: The id by which brokers look it up.
         secret: The secret, which only its owner knows.
     """
@@ -28,7 +28,7 @@ class TokenText(NamedTuple):
     secret: bytes
 
     def __str__(self) -> str:
-        """Write it as `parse` reads it."""
+        """Format the token as `parse` expects."""
         return f"{_MARK}.{self.authorities}.{self.token_id}.{self.secret.hex()}"
 
     def __repr__(self) -> str:
@@ -37,13 +37,13 @@ class TokenText(NamedTuple):
 
     @classmethod
     def make(cls, authorities: bytes, random: Random) -> TokenText:
-        """Make a new one for a cluster with these authorities, in PEM."""
+        """Generate a token for a cluster with these CA certificates, in PEM."""
         token_id = random.randbytes(_ID_BYTES).hex()
         return cls(hash_of(authorities), token_id, random.randbytes(_SECRET_BYTES))
 
     @classmethod
     def parse(cls, text: str) -> TokenText:
-        """Read one.
+        """Parse a token.
 
         Raises:
             ValueError: The text is not a complete token.
@@ -58,7 +58,7 @@ class TokenText(NamedTuple):
 
 
 def hash_of(authorities: bytes) -> str:
-    """The hash by which a token identifies the authorities' certificates."""
+    """The hash by which a token identifies the CAs' certificates."""
     return hashlib.sha256(authorities).hexdigest()
 
 

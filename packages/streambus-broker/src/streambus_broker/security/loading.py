@@ -37,11 +37,11 @@ def load_tokens(
 
 
 def load_credentials(config: BrokerConfig) -> Credentials | None:
-    """Load a broker's certificates; None where it has none, and speaks without TLS.
+    """Load a broker's certificates; None if it has none, and runs without TLS.
 
     Raises:
-        CredentialsError: They cannot be used.
-        AuthorityError: They have ended, and the authority beside them is damaged.
+        CredentialsError: The certificates are unusable.
+        AuthorityError: The certificates have expired, and the local CA files are corrupt.
     """
     folder = config.security or find_security(config.data_dir)
     if not folder:
@@ -58,21 +58,21 @@ def load_credentials(config: BrokerConfig) -> Credentials | None:
 
 
 def _finish(folder: str) -> None:
-    """Finish a renewal or a rotation that a crash has cut short, even if the old files fit."""
+    """Complete a renewal or rotation interrupted by a crash, even if the old files are valid."""
     from streambus_broker.security.credentials import COMMITTED_FILE
 
     if not os.path.exists(f"{folder}/{COMMITTED_FILE}"):
-        return  # spare the import of cryptography
+        return  # avoid importing cryptography
     from pathlib import Path
 
     from streambus_broker.security.authority import finish_writing
 
-    with suppress(OSError):  # the caller reports files that do not fit
+    with suppress(OSError):  # the caller reports mismatched files
         finish_writing(Path(folder))
 
 
 def _renew(name: str) -> bool:
-    """Renew certificates that ended while the broker was down, if the authority's key is here."""
+    """Renew certificates that expired while the broker was down, if the CA's key is here."""
     from pathlib import Path
 
     folder = Path(name)

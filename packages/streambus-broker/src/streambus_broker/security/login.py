@@ -1,7 +1,7 @@
-"""One login, step by step: the client's messages and the broker's answers. Pure.
+"""The server side of a SASL exchange. Pure.
 
-Every dialect uses it: native clients send SASL's messages in AUTHENTICATE, Kafka's in their own
-requests. A step that takes long is given back as `Slow`, to be done off the event loop.
+Native clients send SASL messages in AUTHENTICATE, and Kafka clients in Kafka's requests. An
+expensive step is returned as `Slow`, to be run off the event loop.
 """
 
 from __future__ import annotations
@@ -44,12 +44,12 @@ class Channel(NamedTuple):
 
 
 class Passed(NamedTuple):
-    """The login is over, and the client is who it says.
+    """A successful authentication.
 
     Attributes:
         user: The name.
         reply: The last message of the mechanism.
-        ends_ms: When the proof itself ends, milliseconds since 1970; None for never.
+        ends_ms: When the credential expires, in Unix milliseconds; None for never.
     """
 
     user: str
@@ -58,10 +58,10 @@ class Passed(NamedTuple):
 
 
 class Slow(NamedTuple):
-    """A step that would stop the event loop for milliseconds, or waits for others.
+    """A step that would block the event loop, with computation or a network call.
 
     Attributes:
-        judge: Does it; to be called on a thread. Raises `SaslError`.
+        judge: Runs the step; call it on a thread. Raises `SaslError`.
         asks_others: Whether it may wait for an external server.
     """
 
@@ -70,7 +70,7 @@ class Slow(NamedTuple):
 
 
 class Keys(Protocol):
-    """Where passwords are looked up."""
+    """A store of password keys."""
 
     def mechanism_of(self, user: str) -> str:
         """The SCRAM mechanism whose keys check a user's plaintext password."""
@@ -83,7 +83,7 @@ class Checks(NamedTuple):
     """The credentials against which a login is checked.
 
     Attributes:
-        passwords: Where they are looked up.
+        passwords: The store of password keys.
         tokens: Verifies an OAuth token; None if tokens are not accepted. Call it on a thread.
     """
 
@@ -92,13 +92,13 @@ class Checks(NamedTuple):
 
 
 class Login(Protocol):
-    """A conversation; after an error it is over."""
+    """One SASL exchange; it cannot continue after an error."""
 
     def step(self, message: bytes) -> bytes | Passed | Slow:
         """Take the client's next message.
 
         Raises:
-            SaslError: The client is not who it says, or does not keep to the mechanism.
+            SaslError: Authentication failed, or the client violated the mechanism's protocol.
         """
 
 
@@ -192,6 +192,6 @@ def begin(mechanism: str, checks: Checks, channel: Channel, nonce: str) -> Login
     """
     make = _MECHANISMS.get(mechanism)
     if make is None:
-        # Its name is not repeated: people write passwords into the wrong field.
+        # Do not echo the name: it may be a password typed into the wrong field.
         raise SaslError(f"this mechanism is not supported; use one of {', '.join(_MECHANISMS)}")
     return make(mechanism, checks, channel, nonce)

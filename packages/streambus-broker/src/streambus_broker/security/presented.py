@@ -13,10 +13,10 @@ _ANSWER_S = 10.0
 
 
 def is_accepted(authority: Authority, host: str, port: int) -> bool:
-    """Whether a broker shows a certificate that this authority accepts.
+    """Whether a broker presents a certificate that this CA accepts.
 
     Raises:
-        OSError: It does not answer.
+        OSError: The broker does not respond.
     """
     context = ssl.create_default_context(cadata=authority.trusted.decode())
     context.check_hostname = False  # only the issuer matters here, not the name

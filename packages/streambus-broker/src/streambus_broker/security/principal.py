@@ -1,8 +1,8 @@
 """The name in a certificate. Pure.
 
 A certificate of StreamBus carries one URI, ``streambus://DOMAIN/broker/4`` or
-``streambus://DOMAIN/user/alice``. The domain is chosen with the authority, so that a certificate
-of another cluster names nobody here. The common name is for people alone.
+``streambus://DOMAIN/user/alice``. The domain is chosen with the CA, so that a certificate of
+another cluster is not accepted. The common name is for display only.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ class Principal(NamedTuple):
     """The user or broker that a certificate names.
 
     Attributes:
-        domain: The authority's own name.
+        domain: The CA's own name.
         kind: ``broker`` or ``user``.
         name: The node id of a broker, or the name of a user.
     """
@@ -34,12 +34,12 @@ class Principal(NamedTuple):
     name: str
 
     def __str__(self) -> str:
-        """Write it for a message."""
+        """Format the principal for messages."""
         return f"{self.kind} {self.name}"
 
     @property
     def uri(self) -> str:
-        """As it stands in a certificate."""
+        """The URI that identifies this principal in a certificate."""
         return f"streambus://{self.domain}/{self.kind}/{self.name}"
 
 
@@ -54,7 +54,7 @@ def is_name(text: str) -> bool:
 
 
 def parse_uri(uri: str) -> Principal | None:
-    """Read a URI as a whole; None where it is none of ours."""
+    """Parse a principal URI; None unless the whole string matches."""
     found = _URI.fullmatch(uri)
     return None if found is None else Principal(*found.groups())
 

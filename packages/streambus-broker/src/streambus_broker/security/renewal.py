@@ -1,4 +1,4 @@
-"""New certificates in place of old ones, for the same owners, where the authority's key is.
+"""Renews certificates on a machine that has the CA private key.
 
 Needs neither a broker nor a quorum, so that it helps when all certificates have expired.
 """
@@ -44,12 +44,12 @@ def owner_of(certificate: bytes) -> tuple[Principal, list[str]]:
 
 
 def renew_folder(authority: Authority, folder: Path, *, is_new: bool = False) -> list[str]:
-    """Make new certificates for the owners of those in a folder; gives the owners.
+    """Renew the certificates in a folder; return their owners.
 
     Args:
         authority: Signs the certificates.
-        folder: Gets all new files, or none.
-        is_new: Whether the authority replaces the folder's own one, in the same write.
+        folder: The folder to update atomically.
+        is_new: Whether the CA replaces the folder's own one, in the same write.
 
     Raises:
         AuthorityError: A certificate is damaged, or of another cluster.

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 QUIET_S = 60.0
 KINDS_MAX = 1_000
 REFUSALS_PER_CALLER_MAX = 100
-"""Callers choose what is refused. If one used up the room, all events would lose their names."""
+"""Keeps one caller's refusals from filling the table, which would anonymize all other events."""
 
 
 class Event(NamedTuple):
@@ -22,7 +22,7 @@ class Event(NamedTuple):
     Attributes:
         event: Its kind, such as ``refusal``.
         who: The caller, such as ``user bob``.
-        address: Where the caller is.
+        address: The caller's address.
         what: The request or the action.
     """
 

@@ -2,10 +2,9 @@
 
 Rules:
 
-- Issuer, audience, end and the name of a user are required.
-- The key decides the algorithm, never the token. A shared secret is no key here.
-- Keys come from the place that the settings name and from no other. Without new ones the old ones
-  count on.
+- Issuer, audience, expiry and user name are required.
+- The key decides the algorithm, never the token. Symmetric keys are not accepted.
+- Keys come only from the configured location. If a refresh fails, the old keys stay valid.
 - A token never identifies the administrator, because its issuer controls the names.
 
 Only a broker with the settings ``oauth_*`` imports this.
@@ -49,7 +48,7 @@ class TokensError(BrokerError):
     """The issuer's keys cannot be read; the broker does not start without them.
 
     Attributes:
-        place: Where they should be.
+        place: The configured URL or file.
     """
 
     def __init__(self, place: str, problem: str) -> None:
@@ -73,7 +72,7 @@ class IssuerKeys:
             self._keys = self._read()
 
     def find(self, key_id: str | None) -> jwt.PyJWK | None:
-        """Give a key; keys are fetched where it is unknown. May block for some seconds."""
+        """Return a key, refetching the keys if it is unknown. May block for some seconds."""
         now_s = time.monotonic()
         with self._lock:
             is_due = now_s - self._fetched_s > _FRESH_S or key_id not in self._keys
@@ -89,10 +88,10 @@ class IssuerKeys:
             return self._keys.get(key_id)
 
     def _read(self) -> dict[str | None, jwt.PyJWK]:
-        """Read all keys that can sign a token.
+        """Read the issuer's signature verification keys.
 
         Raises:
-            TokensError: There are none.
+            TokensError: No usable key was found.
         """
         try:
             if "://" in self._place:
@@ -135,7 +134,7 @@ class Tokens:
         self._keys = IssuerKeys(config.oauth_keys)
 
     def judge(self, token: str) -> Passed:
-        """Say who has logged in with a token, and until when. May block for some seconds.
+        """Verify a token; return its user and expiry. May block for some seconds.
 
         Raises:
             SaslError: The token is not valid.
@@ -151,7 +150,7 @@ class Tokens:
                 algorithms=[key.algorithm_name],
                 issuer=self._issuer,
                 audience=self._audience,
-                # The times are judged below, by the clock of the broker.
+                # The time claims are checked below, against the broker's clock.
                 options={
                     "require": ["iss", "aud", "exp", self._claim],
                     "verify_exp": False,
@@ -186,10 +185,10 @@ def _time(claims: dict[str, Any], name: str, missing: float) -> float:
 
 
 def fetch(url: str) -> bytes:
-    """Get a small document by https: from that host alone, following no redirect.
+    """Fetch a small document over HTTPS, without following redirects.
 
     Raises:
-        OSError, ValueError, http.client.HTTPException: It cannot be had in time.
+        OSError, ValueError, http.client.HTTPException: The request failed or timed out.
     """
     parts = urlsplit(url)
     if parts.scheme != "https" or not parts.hostname:

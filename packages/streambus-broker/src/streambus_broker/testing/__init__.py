@@ -12,10 +12,10 @@
 
     cluster.run(program)
 
-Start here: `SimulatedCluster` has brokers that can be killed, paused, cut off and robbed of their
-power at any point. Code on asyncio or anyio runs on it unchanged. Time advances only when nothing
-is left to do, so an hour of trouble takes seconds. The same seed gives the same run, if all that is
-random in it comes from ``cluster.random``.
+Start here: `SimulatedCluster` has brokers that can be killed, paused, isolated or powered off at
+any point. Code on asyncio or anyio runs on it unchanged. Time advances only when nothing is left to
+do, so an hour of faults takes seconds. The same seed gives the same run, if ``cluster.random`` is
+the only source of randomness.
 
 Below it, `Simulation` owns one seeded source of randomness, a `SimulatedLoop`, a `SimulatedNetwork`
 behind ``create_server`` and ``create_connection``, and the `SimulatedProcess`es. The simulated file

@@ -1,4 +1,4 @@
-"""A simulated object store for backups: it takes its time, fails, and forgets to answer."""
+"""A simulated object store for backups, with latency, failures and lost responses."""
 
 from __future__ import annotations
 
@@ -13,16 +13,15 @@ if TYPE_CHECKING:
 class SimulatedBucket:
     """An object store in memory whose requests can fail.
 
-    It outlives clusters: give it to the next one, to restore there.
+    A bucket outlives its cluster: pass it to another cluster to restore there.
 
     Args:
         random: The source of randomness.
 
     Attributes:
         objects: The stored objects, by name.
-        failing: How many of its requests fail, 0 to 1. Half of the failed writes take effect
-            anyway.
-        answers_s: How long an answer takes, at most.
+        failing: The probability that a request fails. Half of the failed writes still take effect.
+        answers_s: The maximum response latency.
     """
 
     def __init__(self, random: Random) -> None:
@@ -32,7 +31,7 @@ class SimulatedBucket:
         self._random = random
 
     async def _serve(self, name: str) -> None:
-        """Let time pass, and fail where that is due."""
+        """Simulate the latency and the random failure of a request."""
         await asyncio.sleep(self.answers_s * self._random.random())
         if self._random.random() < self.failing:
             raise OSError(f"simulated bucket failure: {name}")

@@ -33,11 +33,11 @@ _TROUBLE_S_MAX = 2.0
 
 
 class SimulatedCluster:
-    """Brokers under virtual time, and programs beside them.
+    """A cluster that runs under virtual time, together with the programs under test.
 
     Args:
-        seed: Decides everything that is random: latencies, elections, what a power cut loses.
-        brokers: How many brokers there are, from 1.
+        seed: Determines all randomness: latencies, elections, data lost in a power cut.
+        brokers: The number of brokers, at least 1.
         faults: The network's random faults; by default it only adds latency.
         bucket: The store for all backups, regardless of their URL; None creates one.
         beside: Another cluster, whose seed, network and time this one shares; for links. The `run`
@@ -47,8 +47,8 @@ class SimulatedCluster:
     Attributes:
         seed: The seed.
         bucket: Where backups go.
-        address: Every broker's address, comma-separated: what clients are given.
-        simulation: The world below: loop, network, trace.
+        address: The comma-separated bootstrap addresses for clients.
+        simulation: The underlying event loop, network and trace.
         machines: The brokers' machines by node id.
     """
 
@@ -85,7 +85,7 @@ class SimulatedCluster:
     def random(self) -> Random:
         """The cluster's random generator: use it in the program and in clients (``random=``).
 
-        A run repeats only if nothing in it is random otherwise.
+        A run is reproducible only if this is its sole source of randomness.
         """
         return self.simulation.random
 
@@ -97,18 +97,17 @@ class SimulatedCluster:
     def run(
         self, program: Callable[[], Coroutine[Any, Any, _ResultT]], *, limit_s: float = 3600.0
     ) -> _ResultT:
-        """Start the brokers, run a program to its end, end all. Once for each cluster.
+        """Start the brokers, run a program to completion, and shut down. Call only once.
 
         Args:
-            program: A coroutine function. It runs on a machine of its own, and begins when every
-                broker serves.
-            limit_s: Virtual seconds after which it counts as hanging.
+            program: A coroutine function. It runs on its own machine, once all brokers are ready.
+            limit_s: The timeout in virtual seconds.
 
         Returns:
             The program's return value.
 
         Raises:
-            SimulationError: Nothing will ever happen again, or a broker met an unexpected error.
+            SimulationError: The simulation is deadlocked, or a broker raised an unexpected error.
             TimeoutError: The program took longer than ``limit_s``.
         """
 
@@ -128,18 +127,18 @@ class SimulatedCluster:
         return self.simulation.run(main, limit_s=limit_s)
 
     def process(self, name: str, host: str = _PROGRAM_HOST) -> SimulatedProcess:
-        """Make another process for a part of the program, which can be killed: see its ``start``.
+        """Create a process that can be killed separately; run code in it with its ``start``.
 
         Args:
-            name: For the trace.
+            name: The process name in the trace.
             host: Its machine's address; processes of one machine share it.
         """
         return self.simulation.process(name, host)
 
-    # --- trouble -------------------------------------------------------------------------------
+    # --- fault injection -------------------------------------------------------------------------
 
     def start(self, node_id: int) -> None:
-        """Start a broker that does not run, with what its disk holds."""
+        """Start a stopped broker from the data on its disk."""
         machine = self.machines[node_id]
         self._starts += 1
         process = machine.begin(f"broker-{node_id}.{self._starts}")
@@ -148,7 +147,7 @@ class SimulatedCluster:
         serving.add_done_callback(lambda done: self._ended(machine, process, done))
 
     def kill(self, node_id: int, *, power_loss: bool = False) -> None:
-        """End a broker between two instructions.
+        """Kill a broker immediately, as SIGKILL does.
 
         Args:
             node_id: The broker.
@@ -158,15 +157,15 @@ class SimulatedCluster:
         self.machines[node_id].kill(power_loss=power_loss)
 
     def pause(self, node_id: int) -> None:
-        """Stop a broker where it is, as SIGSTOP does."""
+        """Pause a broker, as SIGSTOP does."""
         self.machines[node_id].process.pause()
 
     def resume(self, node_id: int) -> None:
-        """Let a paused broker continue."""
+        """Resume a paused broker."""
         self.machines[node_id].process.resume()
 
     def partition(self, one: int, other: int) -> None:
-        """Let nothing pass between two brokers, until `heal`."""
+        """Block all traffic between two brokers, until `heal`."""
         self.simulation.network.partition(self.machines[one].name, self.machines[other].name)
 
     def isolate(self, node_id: int) -> None:
@@ -182,9 +181,9 @@ class SimulatedCluster:
         self.simulation.network.heal()
 
     async def trouble(self, duration_s: float) -> None:
-        """Kill, pause and cut off one broker after the other, at random; then let all continue.
+        """Kill, pause and isolate random brokers, one at a time, for the given duration.
 
-        Returns when every broker serves again.
+        Returns when every broker is ready again.
         """
         random, ends_s = self.simulation.random, self.now_s + duration_s
         while self.now_s < ends_s:
@@ -205,10 +204,10 @@ class SimulatedCluster:
             await self.ready()
 
     async def ready(self) -> None:
-        """Wait until every broker serves.
+        """Wait until every broker is ready.
 
         Raises:
-            SimulationError: One does not, within half a minute of virtual time.
+            SimulationError: A broker is not ready within 30 virtual seconds.
         """
         ends_s = self.now_s + _READY_S
         while not all(map(_serves, self.machines.values())):
@@ -216,7 +215,7 @@ class SimulatedCluster:
                 raise SimulationError(f"seed {self.seed}: not every broker is ready")
             await asyncio.sleep(_LOOK_S)
 
-    # --- a broker's life -----------------------------------------------------------------------
+    # --- broker lifecycle ------------------------------------------------------------------------
 
     async def _serve(self, machine: Machine, random: Random) -> None:
         config = BrokerConfig(
@@ -264,10 +263,10 @@ def first_failing_seed(
 
     Args:
         run: The test; it makes its own cluster with the seed that it is given.
-        seeds: Those to try.
+        seeds: The seeds to try.
 
     Returns:
-        The seed, which repeats the failure, and the error; None where no seed fails.
+        The seed, which reproduces the failure, and the error; None if no seed fails.
     """
     for seed in seeds:
         try:

@@ -1,12 +1,12 @@
-"""An asyncio event loop on virtual time.
+"""An asyncio event loop on virtual time, and the simulated processes that run on it.
 
 Rules:
 
-- It never waits: where nothing is ready, the clock moves to the next timer. No timer and nothing
+- The loop never waits: if nothing is ready, the clock moves to the next timer. No timer and nothing
   ready is a deadlock, reported as one.
 - Every callback carries the process that scheduled it (by context). After that process was killed
   the callback does nothing: that is how a killed process vanishes between two instructions. While
-  the process is paused its callbacks gather, and run when it continues.
+  the process is paused its callbacks are queued, and run when it resumes.
 - There is no executor and no socket: ``run_in_executor`` runs inline, connections come from the
   simulated network.
 
@@ -96,16 +96,16 @@ class Handle:
         self._when = when
 
     def cancel(self) -> None:
-        """Do not run it."""
+        """Cancel the callback."""
         self.callback = None
         self.args = ()
 
     def cancelled(self) -> bool:
-        """Whether it was cancelled."""
+        """Whether the callback was cancelled."""
         return self.callback is None
 
     def when(self) -> float:
-        """The virtual time at which it is due."""
+        """The virtual time at which the callback is due."""
         return self._when
 
 
@@ -113,10 +113,10 @@ class SimulatedProcess:
     """One process on one host.
 
     Attributes:
-        name: For the trace.
+        name: The process name in the trace.
         host: Its address in the simulated network; several processes may share one.
-        alive: False from the kill on; a process never comes back, start another one.
-        runs: Whether it is given the processor: it lives and is not paused.
+        alive: False once killed; a killed process cannot be restarted.
+        runs: Whether the process is alive and not paused.
         clock_skew_ms: How far its wall clock is ahead of the simulation's.
         thread_s: Draws the delay before a thread's result reaches the event loop. The loop runs on
             meanwhile, unaware that the work is done.
@@ -159,7 +159,7 @@ class SimulatedProcess:
             self._simulation.trace("pause", self.name)
 
     def resume(self) -> None:
-        """Let it continue, as SIGCONT does; all its timers that are due fire at once."""
+        """Resume the process, as SIGCONT does; overdue timers fire immediately."""
         if self.alive and not self.runs:
             self.runs = True
             self._simulation.trace("resume", self.name)
@@ -172,11 +172,11 @@ class SimulatedProcess:
             self._missed.append(handle)
 
     def kill(self, *, power_loss: bool = False) -> None:
-        """End the process between two instructions, as SIGKILL does.
+        """Kill the process immediately, as SIGKILL does.
 
         Args:
-            power_loss: The host goes too: peers hear nothing at all. Otherwise its operating
-                system resets the connections.
+            power_loss: Also power off the host, so that peers get no notification. Otherwise the
+                operating system resets the connections.
         """
         if not self.alive:
             return
@@ -237,10 +237,10 @@ class SimulatedLoop(base_events.BaseEventLoop):
         self._timer_count = 0
         self.steps = 0
         self.set_task_factory(_make_task)
-        # Asked for with every future, so without a frame of Python for the answer.
+        # Called for every future, so avoid a Python frame.
         self.get_debug = bool  # type: ignore[method-assign]  # False, as a call that C makes
         make_future = partial(asyncio.Future, loop=self)
-        self.create_future = make_future  # type: ignore[method-assign]  # the same
+        self.create_future = make_future  # type: ignore[method-assign]  # also a C call
 
     def time(self) -> float:
         """Virtual seconds since the simulation began."""
@@ -282,7 +282,7 @@ class SimulatedLoop(base_events.BaseEventLoop):
         *args: Any,
         context: contextvars.Context | None = None,
     ) -> Handle:
-        # As `call_at`, and not by it: every sleep comes this way.
+        # Inlines `call_at`, because every sleep takes this path.
         if context is None:
             context = contextvars.copy_context()
             process = current_process.get()
@@ -297,7 +297,7 @@ class SimulatedLoop(base_events.BaseEventLoop):
         return handle
 
     def run_again(self, handles: list[Handle]) -> None:
-        """Run what a paused process has missed."""
+        """Run the callbacks that a paused process missed."""
         self._ready.extend(handles)
 
     def call_soon_threadsafe(
@@ -342,7 +342,7 @@ class SimulatedLoop(base_events.BaseEventLoop):
         super().close()
 
     def _run_once(self) -> None:
-        """Run until the loop is stopped, and not one turn only: a call for each would be dear.
+        """Run until the loop is stopped: one call per iteration would be too slow.
 
         If no callback is ready, a turn advances the clock to the next timers. It runs all ready
         callbacks. Callbacks that become ready meanwhile run in the next turn.
@@ -385,11 +385,11 @@ class SimulatedLoop(base_events.BaseEventLoop):
                 return
 
     def _asyncgen_finalizer_hook(self, agen: Any) -> None:
-        """A generator that was left behind belonged to a killed process: nobody finishes it."""
+        """Drop an abandoned generator without closing it: it belonged to a killed process."""
         self._asyncgens.discard(agen)  # type: ignore[attr-defined]  # the base class's own
 
     def _process_events(self, event_list: list[Any]) -> None:
-        """There are none: nothing comes from outside."""
+        """Do nothing: the simulation has no I/O events."""
 
     def _write_to_self(self) -> None:
         """Do nothing: this loop never sleeps, so it needs no wake-up."""

@@ -1,4 +1,4 @@
-"""A simulated machine: a disk, and the broker's process that starts, dies and starts on it."""
+"""A simulated machine: a disk that persists across restarts of the broker's process."""
 
 from __future__ import annotations
 
@@ -55,9 +55,9 @@ class Machine:
         subnet: The first three numbers of its address.
 
     Attributes:
-        bucket: As given.
+        bucket: The backup store.
         disk: The broker's disk; a new object after each kill. Its ``capacity_bytes`` and ``fail``
-            make trouble.
+            inject faults.
         sync_delay_s: Seconds that are added to each sync; set it to simulate a slow disk.
         process: The broker's process, alive or not.
         broker: The broker, from the moment that it serves until its process ends.
@@ -86,27 +86,27 @@ class Machine:
 
     @property
     def alive(self) -> bool:
-        """Whether its broker's process lives, be it paused."""
+        """Whether the broker's process is alive, even if paused."""
         return self.process.alive
 
     def begin(self, name: str) -> SimulatedProcess:
-        """Make the broker's next process, and bring the machine up."""
+        """Create the broker's next process, and bring the machine up."""
         self.simulation.network.set_down(self.name, down=False)
         self.process = self.simulation.process(name, self.name)
         return self.process
 
     def doors(self, random: Random, sync_s_max: float, clock_rate: float = 1.0) -> Doors:
-        """The outside world of the broker's next process.
+        """Build the environment (clock, disk, RNG) of the broker's next process.
 
         Args:
             random: The source of randomness.
             sync_s_max: How long the disk takes to sync, at most.
-            clock_rate: How fast its steady clock runs, 1 for as time does.
+            clock_rate: The speed of the monotonic clock; 1 for no drift.
         """
         loop = self.simulation.loop
 
-        # A sync takes its time, before the disk has everything and after: this is when an
-        # acknowledgement waits and a kill hurts.
+        # A sync has latency both before and after the data is durable. Acknowledgements wait during
+        # this window, so a kill here is the critical case.
         def later(run: Callable[[], object]) -> None:
             loop.call_later(SYNC_S_MIN + self.sync_delay_s + sync_s_max / 2 * random.random(), run)
 
@@ -129,7 +129,7 @@ class Machine:
         return None if total_bytes is None else (self.disk.room_bytes or 0, total_bytes)
 
     def kill(self, *, power_loss: bool = False, mode: str = "random") -> None:
-        """End the broker between two instructions.
+        """Kill the broker immediately.
 
         Args:
             power_loss: Also cut the machine's power; unsynced data may be lost.

@@ -4,7 +4,8 @@ Rules:
 
 - A connection is two one-way pipes. Bytes keep their order, arrive after a random latency, and may
   be cut into pieces or glued together, as TCP does. Connections overtake one another.
-- A connection may stall, break behind any byte, or fall silent for good without telling either end.
+- A connection may stall, break behind any byte, or fall silent permanently without telling either
+  end.
 - A blocked direction (a partition) holds bytes back, as retransmission does; after it heals they
   arrive. ``cut`` resets connections at once.
 - A killed process's connections are reset. After a power loss the peer hears nothing until it
@@ -36,15 +37,15 @@ _EPHEMERAL_PORT = 40_000
 
 @dataclass(slots=True)
 class Faults:
-    """How the network misbehaves.
+    """The network's latency and fault probabilities.
 
     Attributes:
         latency_min_s: Shortest one-way time.
         latency_max_s: Longest one-way time.
         split_probability: How often a write arrives in two pieces.
         reset_probability: How often a write breaks its connection; a part of it may still arrive.
-        stall_probability: How often a write, and all behind it, arrives late.
-        stall_s_max: How late, at most.
+        stall_probability: How often a write, and all later data, is delayed.
+        stall_s_max: The maximum duration of a stall.
         silence_probability: The probability that a connection dies silently at a write.
     """
 
@@ -81,10 +82,10 @@ class SimulatedServer:
             del self._network.listeners[self.address]
 
     async def wait_closed(self) -> None:
-        """Nothing is left to wait for: connections live on their own."""
+        """Return immediately: connections are independent of their server."""
 
     async def start_serving(self) -> None:
-        """It serves from the start."""
+        """Do nothing: the server accepts connections as soon as it is created."""
 
 
 class _Socket:
@@ -198,7 +199,7 @@ class SimulatedTransport(asyncio.Transport):
     # --- the network's side --------------------------------------------------------------------
 
     def _suffer(self, piece: bytes) -> bool:
-        """Let something happen to a write; return whether that has dealt with it."""
+        """Inject a fault into a write; return whether the fault consumed the write."""
         network = self._network
         random, size = network.random, len(piece)
         kind = network.draw_trouble()
@@ -257,7 +258,7 @@ class SimulatedTransport(asyncio.Transport):
             self._drain()
 
     def _send(self, piece: bytes | None) -> None:
-        """Put a piece on the wire; it stays behind those before it."""
+        """Send a piece of data, preserving the order of earlier pieces."""
         if self.silent:
             return
         network = self._network
@@ -270,7 +271,7 @@ class SimulatedTransport(asyncio.Transport):
         network.at(at_s, self._arrive, piece)
 
     def _arrive(self, piece: bytes | None) -> None:
-        """Let a piece reach the other host, unless the way is blocked."""
+        """Deliver a piece to the peer's host, unless the route is blocked."""
         network = self._network
         if self.held or (network.blocked and network.is_blocked(self.local[0], self.remote[0])):
             network.hold(self, piece)
@@ -284,7 +285,7 @@ class SimulatedTransport(asyncio.Transport):
             self.land(piece)
 
     def land(self, piece: bytes | None) -> None:
-        """Let a piece reach the other end."""
+        """Deliver a piece to the peer's process."""
         peer = self.peer
         process = peer.process
         if process is None or process.runs:
@@ -293,7 +294,7 @@ class SimulatedTransport(asyncio.Transport):
         if process.alive:
             peer.tell(peer.deliver, piece)
             return
-        # Nobody there: a host that is up answers with a reset, one without power not at all.
+        # The peer process is dead: a running host sends a reset, a powered-off host nothing.
         network = self._network
         if network.is_up(self.remote[0]) and not self._dead():
             at_s = network.loop.now_s + network.latency_s()
@@ -314,7 +315,7 @@ class SimulatedTransport(asyncio.Transport):
             self._take(piece)
 
     def _take(self, piece: bytes) -> None:
-        """Give bytes to the program."""
+        """Pass received bytes to the protocol."""
         size = len(piece)
         sender = self.peer
         sender._unread_bytes -= size
@@ -324,7 +325,7 @@ class SimulatedTransport(asyncio.Transport):
         self.protocol.data_received(piece)
 
     def _write_on(self) -> None:
-        """Let the program write again, if little enough is unread."""
+        """Resume writing if the buffer has drained to the low-water mark."""
         if self.get_write_buffer_size() <= self._low_bytes:
             self._write_paused = False
             if not self._dead():
@@ -340,7 +341,7 @@ class SimulatedTransport(asyncio.Transport):
             self.protocol.connection_lost(error)
 
     def accepted(self, server: SimulatedServer) -> None:
-        """Meet the program at the listening end."""
+        """Create the server's protocol for an accepted connection."""
         if self.lost:
             return
         self.protocol = server.factory()
@@ -365,7 +366,7 @@ class SimulatedNetwork:
         self.random = simulation.random
         self.listeners: dict[tuple[str, int], SimulatedServer] = {}
         self.transports: dict[SimulatedTransport, None] = {}
-        self.blocked: dict[tuple[str, str], int] = {}  # how often
+        self.blocked: dict[tuple[str, str], int] = {}  # active blocks per route
         self.slowed: dict[tuple[str, str], float] = {}
         self.no_route: set[tuple[str, str]] = set()
         self._down: dict[str, None] = {}
@@ -375,7 +376,7 @@ class SimulatedNetwork:
         self.use(faults or Faults())
 
     def use(self, faults: Faults) -> None:
-        """Misbehave like this from now on."""
+        """Apply these fault settings from now on."""
         self.faults = faults
         self._latency_min_s = faults.latency_min_s
         self._latency_range_s = faults.latency_max_s - faults.latency_min_s
@@ -392,7 +393,7 @@ class SimulatedNetwork:
         return self.random.choices(list(self._troubles), list(self._troubles.values()))[0]
 
     def latency_s(self) -> float:
-        """Draw a one-way time."""
+        """Draw a one-way latency."""
         return self._latency_min_s + self._latency_range_s * self.random.random()
 
     def slowness_s(self, transport: SimulatedTransport) -> float:
@@ -400,13 +401,13 @@ class SimulatedNetwork:
         return self.slowed.get((transport.local[0], transport.remote[0]), 0.0)
 
     def at(self, when_s: float, call: Callable[..., object], *args: Any) -> None:
-        """Do something on the wire's behalf: it happens even if the sender dies meanwhile."""
+        """Schedule a network event, which happens even if the sender dies first."""
         self.loop.schedule(Handle(call, args, self._context, None, when_s))
 
     # --- faults --------------------------------------------------------------------------------
 
     def block(self, source: str, target: str) -> None:
-        """Let nothing through from one host to the other, until `unblock` or `heal`."""
+        """Block traffic from one host to another, until `unblock` or `heal`."""
         self.blocked[source, target] = self.blocked.get((source, target), 0) + 1
         self.simulation.trace("block", source, target)
 
@@ -416,7 +417,7 @@ class SimulatedNetwork:
         self.block(other, one)
 
     def slow(self, source: str, target: str, seconds: float) -> None:
-        """Let everything from one host to the other take longer, until `heal`."""
+        """Delay traffic from one host to another, until `heal`."""
         self.slowed[(source, target)] = seconds
         self.simulation.trace("slow", source, target, seconds)
 
@@ -428,7 +429,7 @@ class SimulatedNetwork:
         self.unblock(list(self.blocked))
 
     def unblock(self, ways: Iterable[tuple[str, str]]) -> None:
-        """Let through again from one host to the other; a way blocked twice needs it twice."""
+        """Unblock routes; a route that was blocked twice must be unblocked twice."""
         for source, target in ways:
             left = self.blocked.pop((source, target), 0) - 1
             if left > 0:
@@ -461,15 +462,15 @@ class SimulatedNetwork:
             self._down.pop(host, None)
 
     def is_up(self, host: str) -> bool:
-        """Report whether a host answers at all."""
+        """Whether a host is up."""
         return host not in self._down
 
     def is_blocked(self, source: str, target: str) -> bool:
-        """Report whether nothing passes from one host to the other."""
+        """Whether traffic from one host to another is blocked."""
         return (source, target) in self.blocked
 
     def hold(self, transport: SimulatedTransport, piece: bytes | None) -> None:
-        """Keep what arrives until the network heals."""
+        """Buffer arriving data until the route is unblocked."""
         transport.held.append(piece)
         self._held[transport] = None
 

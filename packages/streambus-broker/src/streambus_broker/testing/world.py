@@ -28,7 +28,7 @@ _EVENTS_MAX = 1000
 
 @contextlib.contextmanager
 def _inline_threads() -> Iterator[None]:
-    """Run what anyio would give to a thread at once: threads know no virtual time."""
+    """Run anyio's thread calls inline, because real threads do not follow virtual time."""
 
     async def run_sync(func: Callable[..., Any], *args: Any, **_: Any) -> Any:
         await asyncio.sleep(0)
@@ -84,7 +84,7 @@ class Simulation:
         return EPOCH_MS + int(self.loop.time() * 1000)
 
     def trace(self, *parts: str | float | bytes) -> None:
-        """Add an event to the trace, in parts: they become text only where somebody reads it."""
+        """Add an event to the trace; the parts are formatted only if `keep_trace` is set."""
         events = self._events
         events.append((self.loop.now_s, *parts))
         if len(events) >= _EVENTS_MAX:
@@ -93,7 +93,7 @@ class Simulation:
             self.note(" ".join(str(part) for part in parts))
 
     def note(self, text: str) -> None:
-        """Add words to the text of the trace, which are no event of it."""
+        """Add a line to the trace text without affecting the digest."""
         if self.keep_trace and len(self.lines) < _TRACE_LINES_MAX:
             self.lines.append(f"{self.loop.time():14.6f} {text}")
 
@@ -107,23 +107,23 @@ class Simulation:
         self._events.clear()
 
     def process(self, name: str, host: str) -> SimulatedProcess:
-        """Make a process; its host is up from now on."""
+        """Create a process; its host is up from now on."""
         self.network.set_down(host, down=False)
         return SimulatedProcess(self, name, host)
 
     def run(
         self, main: Callable[[], Coroutine[Any, Any, _ResultT]], *, limit_s: float = 86_400.0
     ) -> _ResultT:
-        """Run ``main()`` to its end in virtual time; then close the world.
+        """Run ``main()`` to completion in virtual time; then close the simulation.
 
         Args:
             main: The script of the run; it belongs to no process and cannot be killed.
-            limit_s: Virtual seconds after which it counts as hanging.
+            limit_s: The timeout in virtual seconds.
 
         Raises:
             SimulationError: Deadlock, or an error that nobody handled.
             AssertionError: An assertion failed, and nothing handled it: a guarantee is broken.
-            TimeoutError: The time limit.
+            TimeoutError: The run exceeded ``limit_s``.
         """
 
         async def limited() -> _ResultT:
@@ -153,7 +153,7 @@ class Simulation:
         return result
 
     def _failed(self, context: dict[str, Any]) -> None:
-        """An error that nobody handled ends the run."""
+        """End the run after an unhandled error."""
         self.errors.append(context)
         if self._main is not None and not self._main.done():
             self._main.cancel()
@@ -168,7 +168,7 @@ class Simulation:
         ) from error
 
     def _end_tasks(self) -> None:
-        """Cancel what still runs, so that nothing outlives the world."""
+        """Cancel the remaining tasks, so that none outlives the simulation."""
         tasks = [task for task in asyncio.all_tasks(self.loop) if task not in self.buried]
         for task in tasks:
             task.cancel()
@@ -179,8 +179,8 @@ class Simulation:
     def _forget_buried(self) -> None:
         """Release tasks that never end; anyio's state for each task keeps it alive.
 
-        So neither is ever freed, nor the whole world behind them. They are unwound here: the
-        collector would do it at any time, on the event loop of another world.
+        Otherwise the tasks would keep the whole simulation in memory. They are unwound here,
+        because the garbage collector could do so at any time, on another simulation's event loop.
         """
         for task in {*self.buried, *asyncio.all_tasks(self.loop)}:
             anyio_on_asyncio._task_states.pop(task, None)

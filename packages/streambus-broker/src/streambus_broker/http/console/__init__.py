@@ -1,6 +1,6 @@
-"""The console: pages to look into a cluster with, made by the broker itself.
+"""The web console, rendered by the broker itself.
 
-Start here: `app` has the addresses, and a module for each page gathers what it shows. A search goes
-from text (`query`) by way of a test (`matching`) to records (`finding`), which `reading` fetches.
-`showing` turns their bytes into markup.
+Start here: `app` has the routes, and one module per page builds that page's data. For a search,
+`query` parses the text, `matching` compiles a predicate, and `search` scans the records that
+`reading` fetches. `render` turns their bytes into markup.
 """

@@ -1,4 +1,4 @@
-"""The page of rights: users, roles, and what each was granted."""
+"""The access page: users, roles, grants and ACLs."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 async def access_page(visit: Visit) -> Context:
-    """Gather the page's data; all users see their own rights."""
+    """Build the template context; all users see their own permissions."""
     node = visit.broker.node
     state, caller = node.state, visit.caller
     secured = node.server.credentials is not None

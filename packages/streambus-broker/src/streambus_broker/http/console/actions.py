@@ -1,8 +1,8 @@
 """The changes that the console can make, once ``console_writes`` allows it.
 
 An action has a dry run first (`Act` with ``sure`` false): it describes its effect and changes
-nothing. Every request passes the pipeline in the caller's name, so that rights and the audit log
-hold here as on the data port.
+nothing. Every request passes the pipeline in the caller's name, so that permissions and the audit
+log hold here as on the data port.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ _TIMEOUT_MS = 10_000
 
 
 class Field(NamedTuple):
-    """Something that is asked for.
+    """A form field.
 
     Attributes:
         name: Its name in the form.
@@ -72,7 +72,7 @@ class Outcome(NamedTuple):
     """The planned or actual effect of an action.
 
     Attributes:
-        says: One sentence.
+        says: A one-sentence description of the effect.
         command: The command that does the same.
         leads: The page to go to afterwards.
     """
@@ -106,7 +106,7 @@ def _whole(text: str, what: str) -> int:
     """Read a whole number; -1 for an empty field.
 
     Raises:
-        RefusedError: It is none.
+        RefusedError: The text is not a whole number.
     """
     if not text.strip():
         return -1
@@ -131,7 +131,7 @@ def _settings(text: str) -> dict[str, str]:
     """Read lines ``NAME=VALUE``.
 
     Raises:
-        RefusedError: A line is none.
+        RefusedError: A line has no equals sign.
     """
     found = {}
     for line in filter(None, map(str.strip, text.splitlines())):
@@ -311,7 +311,7 @@ async def _alter_group(visit: Visit, request: AlterGroupRequest) -> None:
     _check((await visit.ask_at(leader, request, AlterGroupResponse),))
 
 
-# --- rights --------------------------------------------------------------------------------------
+# --- permissions ---------------------------------------------------------------------------------
 
 
 async def _grant(visit: Visit, given: Mapping[str, str], sure: bool) -> Outcome:

@@ -1,7 +1,7 @@
-"""The console's pages: addresses, headers and errors. Loaded with the first page view.
+"""The console's routes, security headers and error pages. Loaded on the first page view.
 
-Every address is relative to the page, and all pages lie in one folder. So the console works behind
-a proxy under any path, without being told.
+All URLs are relative, and all pages share one directory. So the console works behind a proxy under
+any path, without configuration.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ class _Endpoints:
         self._console = console
 
     def routes(self) -> list[Route]:
-        """Make the routes below the console's path."""
+        """Create the routes below the console's path."""
         pages = [
             Route(f"/{name}", self._page(name or "overview", view)) for name, view in _PAGES.items()
         ]
@@ -112,7 +112,7 @@ class _Endpoints:
         return await change(self._console, request, {**_SAFE, "Cache-Control": "no-store"})
 
     async def _value(self, request: Request) -> Response:
-        """Give the value of a record as a file."""
+        """Return the value of a record as a file."""
         visit = self._console.visit(request)
         partition, _, offset = visit.text("at").partition("-")
         headers = {**_SAFE, "Content-Disposition": 'attachment; filename="value.bin"'}
@@ -128,7 +128,7 @@ class _Endpoints:
         return Response(subject.value, 200, headers, "application/octet-stream")
 
     async def _history(self, request: Request) -> Response:
-        """Give the last ten minutes as columns, for the curves of who may see the cluster."""
+        """Return ten minutes of chart data as columns, if the caller may describe the cluster."""
         may_see = self._console.visit(request).may("describe", "cluster")
         samples = list(self._console.broker.history.samples) if may_see else []
         columns = [list(each) for each in zip(*samples, strict=True)]

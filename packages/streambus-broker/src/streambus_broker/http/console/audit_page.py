@@ -22,7 +22,7 @@ _SHOWN_BESIDE = frozenset({*_COLUMNS, "number", "follows", "hash"})
 
 
 async def audit_page(visit: Visit) -> Context:
-    """Gather the page's data.
+    """Build the template context.
 
     Raises:
         RefusedError: The caller may not read the audit log.

@@ -24,7 +24,7 @@ _SECRET = ("token", "oauth_keys")
 
 
 async def broker_page(visit: Visit) -> Context:
-    """Gather the page's data."""
+    """Build the template context."""
     visit.visitor.admit(DescribeClusterRequest())
     state, mine = visit.broker.node.state, visit.broker.node.config.node_id
     number = visit.text("id")
@@ -63,7 +63,7 @@ async def broker_page(visit: Visit) -> Context:
 
 
 async def _health_of(visit: Visit, broker_id: int) -> HealthResponse:
-    """Ask a broker how it does, for a caller who may see the cluster.
+    """Fetch a broker's health, for a caller who may describe the cluster.
 
     Raises:
         PeerError: The broker cannot be reached.

@@ -20,7 +20,7 @@ def consume_command(
 ) -> tuple[str, bool]:
     """Return the command, and whether it lacks a condition of the search.
 
-    The command selects by place and time alone.
+    The command filters only by partition, offset and time.
 
     Args:
         topic: The topic's name.

@@ -20,20 +20,20 @@ if TYPE_CHECKING:
 
 _HERE = os.path.dirname(__file__)
 _REFRESH_S, _REST = 3, 50
-"""How often a page refreshes itself; where that is much work, it rests fifty times as long."""
-_SEARCHES_AT_ONCE = 1  # each works half of the time, and the other half is for clients
+"""A page refreshes every 3 s, or after 50 times its rendering time if that is longer."""
+_SEARCHES_AT_ONCE = 1  # a search takes half of the event loop's time
 _TYPES = {".js": "text/javascript", ".css": "text/css", ".svg": "image/svg+xml"}
 
 
 class Console:
-    """Everything that the pages have in common.
+    """The state shared by all pages.
 
     Args:
         broker: The broker that serves them.
 
     Attributes:
         searching: Limits the number of concurrent searches.
-        streams: Pages that follow a topic.
+        streams: The number of open live streams.
     """
 
     def __init__(self, broker: BrokerView) -> None:
@@ -56,11 +56,11 @@ class Console:
         self.templates.globals["file"] = self._file
 
     def visit(self, request: Request) -> Visit:
-        """Begin to serve a request."""
+        """Create the per-request state."""
         return Visit(self.broker, request, self.searching)
 
     def render(self, template: str, visit: Visit, context: Context) -> str:
-        """Make a page, or a part of one."""
+        """Render a page or a page fragment."""
         node = self.broker.node
         took_s = node.loop.time() - visit.began_s - visit.reader.lost_s
         cluster = node.config.console_name or f"StreamBus {node.state.cluster.cluster_id[:6]}"
@@ -77,12 +77,12 @@ class Console:
         return self.templates.get_template(f"{template}.html").render(common | context)
 
     def _file(self, name: str) -> str:
-        """The address of a file, which changes with its content."""
+        """A static file's URL, with a content hash for cache busting."""
         return f"static/{name}?{self.static[name][1]}"
 
 
 def _static_files() -> Any:
-    """Read the files for browsers: 150 KB."""
+    """Read the static files, about 150 KB."""
     folder = os.path.join(_HERE, "static")
     for name in sorted(os.listdir(folder)):
         kind = _TYPES.get(os.path.splitext(name)[1])

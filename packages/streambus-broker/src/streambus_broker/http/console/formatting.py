@@ -1,4 +1,4 @@
-"""Figures, sizes, times and names as people read them. Pure."""
+"""Formats numbers, sizes, times and names for display. Pure."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ def number(value: float | None) -> str:
 
 
 def size(value: float | None) -> str:
-    """Write bytes with three figures: ``1.2 GB``."""
+    """Format a size with up to three digits: ``1.2 GB``."""
     if value is None:
         return "–"
     unit = 0
@@ -25,7 +25,7 @@ def size(value: float | None) -> str:
 
 
 def lasting(value_ms: float | None) -> str:
-    """Write a span in its largest unit: ``3 min``."""
+    """Format a duration in its largest unit: ``3 min``."""
     if value_ms is None:
         return "–"
     for unit_ms, name in _SPANS:
@@ -35,7 +35,7 @@ def lasting(value_ms: float | None) -> str:
 
 
 def moment(at_ms: int, now_ms: int | None = None) -> str:
-    """Write a time in UTC, with the day where it is not today's."""
+    """Format a time in UTC, with the date unless it is today."""
     try:
         at = dt.datetime.fromtimestamp(at_ms / 1000, dt.UTC)
     except (ValueError, OverflowError, OSError):
@@ -52,7 +52,7 @@ def counted(count: int, one: str, many: str = "") -> str:
 
 
 def shell_word(text: str) -> str:
-    """Quote a name for a command line, where it needs that."""
+    """Quote a name for the shell, if necessary."""
     import shlex
 
     return shlex.quote(text)

@@ -1,8 +1,8 @@
 """The steps of every change: show the form, preview, apply, redirect to the result.
 
-A browser sends a password or certificate with every request, even if another site caused it. So a
-change needs a secret that only this console's own pages have: the same random text in a cookie and
-in the form. The browser's word on where the request comes from has to agree.
+A browser sends credentials with every request, even one that another site triggered. So a change
+needs a CSRF token: the same random value in a cookie and in the form. The ``Sec-Fetch-Site`` header
+must not indicate another origin.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ async def _go_on(visit: Visit, action: Action, given: Mapping[str, str]) -> Outc
     """Carry out a confirmed action, or preview an unconfirmed one.
 
     Raises:
-        RefusedError: It cannot be done, or the name that has to be typed is another one.
+        RefusedError: The action failed, or the typed confirmation does not match the name.
     """
     is_sure = bool(given["sure"]) and visit.request.method == "POST"
     if is_sure and action.is_final and given.get("typed", "").strip() != given["name"]:
@@ -91,7 +91,7 @@ def _action(visit: Visit, name: str) -> Action:
     """Look up an action by its name.
 
     Raises:
-        RefusedError: The console only reads, or there is no such change.
+        RefusedError: The console is read-only, or the action is unknown.
     """
     if not visit.broker.node.config.console_writes:
         detail = "this console is read-only; set console_writes = true to allow changes"
@@ -105,7 +105,7 @@ async def _form(request: Request) -> dict[str, str]:
     """Read a form's fields.
 
     Raises:
-        RefusedError: It is too large, or none.
+        RefusedError: The form is too large or malformed.
     """
     body = b""
     async for part in request.stream():
@@ -120,7 +120,7 @@ async def _form(request: Request) -> dict[str, str]:
 
 
 def _check_origin(visit: Visit, secret: str) -> None:
-    """See that one of this console's pages has sent a form.
+    """Check that one of this console's pages has sent a form.
 
     Raises:
         RefusedError: The request may come from another site.

@@ -29,8 +29,8 @@ class HeldUp(NamedTuple):
     Attributes:
         place: Its topic and partition, as ``orders[2]``.
         offset: Its offset.
-        age_ms: Time since its timestamp; None where it cannot be read.
-        value: The beginning of its value; None where it cannot be read.
+        age_ms: Time since its timestamp; None if it cannot be read.
+        value: The beginning of its value; None if it cannot be read.
         link: The query of its page.
     """
 
@@ -46,7 +46,7 @@ def _named(member: GroupMember) -> str:
 
 
 def _stay(member: GroupMember) -> str:
-    """Say at which records a member is, as exactly as it has reported them, and for how long."""
+    """Describe which records a member reports to be processing, and for how long."""
     count, where = sum(each.stop - each.start for each in member.busy_at), "one record"
     if count == 1:
         topic, partition, offset, _ = member.busy_at[0]
@@ -57,7 +57,7 @@ def _stay(member: GroupMember) -> str:
 
 
 def _uncommitted(stalled: Progress) -> str:
-    """Say which record of a stalled partition waits for its commit, and for whom."""
+    """Describe the first uncommitted record of a stalled partition, and its consumer."""
     missing = (
         f"has not committed offset {number(stalled.first)} of"
         f" {stalled.known.topic}[{stalled.known.partition}] for {lasting(stalled.still_ms)}"
@@ -113,7 +113,7 @@ def verdict(group: Group) -> str:
 
 
 async def group_page(visit: Visit) -> Context:
-    """Gather the page's data."""
+    """Build the template context."""
     name = visit.text("name")
     known, problems = await described(visit, name)
     if not known or known[0].error:
@@ -145,7 +145,7 @@ def group_command(name: str) -> str:
 
 
 def _first_waiting(group: Group) -> list[tuple[str, int, int]]:
-    """Give the first waiting record of each partition: stalled ones first, then the oldest."""
+    """Return the first waiting record of each partition: stalled ones first, then the oldest."""
     partitions = sorted(group.partitions, key=lambda one: (not one.is_stalled, -(one.lag_ms or 0)))
     return [
         (each.known.topic, each.known.partition, each.first)
@@ -164,7 +164,7 @@ async def _held_up(visit: Visit, records: list[tuple[str, int, int]]) -> list[He
         try:
             [extent] = await visit.reader.extents(topic, (partition,))
             subject = await read_one(visit, name, extent, offset)
-        except RefusedError:  # the right to see a group does not include reading its topics
+        except RefusedError:  # the permission to see a group does not include reading its topics
             subject = None
         link = {
             "name": name,

@@ -1,4 +1,4 @@
-"""Groups as pages show them: how far behind, in records and in time, and whose fault it is."""
+"""Consumer group lag for the console, in records and in time, and detection of stalled members."""
 
 from __future__ import annotations
 
@@ -36,13 +36,13 @@ if TYPE_CHECKING:
     from streambus_protocol import GroupDescription, GroupMember, GroupPartition
 
 STALLED_MS = 60_000
-"""A member that has been at one record for so long is said to hang on it."""
+"""A member that spends this long on one record is reported as stalled."""
 SLOW_MS = 5_000
-"""A member that has been at one record for so long is named, before it is said to hang."""
+"""A member that spends this long on one record is reported as slow."""
 BEHIND_MS = 15_000
 """A member is behind once its first waiting record is this old; commits are delayed by less."""
 RESTART_MS = 600_000
-"""A group without members may be restarting for so long; Kubernetes waits five minutes at most."""
+"""How long an empty group is assumed to be restarting; Kubernetes backs off up to 5 minutes."""
 _SKIPPED_MAX = 8
 """Fetches that may bring only markers and aborted records before the first waiting record."""
 _AGES_MAX = 64
@@ -52,19 +52,19 @@ _NO_RECORD = (-1, -1)
 
 
 class Progress(NamedTuple):
-    """How far a group is in one partition.
+    """A group's progress in one partition.
 
     Attributes:
         known: The state that the coordinator reports.
-        end: Behind the last record; None where the partition's leader does not say.
-        lag: Records that are not done; None for unknown.
-        lag_ms: The age of the first of them; 0 for none, None for unknown.
-        holder: The member that reads it; None for nobody.
-        first: The offset of the first waiting record; None where it was not read.
+        end: The end offset; None if the leader did not report it.
+        lag: The number of unprocessed records; None if unknown.
+        lag_ms: The age of the first unprocessed record; 0 for none, None if unknown.
+        holder: The assigned member; None if unassigned.
+        first: The offset of the first waiting record; None if it was not read.
         still_ms: How long that record has waited without any commit in its partition; 0 while its
             member works off the backlog of another partition.
-        unused_ms: How long the group has been without members; None if it has some, or if the
-            topic is a copy and the group reads the original.
+        unused_ms: How long the group has been without members; None if it has some, or if the topic
+            is a copy and the group reads the original.
         held_count: The part of the lag that an open transaction holds back.
     """
 
@@ -100,12 +100,12 @@ class Progress(NamedTuple):
 
     @property
     def is_expired(self) -> bool:
-        """Whether its offset was forgotten."""
+        """Whether the committed offset has expired."""
         return self.known.offset == OFFSET_EXPIRED
 
 
 class Group(NamedTuple):
-    """A group.
+    """A consumer group and its progress.
 
     Attributes:
         known: The state that the coordinator reports, without hidden topics.
@@ -117,7 +117,7 @@ class Group(NamedTuple):
 
     @property
     def lag(self) -> int:
-        """Records that are not done, as far as that is known."""
+        """The total known lag, in records."""
         return sum(each.lag or 0 for each in self.partitions)
 
     @property
@@ -132,13 +132,13 @@ class Group(NamedTuple):
 
     @property
     def lag_ms(self) -> int | None:
-        """The age of the oldest of them; None where it is not known."""
+        """The age of the oldest unprocessed record; None if unknown."""
         ages = [each.lag_ms for each in self.partitions if each.lag]
         return max((each for each in ages if each is not None), default=None if ages else 0)
 
     @property
     def shown_age(self) -> str:
-        """The age of the oldest waiting record, as lists show it; a dash where it is unknown."""
+        """The age of the oldest waiting record, as lists show it; a dash if it is unknown."""
         if self.shown_lag == 0:
             return "0 s"
         return lasting(self.lag_ms if self.lag else None)
@@ -162,7 +162,7 @@ class Group(NamedTuple):
 
     @property
     def state(self) -> str:
-        """One word for how it is."""
+        """The group's state, for display."""
         if not self.known.member_count:
             return "no members"
         return "stalled" if self.is_stalled else "reading"
@@ -216,7 +216,7 @@ async def with_progress(
     Args:
         visit: The request.
         groups: The groups.
-        topic: Only what they read of this topic; groups that do not read it are left out.
+        topic: Restricts the result to this topic, and to the groups that read it.
     """
     is_shown = cache(partial(visit.may, "describe", "topic"))
     shown = (without_hidden_topics(group, is_shown) for group in groups)
@@ -326,7 +326,7 @@ async def _with_ages(
 
     await read(each for group in groups for each in group.partitions)
     groups, read_count = list(map(aged, groups)), len(firsts)
-    await read(  # where the members of a stalled group go on: they may only be slow
+    await read(  # partitions that stalled groups still commit in: members may only be slow
         each
         for group in groups
         if group.is_stalled
@@ -357,7 +357,7 @@ def _goes_on(known: GroupPartition, now_ms: int) -> bool:
 
 
 def _excused(group: Group, now_ms: int) -> Group:
-    """Blame no partition of a member that works off a backlog: it may stay there for minutes.
+    """Clear the stalls of members that are busy with another partition's backlog.
 
     A topic's page reads no other topics. So any commit in one of those counts as such work. If a
     topic is hidden from the caller, any member may be at work there.
@@ -379,7 +379,7 @@ def _excused(group: Group, now_ms: int) -> Group:
 
 
 def _place(each: Progress) -> tuple[str, int, int]:
-    """Where the group is: others may be at the same record."""
+    """The group's position, as a cache key that groups at the same record share."""
     return (each.known.topic, each.known.partition, each.known.offset)
 
 

@@ -1,7 +1,6 @@
-"""New records as they come: one stream of events for each page that follows a topic.
+"""Live tail: one server-sent event stream for each page that follows a topic.
 
-An event holds lines of the list, ready to be put at its top. The caller's rights are asked for with
-each look, as by every other request.
+An event holds rendered rows to prepend to the list. Permissions are checked on every poll.
 """
 
 from __future__ import annotations
@@ -46,12 +45,12 @@ _LASTS_S = 600.0
 """After this time the browser reconnects, and so authenticates again."""
 _SILENCE_S = 15.0
 _REST = 10
-"""All streams together rest ten times as long as they work, where topics have many partitions."""
+"""Together, streams pause ten times as long as they work; this matters with many partitions."""
 _REST_S_MAX = 15.0
 _RECORDS_MAX = 100
 _BYTES_MAX = 8 * 1024 * 1024
 _LOOKS_MAX = 3
-"""Looks for the same new records. The rest is skipped, or a stream would fall behind for good."""
+"""The most polls for one range of new records. The rest is skipped, so the stream catches up."""
 _SKIPPED = "Records came faster than Follow reads them, and some were skipped. Search finds them."
 _UNNAMED = "unnamed"
 """Stands for the positions of too many partitions; ``console.js`` knows the word, too."""
@@ -60,7 +59,7 @@ _REPLACED = "The topic was deleted and created again. Reload the page."
 
 
 async def live(console: Console, request: Request, headers: Mapping[str, str]) -> Response:
-    """Answer with a stream."""
+    """Respond with an event stream."""
     visit = console.visit(request)
     if console.streams >= _STREAMS_MAX:
         return Response("too many pages follow topics here", 503, headers, "text/plain")
@@ -73,7 +72,7 @@ async def live(console: Console, request: Request, headers: Mapping[str, str]) -
 
 
 def rest_s(worked_s: float, streams: int) -> float:
-    """How long a stream waits after a look that took so long, where there are so many streams."""
+    """The pause after a poll, given its duration and the number of open streams."""
     return min(max(EACH_S, worked_s * _REST * streams), _REST_S_MAX)
 
 
@@ -81,10 +80,10 @@ class _Begun(NamedTuple):
     """New records of a partition whose reading was interrupted by a failure or the budget.
 
     Attributes:
-        stop: The offset behind the last of them.
+        stop: The offset after the last of them.
         below: The reading continues below this offset.
         records: The matches so far, the newest first.
-        looks: Looks that ran out of their budget.
+        looks: The number of polls that exhausted their budget.
     """
 
     stop: int
@@ -94,7 +93,7 @@ class _Begun(NamedTuple):
 
 
 class _Tail:
-    """How far a stream has come in each partition.
+    """A stream's position in each partition.
 
     Args:
         node: The parsed query.
@@ -117,7 +116,7 @@ class _Tail:
 
     @property
     def place(self) -> str:
-        """The text with which a browser continues the stream."""
+        """The event id with which a browser resumes the stream."""
         is_few = len(self.seen) <= NAMED_MAX
         return write_positions(Positions(offsets=self.seen)) if is_few else _UNNAMED
 
@@ -184,7 +183,7 @@ async def _events(console: Console, visit: Visit) -> AsyncIterator[str]:
     end_s = said_s = loop.time()
     end_s += _LASTS_S
     search = read_search(visit)
-    # A browser that was cut off continues at its last event, a new stream behind its page.
+    # A reconnecting browser resumes at its last event; a new stream starts after the page's rows.
     tail = _Tail(search.node, visit.request.headers.get("last-event-id") or visit.text("after"))
     topic_id, place = visit.text("id"), ""
     console.streams += 1
@@ -207,7 +206,7 @@ async def _events(console: Console, visit: Visit) -> AsyncIterator[str]:
                     yield f"id: {place}\n\n"
                 if tail.trouble != trouble:
                     yield f"event: trouble\ndata: {json.dumps(tail.trouble)}\n\n"
-                if loop.time() - said_s > _SILENCE_S:  # or nobody notices that the browser is gone
+                if loop.time() - said_s > _SILENCE_S:  # a keepalive detects a closed browser
                     said_s = loop.time()
                     yield ": nothing new\n\n"
                 await asyncio.sleep(rest_s(loop.time() - began_s, console.streams))

@@ -1,4 +1,4 @@
-"""Whether a record fits a search, and where such records can lie. Pure."""
+"""Compiles a query into a record predicate, and into bounds that limit the scan. Pure."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ _LENIENT = json.JSONDecoder(strict=False)
 
 
 class Subject:
-    """One record that is looked at.
+    """A record to test against a query.
 
     Attributes:
         partition: Its partition.
@@ -80,7 +80,7 @@ class Subject:
         self._json: dict[str, Any] = {}
 
     def json(self, root: str) -> Any:
-        """Key or value as JSON; `_NOTHING` where it is none."""
+        """The key or value parsed as JSON; `_NOTHING` if it is not JSON."""
         if root not in self._json:
             both = (self.decoded_key, self.key) if root == "key" else (self.decoded, self.value)
             source = both[1] if both[0] is None else both[0]
@@ -105,8 +105,8 @@ class Bounds(NamedTuple):
 
     Attributes:
         offset_min: The first offset.
-        offset_stop: Behind the last offset; None for no bound.
-        partitions: These alone; None for all.
+        offset_stop: After the last offset; None for no bound.
+        partitions: The partitions to read; None for all.
         since_ms: Not before this time.
         until_ms: Before this time.
     """
@@ -140,7 +140,7 @@ def _least(one: int | None, other: int | None) -> int | None:
 
 
 def bounds_of(node: Node) -> Bounds:
-    """Find out where records that fit can lie."""
+    """Derive partition, offset and time bounds from a query."""
     if isinstance(node, Within):
         return Bounds(since_ms=node.since_ms, until_ms=node.until_ms)
     if isinstance(node, All):
@@ -167,7 +167,7 @@ def bounds_of(node: Node) -> Bounds:
 
 
 def needles_of(node: Node) -> tuple[bytes, ...]:
-    """Find texts in lower case that a batch has to hold, or nothing in it can fit."""
+    """Return lowercase substrings that a batch must contain to have any match."""
     if isinstance(node, All):
         return tuple(needle for part in node.parts for needle in needles_of(part))
     is_text = isinstance(node, Contains) or (
@@ -192,7 +192,7 @@ def _payloads(columns: Columns) -> Iterator[bytes]:
 
 
 def may_fit(columns: Columns, needles: Sequence[bytes]) -> bool:
-    """Whether a batch can hold a record that fits.
+    """Whether a batch can hold a matching record.
 
     Cost: a tenth of looking at each record.
     """
@@ -204,11 +204,11 @@ def may_fit(columns: Columns, needles: Sequence[bytes]) -> bool:
     return b"\\" in text or all(needle in text for needle in needles)
 
 
-# --- tests ---------------------------------------------------------------------------------------
+# --- predicates ----------------------------------------------------------------------------------
 
 
 def test_of(node: Node) -> Test:
-    """Make the function that says whether a record fits."""
+    """Compile a query into a record predicate."""
     if isinstance(node, All | Some):
         tests = [test_of(part) for part in node.parts]
         if isinstance(node, All):
@@ -243,7 +243,7 @@ def _meant(decoded: str | None, data: bytes | None) -> bytes | None:
 
 
 def _finder(text: str) -> Callable[[bytes | None], bool]:
-    """Look for a text in bytes, whatever the case; also where JSON's escapes write it."""
+    """Build a case-insensitive substring test that also matches JSON-escaped text."""
     folded = text.casefold()
     if _PLAIN.fullmatch(text):
         needle = folded.encode()
@@ -342,7 +342,7 @@ def _json_test(node: Compare) -> Test:
 
 
 def _reach(thing: Any, path: tuple[str | int, ...]) -> Iterator[Any]:
-    """Everything that a path leads to; a name steps into each element of a list."""
+    """Yield the values at a JSON path; a field name applies to each element of a list."""
     found = [thing]
     for step in path:
         deeper: list[Any] = []

@@ -43,7 +43,7 @@ class TopicRow(NamedTuple):
 
     Attributes:
         name: Its name.
-        partitions: How many it has.
+        partitions: The number of partitions.
         replicas: The number of replicas of each partition.
         offsets: Offsets between the first and the last, if every partition is held here.
         size_bytes: The size of their records in bytes.
@@ -59,7 +59,7 @@ class TopicRow(NamedTuple):
 
 
 async def overview(visit: Visit) -> Context:
-    """Gather the page's data."""
+    """Build the template context."""
     broker, state = visit.broker, visit.broker.node.state
     wanted = visit.text("find").strip().lower()
     topics = [

@@ -1,4 +1,4 @@
-"""The position at which a list of records continues, as a short text for links. Pure.
+"""Pagination cursors: the position at which a record list continues, encoded for URLs. Pure.
 
     UNTIL_MS.BYTES.TOOK_MS.PARTITION-OFFSET.PARTITION-OFFSET ...
 
@@ -17,17 +17,17 @@ _NUMBER = re.compile("[0-9a-z]{1,13}")
 LENGTH_MAX = 30_000
 """Characters of positions that are read from a link."""
 NAMED_MAX = 500
-"""Partitions that the address of a stream or a page should name: proxies refuse longer ones."""
+"""The most partitions to list in a URL, because proxies reject long URLs."""
 
 
 class Positions(NamedTuple):
     """The positions at which a list of records continues.
 
     Attributes:
-        until_ms: The later of two times: when the list began, and its first record's. None
-            before a record was listed.
-        searched_bytes: Read for the pages before.
-        took_ms: How long that took.
+        until_ms: The later of two times: when the list began, and its first record's. None before a
+            record was listed.
+        searched_bytes: The bytes read for earlier pages.
+        took_ms: The time spent on earlier pages.
         offsets: Partition → the offset below which it continues.
     """
 

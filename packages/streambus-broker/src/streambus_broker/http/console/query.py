@@ -1,4 +1,4 @@
-"""The language of the search line: text becomes a small tree. Pure.
+"""The parser for the console's search query language. Pure.
 
     value.user = "alice" and offset > 1200
     key ~ ord and not header.test = yes
@@ -7,13 +7,12 @@
 Rules:
 
 - ``FIELD OP LITERAL`` compares. Fields are ``key``, ``value``, ``header.NAME``, ``offset``,
-  ``partition`` and ``size`` (bytes of the value); ``value.items[0].sku`` looks into JSON.
-  ``~`` means *contains*, whatever the case.
+  ``partition`` and ``size`` (bytes of the value); ``value.items[0].sku`` looks into JSON. ``~``
+  means *contains*, ignoring case.
 - A word or a text in quotes alone is looked for in keys and values.
 - ``since TIME`` and ``until TIME`` bound the time. ``14:00`` is today, ``-5m`` five minutes ago.
   Times are UTC, as the pages show them.
-- Conditions side by side all have to hold; ``and``, ``or``, ``not`` and brackets have their usual
-  meaning.
+- Adjacent conditions must all hold; ``and``, ``or``, ``not`` and brackets have their usual meaning.
 - There is no function, loop or pattern: a search costs at most one look at each record.
 """
 
@@ -55,11 +54,11 @@ Scalar: TypeAlias = str | int | float | bool | None
 
 
 class QueryError(ValueError):
-    """The search line has no meaning.
+    """The search query is invalid.
 
     Attributes:
         problem: The error in the query, and how to correct it.
-        position: Where, in characters from its beginning.
+        position: The error's character offset in the query.
     """
 
     def __init__(self, problem: str, position: int) -> None:
@@ -91,26 +90,26 @@ class Contains(NamedTuple):
 
 
 class Within(NamedTuple):
-    """Records of a time from ``since_ms`` up to, and without, ``until_ms``; None for no bound."""
+    """The time range from ``since_ms`` up to but excluding ``until_ms``; None for no bound."""
 
     since_ms: int | None
     until_ms: int | None
 
 
 class Not(NamedTuple):
-    """The opposite."""
+    """The negation of a condition."""
 
     part: Node
 
 
 class All(NamedTuple):
-    """Every part holds; so does none at all."""
+    """A conjunction of conditions; true if empty."""
 
     parts: tuple[Node, ...]
 
 
 class Some(NamedTuple):
-    """At least one part holds."""
+    """A disjunction of conditions."""
 
     parts: tuple[Node, ...]
 
@@ -125,14 +124,14 @@ class _Token(NamedTuple):
 
 
 def parse(line: str, now_ms: int) -> Node:
-    """Read a search line.
+    """Parse a search query.
 
     Args:
         line: The query's text; empty finds everything.
         now_ms: The time, for spans and times of today.
 
     Raises:
-        QueryError: It has no meaning.
+        QueryError: The query is invalid.
     """
     if len(line) > LENGTH_MAX:
         raise QueryError(f"a search has at most {LENGTH_MAX} characters", LENGTH_MAX)
@@ -155,7 +154,7 @@ def _tokens(line: str) -> list[_Token]:
 
 
 class _Parser:
-    """Descends through ``or``, ``and``, ``not``, brackets and conditions."""
+    """A recursive descent parser for ``or``, ``and``, ``not``, brackets and conditions."""
 
     def __init__(self, line: str, now_ms: int) -> None:
         self._tokens = _tokens(line)
@@ -248,7 +247,7 @@ class _Parser:
         return Compare(field, op.text, value, text)
 
     def _time(self) -> int:
-        """Read a time: one word, or a day and a clock."""
+        """Parse a time: one word, or a date followed by a time of day."""
         token = self._take()
         text = _plain(token)
         clock = self._peek()
@@ -291,14 +290,14 @@ def _scalar(text: str) -> Scalar:
 
 
 def read_number(text: str) -> int | float | None:
-    """Read a number as JSON writes it; None where it is none."""
+    """Parse a JSON number; None if the text is not a number."""
     if len(text) > _NUMBER_CHARACTERS_MAX or not (found := _NUMBER.fullmatch(text)):
         return None
     return float(text) if found.lastindex else int(text)
 
 
 def _field(token: _Token) -> Field:
-    """Read a field and the steps into it."""
+    """Parse a field name and its JSON path."""
     root = re.split(r"[.\[]", token.text, maxsplit=1)[0]
     if root not in _ROOTS:
         problem = f"{token.text!r:.60} is not a field: write value.{token.text:.60}, or one of "

@@ -1,6 +1,6 @@
-"""Reads partitions wherever they are: here, or from their leader, in the name of one caller.
+"""Reads partitions on behalf of a caller, locally or from their leaders.
 
-The caller's rights are judged here in any case: grants are the same on every broker.
+Permissions are always checked locally, because every broker has the same grants.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ _TIMEOUT_S = 3.0
 _AGAIN_S = 10.0
 _LAST_BATCH_BYTES = 8 * 1024
 _LOOKS_AT_ONCE = 200
-"""Partitions after which others run: a topic may have thousands, and many pages may follow it."""
+"""Yield to the event loop after this many partitions: a topic may have thousands."""
 _LAST_BATCHES = 200
 _Answer = TypeVar("_Answer", bound=tuple[object, ...])
 
@@ -60,10 +60,10 @@ class Extent(NamedTuple):
         partition: Its number.
         leader: Its leader; -1 for none.
         start: The first offset.
-        stop: Behind the last offset; ``start`` where nothing is there, or nothing is known.
-        size_bytes: Bytes of batches; None where that is not known.
-        newest_ms: The largest timestamp; None where that is not known.
-        problem: Why nothing is known; else empty.
+        stop: The exclusive end offset; equals ``start`` if the range is empty or unknown.
+        size_bytes: Bytes of batches; None if that is not known.
+        newest_ms: The largest timestamp; None if that is not known.
+        problem: Why the range is unknown; otherwise empty.
         held_count: Offsets from ``stop`` on, which an open transaction holds back.
     """
 
@@ -82,7 +82,7 @@ class Reader:
 
     Args:
         broker: This broker.
-        visitor: The visitor on whose behalf it reads.
+        visitor: The caller's local connection.
 
     Attributes:
         began_ms: When it was created, in milliseconds since 1970.
@@ -97,7 +97,7 @@ class Reader:
         self._schemas = broker.schemas
         self._visitor = visitor
         self._links: dict[int, asyncio.Task[PeerConnection]] = {}
-        self._again_s: dict[int, float] = {}  # when to try again where it has failed
+        self._again_s: dict[int, float] = {}  # when to retry a failed connection
 
     async def __aenter__(self) -> Self:
         return self
@@ -119,17 +119,17 @@ class Reader:
     async def ask(
         self, broker_id: int, request: tuple[object, ...], answer: type[_Answer]
     ) -> _Answer:
-        """Ask another broker, in this broker's name: the caller's rights are the caller's affair.
+        """Send a request with this broker's identity; does not check the user's permissions.
 
         Raises:
-            PeerError: It cannot be reached, or has refused.
+            PeerError: The broker is unreachable, or rejected the request.
         """
         began_s = self._node.loop.time()
         try:
             link = await asyncio.shield(self._link(broker_id))
             return await link.request(request, answer, _TIMEOUT_S)
         except PeerError as error:
-            if error.code == ErrorCode.INTERNAL:  # it did not answer; any answer was work
+            if error.code == ErrorCode.INTERNAL:  # no response, so the wait caused no load
                 now_s = self._node.loop.time()
                 self.lost_s += now_s - max(began_s, self._lost_until_s)
                 self._lost_until_s = now_s
@@ -138,7 +138,7 @@ class Reader:
     async def ask_for_caller(
         self, broker_id: int, request: tuple[object, ...], answer: type[_Answer]
     ) -> _Answer:
-        """Ask another broker, with the caller's rights and on the caller's quota.
+        """Ask another broker, with the caller's permissions and on the caller's quota.
 
         Raises:
             RefusedError: The caller may not do this.
@@ -147,7 +147,7 @@ class Reader:
         return await self._visitor.delegate(request, partial(self.ask, broker_id, request, answer))
 
     def _link(self, broker_id: int) -> asyncio.Task[PeerConnection]:
-        """The connection to a broker; a page that follows a topic outlives many."""
+        """Return the connection to a broker, reconnecting if it was lost."""
         known, now_s = self._links.get(broker_id), self._node.loop.time()
         if known is not None and known.done():
             has_failed = known.cancelled() or known.exception() is not None
@@ -222,7 +222,7 @@ class Reader:
         return [found[number] for number in sorted(found)]
 
     async def _extents_at(self, topic: str, leader: int, numbers: list[int]) -> list[Extent]:
-        """Ask a leader."""
+        """Fetch the readable ranges of partitions from their leader."""
         latest = tuple(OffsetQuery(topic, each, LATEST) for each in numbers)
         queries = (*(OffsetQuery(topic, each, EARLIEST) for each in numbers), *latest)
         chosen = DescribeReplicasRequest(tuple(TopicPartition(topic, each) for each in numbers))
@@ -254,7 +254,8 @@ class Reader:
     ) -> dict[int, int]:
         """Find the first offset of each partition whose record is not older than a time.
 
-        The partition's end stands for none. A leader that does not answer is left out.
+        Without such a record, the result is the end offset. A leader that does not respond is left
+        out.
 
         Raises:
             RefusedError: The caller may not see the topic.
@@ -293,7 +294,7 @@ class Reader:
         return texts[: len(keys)], texts[len(keys) :]
 
     async def dated(self, topic: str, extents: Sequence[Extent]) -> list[Extent]:
-        """Add the newest timestamps of partitions elsewhere, as far as they are quickly found.
+        """Add the newest timestamps of remote partitions, if they are cheap to fetch.
 
         Readers then need not look into each of a thousand partitions for the newest record.
 

@@ -1,7 +1,7 @@
-"""How bytes of a record look on a page: JSON that folds, text, or hexadecimal. Pure.
+"""Renders a record's bytes as collapsible JSON, text or hexadecimal. Pure.
 
-Everything that a record holds comes from strangers. It reaches a page as text alone: markup is made
-here by `markupsafe`, which escapes whatever is put into it.
+Record contents are untrusted, and reach a page only as text. All markup is built with `markupsafe`,
+which escapes interpolated values.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ PREVIEW_CHARACTERS = 300
 TEXT_BYTES_MAX = 64 * 1024
 HEX_BYTES_MAX = 4 * 1024
 JSON_BYTES_MAX = 512 * 1024
-"""Larger values are shown as text: parsing them would keep the broker from its clients."""
+"""Larger values are shown as text, because parsing them would block the event loop."""
 _NODES_MAX = 2000
 _DEPTH_MAX = 60
 _OPEN_DEPTH, _OPEN_ITEMS = 3, 30
 _BLOCK = Markup('<pre class="{}" tabindex="0">{}</pre>')
-"""It takes the focus, so that keys can scroll it."""
+"""Focusable, so that the keyboard can scroll the block."""
 _LINE_BYTES = 16
 _UNPRINTABLE = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f]")
 _SPACE = re.compile(r"\s+")
@@ -41,7 +41,7 @@ _SHOWN_CONTROL = str.maketrans(
 
 
 class Form(StrEnum):
-    """A way to look at bytes."""
+    """A display format for bytes."""
 
     JSON = "json"
     TEXT = "text"
@@ -53,8 +53,8 @@ class Preview(NamedTuple):
 
     Attributes:
         text: The text to show; never longer than `PREVIEW_CHARACTERS`.
-        kind: ``text``, ``hex`` or ``null``, for its looks.
-        cut: Whether there is more.
+        kind: The CSS class: ``text``, ``hex`` or ``null``.
+        cut: Whether the text is truncated.
     """
 
     text: str
@@ -63,7 +63,7 @@ class Preview(NamedTuple):
 
 
 def as_text(data: bytes, bytes_max: int = TEXT_BYTES_MAX) -> str | None:
-    """Read the beginning of what may be UTF-8; None where it is binary."""
+    """Decode the start of the data as UTF-8; None if the data is binary."""
     head = data[:bytes_max]
     try:
         text = codecs.getincrementaldecoder("utf-8")().decode(head, final=len(data) <= len(head))
@@ -73,7 +73,7 @@ def as_text(data: bytes, bytes_max: int = TEXT_BYTES_MAX) -> str | None:
 
 
 def preview(data: bytes | None, text: str | None = None) -> Preview:
-    """Show bytes in one line, or what a schema makes of them."""
+    """Render a one-line preview of the bytes, or of their schema-decoded text."""
     if data is None:
         return Preview("null", "null", cut=False)
     if text is None:
@@ -91,13 +91,13 @@ def plain(text: str) -> str:
 
 
 class Shown(NamedTuple):
-    """A key, value or header at length.
+    """A key, value or header in full.
 
     Attributes:
-        form: How it is shown.
-        markup: The page's part.
+        form: The display format.
+        markup: The rendered HTML.
         forms: The forms that make sense for it.
-        shown_bytes: How much of it is there; None for all.
+        shown_bytes: The number of bytes shown; None for all.
     """
 
     form: Form
@@ -107,7 +107,7 @@ class Shown(NamedTuple):
 
 
 def show(data: bytes, wanted: Form | None = None, text: str | None = None) -> Shown:
-    """Show bytes at length.
+    """Show bytes in full.
 
     Args:
         data: The bytes.
@@ -141,7 +141,7 @@ def _hex_lines(data: bytes) -> Iterator[str]:
         yield f"{at:06x}  {part[:8].hex(' '):23}  {part[8:].hex(' '):23}  {letters}"
 
 
-# --- JSON that folds -----------------------------------------------------------------------------
+# --- collapsible JSON ----------------------------------------------------------------------------
 
 
 class _Number(str):
@@ -151,7 +151,7 @@ class _Number(str):
 
 
 def fold(data: str | bytes) -> Markup | None:
-    """Make a tree of ``<details>`` out of an object or a list; None where it is neither.
+    """Create a tree of ``<details>`` out of an object or a list; None if it is neither.
 
     Cost: at most `_NODES_MAX` entries are shown.
     """
@@ -167,7 +167,7 @@ def fold(data: str | bytes) -> Markup | None:
 
 
 class _Folding:
-    """Writes a tree, as long as there is room."""
+    """Renders a JSON tree, up to the node limit."""
 
     def __init__(self, parts: list[Markup | str]) -> None:
         self._parts = parts

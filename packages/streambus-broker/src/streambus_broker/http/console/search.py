@@ -4,8 +4,8 @@ Partitions are read backwards in pieces. The next piece comes from the partition
 may be the newest. So a page of fifty records reads a few pieces, however large the topic is. A
 search that runs out of its budget knows where to resume.
 
-Cost: the broker's clients come first. A search gives the event loop back after every few
-milliseconds, and rests as long as it has worked.
+Cost: the broker's clients come first. A search yields to the event loop every few milliseconds, and
+sleeps as long as it has worked.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ _OPENED_BYTES = 4 * _PIECE_BYTES
 _STEP_FIRST, _STEP_MAX = 50, 1 << 40
 _SLICE_S = 0.003
 _QUICK_CONDITIONS = 4
-"""A search with more conditions also gives the event loop back within one record."""
+"""A search with more conditions also yields to the event loop within one record."""
 _NOT_KNOWN_MS = 1 << 62
 
 
@@ -67,7 +67,7 @@ class Budget:
 
     @property
     def is_over(self) -> bool:
-        """Whether to stop."""
+        """Whether the budget is exhausted."""
         return self.read_bytes >= self._bytes_max or perf_counter() >= self._end_s
 
     @property
@@ -77,11 +77,11 @@ class Budget:
 
     @property
     def is_tired(self) -> bool:
-        """Whether `breathe` would let others run."""
+        """Whether the current time slice is used up."""
         return perf_counter() - self._slice_s >= _SLICE_S
 
     async def breathe(self) -> None:
-        """Let others run, where this has worked for long enough."""
+        """Yield to other tasks if the time slice is used up."""
         worked_s = perf_counter() - self._slice_s
         if worked_s >= _SLICE_S:
             await asyncio.sleep(worked_s)
@@ -94,7 +94,7 @@ class Found(NamedTuple):
     Attributes:
         records: The newest first.
         rest: The position at which to resume; None if the search is complete.
-        is_stopped: Whether the budget ended it, and not the page.
+        is_stopped: Whether the budget ran out before the page was full.
         problems: Why partitions could not be read, by their number.
     """
 
@@ -109,9 +109,9 @@ class _Search(NamedTuple):
 
     Attributes:
         fits: Tests a record.
-        slowly: Tests a record, with pauses between conditions; None where these are few.
+        slowly: Tests a record, with pauses between conditions; None if these are few.
         needles: Texts that a batch has to hold.
-        looks_inside: Whether anything is asked about records at all.
+        looks_inside: Whether the query has any condition.
     """
 
     fits: Callable[[Subject], bool]
@@ -125,9 +125,9 @@ class _Trail:
 
     Attributes:
         extent: The partition.
-        head: The next record that fits; None while none is known.
+        head: The next matching record; None while none is known.
         bound_ms: No record that is still to come is newer.
-        below: Everything from here on was looked at.
+        below: All records from this offset on have been tested.
         is_touched: Whether anything was read.
     """
 
@@ -157,12 +157,12 @@ class _Trail:
 
     @property
     def rank(self) -> tuple[int, int]:
-        """The trail with the lowest one comes next."""
+        """The heap key: the partition with the lowest rank is read next."""
         newest_ms = self.bound_ms if self.head is None else self.head.timestamp_ms
         return (-newest_ms, self.extent.partition)
 
     async def advance(self, reader: Reader, topic: str, search: _Search, budget: Budget) -> None:
-        """Look for the next record that fits, through one piece at most.
+        """Look for the next matching record, through one piece at most.
 
         Raises:
             RefusedError: The partition cannot be read.
@@ -240,17 +240,17 @@ async def find(
     start: Positions,
     bounds: Mapping[int, tuple[int, int]],
 ) -> Found:
-    """Find the newest records that fit.
+    """Find the newest matching records.
 
     Args:
         reader: Reads the partitions.
         topic: The topic's name.
         extents: Its partitions.
         node: The parsed query.
-        count: How many are wanted.
+        count: The maximum number of records.
         budget: The limits of this search.
-        start: Where the page before has ended.
-        bounds: Partition → the first offset, and the one behind the last, that can fit.
+        start: The position at which the previous page ended.
+        bounds: Partition → the half-open range of offsets that can match.
 
     Raises:
         RefusedError: The caller may not read the topic.
@@ -374,7 +374,7 @@ def _size_of(columns: Columns) -> int:
 def _backwards(
     partition: int, pieces: list[Columns], meanings: Mapping[int, Meanings], low: int, high: int
 ) -> Iterator[Subject]:
-    """Give the records of batches between two offsets, the last one first."""
+    """Return the records of batches between two offsets, the last one first."""
     for columns in reversed(pieces):
         offsets, times_ms = columns.offsets, columns.timestamps_ms
         keys, flat = columns.keys, columns.flat_headers

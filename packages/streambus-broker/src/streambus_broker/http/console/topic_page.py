@@ -1,4 +1,4 @@
-"""The page of a topic: its newest records, a search, one record at length, partitions, groups."""
+"""The page of a topic: its newest records, a search, one record in full, partitions, groups."""
 
 from __future__ import annotations
 
@@ -49,12 +49,12 @@ _SEARCH = (1024 * 1024 * 1024, 4.0)
 
 
 class Search(NamedTuple):
-    """A search line that was understood, or not.
+    """The result of parsing a search query.
 
     Attributes:
-        text: As it was typed.
+        text: The query as typed.
         node: The parsed query.
-        error: Why it means nothing; None where it does.
+        error: The parse error; None if the query is valid.
     """
 
     text: str
@@ -63,7 +63,7 @@ class Search(NamedTuple):
 
 
 def read_search(visit: Visit) -> Search:
-    """Read the search line of a request."""
+    """Read the search query of a request."""
     text = visit.text("q").strip()
     try:
         return Search(text, parse(text, visit.now_ms), None)
@@ -72,7 +72,7 @@ def read_search(visit: Visit) -> Search:
 
 
 async def topic_page(visit: Visit) -> Context:
-    """Gather the page's data."""
+    """Build the template context."""
     topic = visit.topic()
     search = read_search(visit)
     extents = await visit.reader.extents(topic)
@@ -213,7 +213,7 @@ def _row(subject: Subject, topic: str, search: str) -> dict[str, Any]:
 
 
 async def record_of(visit: Visit, topic: TopicRecord, extents: Sequence[Extent]) -> Context:
-    """Read the record that the address names, and show it at length.
+    """Read the record that the URL names, and show it in full.
 
     Raises:
         RefusedError: The caller may not read the topic.
@@ -272,7 +272,7 @@ async def record_of(visit: Visit, topic: TopicRecord, extents: Sequence[Extent])
 
 
 def _outside(extent: Extent, offset: int) -> str:
-    """Say why an offset outside a partition's readable range has no record."""
+    """Explain why an offset outside a partition's readable range has no record."""
     if 0 <= offset - extent.stop < extent.held_count:
         return "An open transaction holds this record back."
     if extent.start == extent.stop:
@@ -281,7 +281,7 @@ def _outside(extent: Extent, offset: int) -> str:
 
 
 async def read_one(visit: Visit, topic: str, extent: Extent, offset: int) -> Subject | None:
-    """Read one record; None where nothing is at its offset.
+    """Read one record; None if nothing is at its offset.
 
     Raises:
         RefusedError: The caller may not read the topic.

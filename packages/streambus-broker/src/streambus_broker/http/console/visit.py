@@ -22,7 +22,7 @@ _Answer = TypeVar("_Answer", bound=tuple[Any, ...])
 
 
 class NotFoundError(Exception):
-    """A page's subject does not exist, or not for this caller; its message is for people."""
+    """The resource does not exist, or is hidden from the caller; the page shows the message."""
 
 
 class Visit:
@@ -37,11 +37,11 @@ class Visit:
         broker: The broker that serves the page.
         request: The request.
         caller: The authenticated caller; None if the broker does not authenticate.
-        visitor: Asks this broker in the caller's name.
+        visitor: Sends local requests on behalf of the caller.
         reader: Reads partitions, wherever they are.
         now_ms: The time.
         began_s: When the request came, by the loop's clock.
-        searching: To be held by a search.
+        searching: The semaphore that a search must hold.
     """
 
     def __init__(self, broker: BrokerView, request: Request, searching: Semaphore) -> None:
@@ -56,18 +56,18 @@ class Visit:
         self.began_s = broker.node.loop.time()
 
     def text(self, name: str) -> str:
-        """A parameter of the address; empty where it is not there."""
+        """Return a query parameter; empty if absent."""
         return self.request.query_params.get(name, "")
 
     def may(self, operation: str, kind: str, name: str = "") -> bool:
-        """Whether the caller has a right; used for the optional parts of a page."""
+        """Whether the caller has a permission; used for the optional parts of a page."""
         if self.caller is None and not is_open(self.broker):
-            return False  # the gate refuses anonymous callers; this is a second defence
+            return False  # defence in depth: the middleware already rejects anonymous callers
         return is_allowed(self.broker.node.state, self.caller, operation, kind, name)
 
     @property
     def may_change(self) -> bool:
-        """Whether pages offer changes; each is judged for itself."""
+        """Whether pages offer changes; each change is still authorized separately."""
         return self.broker.node.config.console_writes
 
     def note(self, what: str) -> None:
@@ -79,7 +79,7 @@ class Visit:
     async def ask_at(
         self, broker_id: int, request: tuple[Any, ...], answer: type[_Answer]
     ) -> _Answer:
-        """Ask whichever broker serves something, with the caller's rights.
+        """Send a request to the local or a remote broker, with the caller's permissions.
 
         Raises:
             RefusedError: The caller may not do this, or the request was refused.
@@ -90,10 +90,10 @@ class Visit:
         return await self.reader.ask_for_caller(broker_id, request, answer)
 
     def topic(self) -> TopicRecord:
-        """The topic that the address names.
+        """The topic that the URL names.
 
         Raises:
-            NotFoundError: There is none that the caller may see.
+            NotFoundError: The topic does not exist, or is hidden from the caller.
         """
         return self.topic_of(self.text("name"))
 
@@ -101,7 +101,7 @@ class Visit:
         """Find a topic.
 
         Raises:
-            NotFoundError: There is none that the caller may see.
+            NotFoundError: The topic does not exist, or is hidden from the caller.
         """
         found = self.broker.node.state.topics.get(name)
         if found is None or not self.may("describe", "topic", name):

@@ -1,4 +1,4 @@
-"""Metrics of the backup: each broker has what it saved, the controller how far the backup is."""
+"""Backup metrics: uploaded bytes on every broker, and overall progress on the controller."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 def backup_metrics(broker: BrokerView) -> Iterator[Metric]:
-    """Nothing but the bytes where this broker is not the controller of a cluster with a backup."""
+    """Yield the uploaded bytes, and on the controller also the backup's progress."""
     conductor, now_ms = broker.conductor, broker.node.own_time_ms()
     yield CounterMetricFamily(
         "streambus_backup_saved_bytes",

@@ -2,7 +2,7 @@
 
 Nothing here runs on the hot path. Names have base units and the prefix ``streambus_``, or
 ``process_`` for what every process has; labels are bounded (no client, key or principal).
-``/metrics`` is small, ``/metrics/detail`` is per partition, ``/metrics/kafka`` speaks the names of
+``/metrics`` is small, ``/metrics/detail`` is per partition, ``/metrics/kafka`` uses the names of
 kafka_exporter so that existing dashboards work.
 """
 
@@ -159,7 +159,7 @@ class _Read:
         self._families = families
 
     def collect(self) -> list[Metric]:
-        """Give it once more."""
+        """Return the collected metrics."""
         return self._families
 
 
@@ -182,8 +182,8 @@ class Metrics:
     async def page(self, name: str, more: Iterable[Metric] = ()) -> bytes:
         """Write one page: ``small``, ``detail`` or ``kafka``, followed by ``more``.
 
-        Counters are read at once. Their text takes several times as long, half a second for 5,000
-        partitions: a thread writes it, one page after the other.
+        Counters are read on the event loop. Formatting takes several times as long, half a second
+        for 5,000 partitions, so it runs on a thread, one page at a time.
         """
         async with self._writing:
             read = CollectorRegistry(auto_describe=False)
@@ -365,7 +365,7 @@ def _broker(broker: BrokerView) -> Iterator[Metric]:
 
 
 def metrics_routes(broker: BrokerView) -> Sequence[Route]:
-    """Make the routes ``/metrics``, ``/metrics/detail`` and ``/metrics/kafka``."""
+    """Create the routes ``/metrics``, ``/metrics/detail`` and ``/metrics/kafka``."""
     metrics = Metrics(broker)
 
     def page(name: str) -> Route:

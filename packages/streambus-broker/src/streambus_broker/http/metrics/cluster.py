@@ -25,7 +25,7 @@ PROBLEMS = ("offline", "under_min_in_sync", "under_replicated", "reassigning")
 
 
 def cluster_metrics(broker: BrokerView) -> Iterator[Metric]:
-    """For the small page."""
+    """Yield the cluster metrics for ``/metrics``."""
     node, quorum = broker.node, broker.quorum
     status = quorum.server.metrics().status
     yield _gauge("controller", "1 on the controller.", float(quorum.is_controller))
@@ -125,7 +125,7 @@ def _scrubbing(broker: BrokerView) -> Iterator[Metric]:
 
 
 def _reads(broker: BrokerView) -> Iterator[Metric]:
-    """Consumers that read from the closest replica."""
+    """Yield the metrics of fetching from followers."""
     fetch = broker.handlers.fetch
     counters = {
         "preferred_read_replica_answers": (
@@ -147,7 +147,7 @@ def _reads(broker: BrokerView) -> Iterator[Metric]:
 
 
 def partition_metrics(broker: BrokerView) -> Iterator[Metric]:
-    """For the detailed page."""
+    """Yield the per-partition metrics for ``/metrics/detail``."""
     family = GaugeMetricFamily(
         "streambus_replica_lag_records",
         "Records that a follower has not yet synced.",

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 def security_metrics(broker: BrokerView) -> Iterator[Metric]:
-    """Read what a broker with certificates knows beside its connections."""
+    """Yield the certificate expiry, audit log and quota metrics."""
     node = broker.node
     credentials, audit = node.server.credentials, node.server.audit
     if credentials is not None:

@@ -1,6 +1,6 @@
 """The semantics of each schema format; runs in the worker process alone.
 
-Every format offers the same: `Format`.
+Every format module implements `Format`.
 """
 
 from __future__ import annotations
@@ -19,15 +19,15 @@ KINDS = {
     "JSON": "streambus_broker.schemas.formats.json_schema",
     "PROTOBUF": "streambus_broker.schemas.formats.protobuf",
 }
-"""Where each kind of schema is read; loaded with the first schema of the kind."""
+"""The module for each schema type, imported on first use."""
 
 
 class InvalidSchemaError(ValueError):
-    """A text is no schema of its kind; the message says why."""
+    """The text is not a valid schema of its type."""
 
 
 class Source(NamedTuple):
-    """A schema as it is written, with all that it uses.
+    """A schema's source text, with its transitive references.
 
     Attributes:
         text: The schema.
@@ -42,32 +42,32 @@ class Format(Protocol):
     """How one kind of schema is read, compared and used."""
 
     def parse(self, source: Source) -> Any:
-        """Read a schema.
+        """Parse a schema.
 
         Raises:
-            InvalidSchemaError: It is none.
+            InvalidSchemaError: The schema is invalid.
         """
 
     def objection(self, parsed: Any) -> str:
-        """Say why a readable schema may not be added; empty if it may.
+        """Explain why a readable schema may not be added; empty if it may.
 
         Older registries took such schemas, and stored records name them. So they may be imported.
         """
 
     def normal(self, parsed: Any) -> bytes:
-        """Write a schema so that equal ones are equal byte for byte."""
+        """Return the canonical form, which is identical for equal schemas."""
 
     def shown(self, parsed: Any, text: str) -> str:
-        """Give the text to keep: as it was sent, but for descriptors, which nobody can read."""
+        """Return the text to store: as sent, except that a descriptor becomes source text."""
 
     def differences(self, reader: Any, writer: Any) -> list[str]:
-        """Say why a reader with one schema cannot read all records written with the other."""
+        """List why the reader's schema cannot read all records of the writer's schema."""
 
     def decode(self, parsed: Any, data: bytes) -> str:
-        """Turn a record's bytes behind the schema's id into JSON text.
+        """Decode the bytes after a record's schema id to JSON text.
 
         Raises:
-            ValueError: They do not fit the schema.
+            ValueError: The bytes do not match the schema.
         """
 
 

@@ -1,4 +1,4 @@
-"""Avro: schemas are read and compared by Apache's library, which forgives more than Java does.
+"""Avro: parsed and compared by Apache's Python library, which is more lenient than Java's.
 
 So `objection` checks names and defaults here: a schema that Java refuses would stop its readers.
 """
@@ -31,13 +31,13 @@ PRIMITIVE = frozenset({"null", "boolean", "int", "long", "float", "double", "byt
 _NAMED = frozenset({"record", "error", "enum", "fixed"})
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _VALUES_MAX = 1_000_000
-"""Values of one record: an array of nothings takes no bytes, however long it is."""
+"""The most values in one record: an array of nulls takes no bytes, however long it is."""
 
 warnings.simplefilter("ignore", avro.errors.IgnoredLogicalType)  # the base type counts then
 
 
 class AvroSchema(NamedTuple):
-    """A schema as the library has it, as it was written, and the named types that it defines."""
+    """A parsed schema, its original JSON, and the named types that it defines."""
 
     schema: avro.schema.Schema
     written: Any
@@ -100,7 +100,7 @@ def _respelled(schema: Any) -> Any:
 
 
 def _write_aliases_in_full(schema: avro.schema.NamedSchema) -> None:
-    """The library compares an alias with full names alone."""
+    """Qualify aliases, because the library compares them only with full names."""
     if aliases := schema.get_prop("aliases"):
         space = schema.fullname.rpartition(".")[0]
         schema.set_prop("aliases", [_full(str(each), space).removeprefix(".") for each in aliases])
@@ -135,7 +135,7 @@ def _repeats(schema: avro.schema.Schema) -> bool:
 
 
 def _takes(schema: avro.schema.Schema, value: Any) -> bool:
-    """Whether a value in JSON is one of this type; of a union, of any branch (as of 1.12)."""
+    """Whether a JSON value has this type; a union accepts any branch (since Avro 1.12)."""
     kind = schema.type
     if kind == "union":
         return any(_takes(each, value) for each in schema.schemas)

@@ -1,10 +1,10 @@
 """Whether a reader's JSON Schema admits everything that a writer's schema admits.
 
-Syntax cannot always show that. So the answer errs on the safe side: what cannot be shown to fit
-counts as a difference, and the reason names the keyword.
+The check is conservative: anything that cannot be proven compatible counts as a difference, and the
+reason names the keyword.
 
-Why not a library: `jsoncompat` 0.5 knows draft 2020-12 alone, gives no reasons, and takes one
-pattern for another.
+Why not a library: `jsoncompat` 0.5 knows draft 2020-12 alone, gives no reasons, and treats
+different patterns as equal.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _OPEN = (
     ' "additionalProperties": false before properties are added'
 )
 _PAIRS_MAX = 20_000
-"""Pairs of parts that are compared; schemas that need more are taken for different."""
+"""The most subschema pairs to compare; larger schemas are reported as incompatible."""
 
 _Found = list[tuple[str, str]]
 
@@ -49,7 +49,7 @@ def _text(value: Any) -> str:
 
 
 class _Comparison:
-    """Goes through two schemas side by side; every method gives (path, why) of differences."""
+    """Walks two schemas in parallel; methods return the (path, reason) of each difference."""
 
     def __init__(self) -> None:
         self._seen: set[tuple[int, ...]] = set()
@@ -83,7 +83,7 @@ class _Comparison:
         return []
 
     def _changed(self, reader: Node, writer: tuple[Node, ...]) -> list[Node]:
-        """The reader's parts that the writer does not have just so."""
+        """The reader's subschemas that have no identical counterpart in the writer."""
         theirs = [part for each in writer for part in each.conjuncts() if part.contents]
         return [
             part
@@ -104,7 +104,7 @@ class _Comparison:
                     return
         yield Way(parts)
 
-    # --- one part of the reader, one way of the writer -------------------------------------------
+    # --- one reader subschema against one writer alternative -------------------------------------
 
     def _admits(self, reader: Node, way: Way, path: str) -> _Found:
         types = way.types()
@@ -119,7 +119,7 @@ class _Comparison:
         return found
 
     def _alternatives(self, reader: Node, way: Way, types: frozenset[str], path: str) -> _Found:
-        """One branch of the reader has to admit all that is written of a type."""
+        """Check that, for each type, one reader branch accepts all of the writer's values."""
         kinds = types - {"integer"} if "number" in types else types
         for key in ("anyOf", "oneOf"):
             branches = [reader.part(each) for each in reader.contents.get(key, ())]
@@ -236,7 +236,7 @@ class _Comparison:
     def _arrays(self, reader: Node, way: Way, path: str) -> _Found:
         found: _Found = []
         count = max(len(e.contents.get("prefixItems", ())) for e in (reader, *way.parts))
-        for number in range(count + 1):  # the last one stands for all behind it
+        for number in range(count + 1):  # the last index covers all remaining items
             theirs = tuple(each.item(number) for each in way.parts)
             place = f"{path}/items" if number == count else f"{path}/items/{number}"
             found += self.check(reader.item(number), theirs, place)

@@ -1,7 +1,7 @@
 """JSON Schema keywords that apply a schema under a condition, such as ``not`` and ``if``. Pure.
 
-A writer keeps a reader's condition only if it has the same keyword, with a schema that is at least
-as strict. A writer that keeps the condition by other keywords counts as different.
+A writer satisfies a reader's condition only if it has the same keyword, with a schema that is at
+least as strict. A writer that satisfies the condition by other keywords counts as different.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class Conditions:
         self._is_same = is_same
 
     def broken(self, reader: Node, way: Way, types: frozenset[str]) -> Iterator[str]:
-        """Name the reader's keywords that may exclude what the writer writes of these types."""
+        """Yield the reader's keywords that may reject the writer's values of these types."""
         checks = {"not": self._excludes_less, "if": self._follows}
         if "array" in types:
             checks["contains"] = self._contains

@@ -16,18 +16,18 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
 REFERENCES_MAX = 100
-"""References that one part follows; more lead in a circle."""
+"""The most references to follow from one subschema; more indicate a cycle."""
 BOUNDS = {
     "maximum": ("number", -1), "exclusiveMaximum": ("number", -1), "minimum": ("number", 1),
     "exclusiveMinimum": ("number", 1), "maxLength": ("string", -1), "minLength": ("string", 1),
     "maxItems": ("array", -1), "minItems": ("array", 1), "maxProperties": ("object", -1),
     "minProperties": ("object", 1),
 }  # fmt: skip
-"""For which type each bound counts, and whether a larger one is stricter (1) or a smaller (-1)."""
+"""Each bound's type, and whether a larger (1) or smaller (-1) value is stricter."""
 UNEVALUATED = {"unevaluatedProperties": "additionalProperties", "unevaluatedItems": "items"}
 """What each keyword equals in a schema that has no keyword of `_COMPOSING`."""
 EVALUATED = "$evaluated"
-"""Stands beside a keyword of `UNEVALUATED`, and lists what that does not apply to."""
+"""A synthetic keyword that lists the properties and items exempt from `UNEVALUATED` keywords."""
 _COMPOSING = frozenset({
     "$ref", "$dynamicRef", "$recursiveRef", "allOf", "anyOf", "oneOf", "if", "dependentSchemas",
     "contains",
@@ -70,7 +70,7 @@ class Node(NamedTuple):
         return self.contents is True or self.contents == {}
 
     def part(self, contents: Any) -> Node:
-        """A part of this one."""
+        """Wrap a subschema of this node."""
         return Node(contents, self.resolver)
 
     def target(self) -> Node | None:
@@ -82,7 +82,7 @@ class Node(NamedTuple):
         return Node(found.contents, found.resolver)
 
     def conjuncts(self) -> Iterator[Node]:
-        """The parts that hold all at once, without references, in today's words."""
+        """Yield the subschemas that must all hold, dereferenced and in draft 2020-12 form."""
         waiting, left = [self], REFERENCES_MAX
         while waiting:
             each = waiting.pop()
@@ -158,7 +158,7 @@ def _modern(schema: dict[str, Any]) -> dict[str, Any]:
 
 
 class Likeness:
-    """Tells which parts are equal, and remembers it: large schemas change in few places."""
+    """Memoized equality of subschemas; large schemas usually change in few places."""
 
     def __init__(self) -> None:
         self._known: dict[_Pair, bool] = {}
@@ -214,7 +214,7 @@ def _inner_pairs(one: Node, other: Node) -> list[tuple[Node, Node]] | None:
 
 
 class Way(NamedTuple):
-    """One way to write a value: all parts hold at once.
+    """One alternative of a writer's schema: a conjunction of subschemas.
 
     Attributes:
         parts: Without references, ``allOf`` and alternatives.
@@ -227,12 +227,12 @@ class Way(NamedTuple):
         return [each.contents[key] for each in self.parts if key in each.contents]
 
     def values(self) -> list[Any] | None:
-        """The only values there are; None where they are not listed."""
+        """The values allowed by ``enum`` or ``const``; None if there is no such list."""
         lists = self.all("enum") + [[each] for each in self.all("const")]
         return min(lists, key=len) if lists else None
 
     def types(self) -> frozenset[str]:
-        """The types that it may write."""
+        """The types that this alternative allows."""
         values = self.values()
         found = _TYPES if values is None else frozenset(map(type_of, values))
         for wanted in self.all("type"):
@@ -240,7 +240,7 @@ class Way(NamedTuple):
         return found
 
     def keeps(self, key: str, limit: float) -> bool:
-        """Whether all that is written keeps a reader's bound."""
+        """Whether every allowed value satisfies a reader's bound."""
         kind, sign = BOUNDS[key]
         if kind != "number" and sign > 0 and limit <= 0:
             return True
@@ -297,14 +297,14 @@ def _is(value: Any, kind: str) -> bool:
 
 
 def matches(pattern: str, text: str) -> bool:
-    """Whether a pattern is found in a text; False if it is no regular expression."""
+    """Whether a pattern matches within a text; False if the pattern is invalid."""
     search = searcher(pattern)
     return search is not None and bool(search(text))
 
 
 @lru_cache(maxsize=512)
 def searcher(pattern: str) -> Callable[[str], object] | None:
-    r"""Compile a pattern; None if it is no regular expression.
+    r"""Compile a pattern; None if it is invalid.
 
     Java and JavaScript allow more than Python does, such as ``\p{L}``, ``(?<name>…)`` and
     ``[\w-.]``. The validator's library knows the first two.

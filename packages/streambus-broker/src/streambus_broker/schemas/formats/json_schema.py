@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from streambus_broker.schemas.formats import Source
 
 _UNORDERED = frozenset({"required", "enum", "type"})
-"""Lists whose order says nothing."""
+"""Keywords whose list order is irrelevant."""
 _DRAFT_7 = "http://json-schema.org/draft-07/schema"
 _DIALECTS = (
     "http://json-schema.org/draft-04/schema",
@@ -68,7 +68,7 @@ def _parse(source: Source) -> JsonSchema:
 
 
 def _resource(text: str) -> SchemaResource:
-    """Read one text."""
+    """Parse and validate one schema document."""
     try:
         written = json.loads(text)
     except ValueError as error:
@@ -92,7 +92,7 @@ def _resource(text: str) -> SchemaResource:
 
 @cache
 def _specification(dialect: str) -> Specification[Any]:
-    """The library's rules for a dialect, but for one fault.
+    """The library's specification of a dialect, with a workaround for one bug.
 
     Older drafts mix schemas and lists of names in ``dependencies``. The library takes all for
     schemas if the first is one.
@@ -111,9 +111,9 @@ def _specification(dialect: str) -> Specification[Any]:
 
 @cache
 def _meta_schema(dialect: str) -> jsonschema_rs.Validator:
-    """Make the validator of a dialect's schemas; the library has the meta-schemas built in.
+    """Create the validator of a dialect's schemas; the library has the meta-schemas built in.
 
-    Any text counts as an address: generators write ``#/definitions/Map<String,Order>``.
+    Any string is accepted as a URI: generators write ``#/definitions/Map<String,Order>``.
     """
     formats = {"regex": _is_pattern, "uri": _is_address, "uri-reference": _is_address}
     return jsonschema_rs.validator_for(
@@ -131,7 +131,7 @@ def _is_pattern(text: str) -> bool:
 
 
 def _check_references(root: SchemaResource, resolver: Any) -> None:
-    """See that everything that a schema refers to is there."""
+    """Check that every reference in a schema resolves."""
     waiting = [(root, resolver)]
     while waiting:
         resource, base = waiting.pop()
@@ -152,7 +152,7 @@ def _check_references(root: SchemaResource, resolver: Any) -> None:
 
 
 def objection(parsed: JsonSchema) -> str:
-    """See `Format`: `parse` has refused everything."""
+    """See `Format`: always empty, because `parse` does all validation."""
     del parsed
     return ""
 
@@ -164,7 +164,7 @@ def normal(parsed: JsonSchema) -> bytes:
 
 
 def _normal(value: Any, *, is_schema: bool) -> Any:
-    """Put lists in order where that says nothing; names of properties are no keywords."""
+    """Sort unordered lists, without mistaking property names for keywords."""
     if isinstance(value, list):
         return [_normal(each, is_schema=is_schema) for each in value]
     if not isinstance(value, dict):
@@ -193,6 +193,6 @@ def differences(reader: JsonSchema, writer: JsonSchema) -> list[str]:
 
 
 def decode(parsed: JsonSchema, data: bytes) -> str:
-    """See `Format`: the record is JSON, and shown also where it does not fit."""
+    """See `Format`: the record is JSON, and is shown even if it violates the schema."""
     del parsed
     return to_json(json.loads(data))

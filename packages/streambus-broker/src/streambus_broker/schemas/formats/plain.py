@@ -14,7 +14,7 @@ def to_json(value: Any) -> str:
 
 
 def _plain(value: Any) -> Any:
-    """Give a value that JSON has; bytes become a text of as many characters, as Avro has it."""
+    """Convert a value to JSON types; bytes become one character each, as in Avro's JSON."""
     if isinstance(value, dict):
         return {str(key): _plain(each) for key, each in value.items()}
     if isinstance(value, (list, tuple)):

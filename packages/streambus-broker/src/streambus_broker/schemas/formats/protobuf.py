@@ -88,7 +88,7 @@ message Variant {
 }
 """,
 }
-"""Files that Confluent's serializers take for known, and never register."""
+"""Files that Confluent's serializers treat as built in, and never register."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -106,7 +106,7 @@ class ProtobufSchema:
     text: str
 
     def pool(self) -> DescriptorPool:
-        """Put all descriptors together."""
+        """Build a descriptor pool of the schema and its imports."""
         pool = DescriptorPool()
         for each in (*self.others, self.file):
             pool.Add(each)
@@ -118,7 +118,7 @@ def parse(source: Source) -> ProtobufSchema:
     sent = _descriptor(source.text)
     if sent is None:
         return _compile(source.text, source.others)
-    # The compiler judges the descriptor by way of its text.
+    # Validate the descriptor by compiling its text form.
     return _compile(to_text(_with_options(sent, source.others)), source.others)
 
 
@@ -212,7 +212,7 @@ def _mark_entries(text: str) -> str:
 
 
 def objection(parsed: ProtobufSchema) -> str:
-    """See `Format`: `parse` has refused everything."""
+    """See `Format`: always empty, because `parse` does all validation."""
     del parsed
     return ""
 
@@ -230,7 +230,7 @@ def shown(parsed: ProtobufSchema, text: str) -> str:
 
 
 def serialized(parsed: ProtobufSchema) -> str:
-    """Give the descriptor in base64, as Python's deserializer wants it."""
+    """Return the descriptor in base64, as Python's deserializer wants it."""
     return base64.b64encode(parsed.file.SerializeToString()).decode()
 
 
@@ -240,7 +240,7 @@ def differences(reader: ProtobufSchema, writer: ProtobufSchema) -> list[str]:
 
 
 def decode(parsed: ProtobufSchema, data: bytes) -> str:
-    """See `Format`: before the message stands which of the schema's messages it is."""
+    """See `Format`: the payload starts with the index of its message type in the schema."""
     place, indexes = _indexes(data)
     kind: Descriptor
     pool = _kept_pool(parsed)
@@ -272,7 +272,7 @@ def _kept_pool(parsed: ProtobufSchema) -> DescriptorPool:
 
 
 def _indexes(data: bytes) -> tuple[int, list[int]]:
-    """Read where a message stands in its file; a single 0 is the first one."""
+    """Read the message index path; a single 0 means the first message."""
     place, count = _varint(data, 0)
     if not 0 <= count <= len(data):
         raise ValueError("the message index is invalid")

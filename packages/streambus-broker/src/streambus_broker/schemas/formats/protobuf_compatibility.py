@@ -1,12 +1,12 @@
 """Whether a reader's Protobuf schema understands everything that a writer's schema writes. Pure.
 
-Fields are their numbers. Messages are their names: a record says which message of its own schema it
-is, so that messages may change places. Types that have the same form on the wire may be exchanged
-(protobuf.dev, "Updating A Message Type"). Breaks are:
+Fields are matched by number, and messages by name: a record says which message of its own schema it
+is, so that messages may be reordered. Types that have the same form on the wire may be exchanged
+(protobuf.dev, "Updating A Message Type"). These changes are incompatible:
 
 - a type of another form, or a number, enum or flag that is repeated on one side alone;
 - a field that left a ``oneof``, or several that now share one;
-- a required field that came or went;
+- a required field that was added or removed;
 - a message that is gone, or another package, which renames them all.
 """
 
@@ -34,9 +34,9 @@ _FORMS = {
     _F.TYPE_STRING: "text", _F.TYPE_BYTES: "text",
     _F.TYPE_MESSAGE: "message", _F.TYPE_GROUP: "group",
 }  # fmt: skip
-"""Types of the same form are read as each other."""
+"""Types with the same wire encoding are interchangeable."""
 _LAST_COUNTS = frozenset({"text", "message"})
-"""Forms that may become repeated, or single: then the last value counts."""
+"""Encodings that may switch between repeated and singular; the last value wins."""
 
 
 def unread(
@@ -109,11 +109,11 @@ def _message(reader: DescriptorProto, writer: DescriptorProto, name: str) -> Ite
 
 
 class _Oneofs:
-    """The choices of a message; ``optional`` in proto3 is none.
+    """The ``oneof`` groups of a message, excluding those that proto3 ``optional`` generates.
 
     Attributes:
-        of: The choice of each field's number that stands in one.
-        members: The numbers in each choice.
+        of: Field number → the name of its ``oneof``.
+        members: The field numbers in each ``oneof``.
     """
 
     def __init__(self, message: DescriptorProto) -> None:

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 _F = FieldDescriptorProto
 _LABELS = {_F.LABEL_REQUIRED: "required ", _F.LABEL_REPEATED: "repeated "}
 _FIELD_END, _ENUM_END = 2**29, 2**31
-"""Behind the last number of a field, and the last one of an enum."""
+"""The exclusive upper bounds of field numbers and enum values."""
 
 
 def to_text(file: FileDescriptorProto) -> str:
@@ -85,7 +85,7 @@ def _listed(options: list[str]) -> str:
 
 
 def _ranges(ranges: Iterable[tuple[int, int]], end: int) -> str:
-    """Write ranges; the second number of each still belongs to it."""
+    """Format inclusive ranges."""
     return ", ".join(
         str(first) if first == last else f"{first} to {'max' if last >= end - 1 else last}"
         for first, last in ranges
@@ -93,7 +93,7 @@ def _ranges(ranges: Iterable[tuple[int, int]], end: int) -> str:
 
 
 def _json_name(name: str) -> str:
-    """The JSON name that a field has without saying so."""
+    """A field's default JSON name."""
     first, *others = name.split("_")
     return first + "".join(each[:1].upper() + each[1:] for each in others)
 
@@ -122,8 +122,8 @@ class _Scope:
     def _body(self, message: DescriptorProto, indent: str) -> Iterator[str]:
         """Write the body of a message.
 
-        Records name a nested message by its place, and a map or group counts as one. So nested
-        messages stand between the fields as they did.
+        Records identify a nested message by its index, and maps and groups also take an index. So
+        nested messages keep their original order relative to those fields.
         """
         yield from (f"{indent}option {each};" for each in _options(message.options))
         for enum in message.enum_type:

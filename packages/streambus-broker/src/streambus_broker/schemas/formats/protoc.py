@@ -128,7 +128,7 @@ def _errors(arguments: list[bytes], file: _File) -> str:
 
 
 def _problems(said: str, names: Mapping[str, str]) -> str:
-    """Give the compiler's first errors, with the files' names instead of their paths."""
+    """Return the compiler's first errors, with the files' names instead of their paths."""
     said = re.sub(r"/dev/fd/\d+", lambda found: names.get(found[0], found[0]), said)
     lines = [each for each in said.replace(f"{MAIN}:", "").splitlines() if not _NOISE.match(each)]
     return "; ".join(lines[:_PROBLEMS_MAX]) or "protoc rejected the schema"
