@@ -171,7 +171,7 @@ def test_an_encrypted_backup_needs_its_key(tmp_path: Path) -> None:
     ("arguments", "said"),
     [
         (("backup", "start", "prod"), "s3://BUCKET/PREFIX"),
-        (("backup", "start", "/no/such/folder"), "is no folder; make the folder"),
+        (("backup", "start", "/no/such/folder"), "is not a folder; create it"),
         (("backup", "start", "s3://"), "s3://BUCKET/PREFIX"),
         (("backup", "status"), "backup start URL"),
         (("backup", "verify"), "has no backup"),
@@ -225,5 +225,5 @@ def test_a_backup_without_a_moment_does_not_verify(tmp_path: Path) -> None:
     asyncio.run(opener("", None)(str(tmp_path)).claim("a cluster"))
     done = streambus("backup", "verify", str(tmp_path), address="127.0.0.1:1")
     assert done.returncode == 8
-    assert b"no moment" in done.stderr
+    assert b"no restore point" in done.stderr
     assert not done.stdout

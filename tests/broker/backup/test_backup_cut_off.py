@@ -106,7 +106,7 @@ def test_topics_are_not_mixed(tmp_path: Path) -> None:
             "restore", url, "--yes", "--topic", "u", "--as", "t", address=new.address
         )
         assert refused.returncode
-        assert b"delete this one first" in refused.stderr
+        assert b"delete the existing topic first" in refused.stderr
 
 
 def test_a_restore_that_had_opened_some_topics_opens_the_others(tmp_path: Path) -> None:

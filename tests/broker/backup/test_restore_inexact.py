@@ -105,4 +105,4 @@ def test_a_few_inexact_seconds_are_left_out_and_named(url: str) -> None:
 def test_a_backup_without_an_exact_moment_names_the_only_choice(tmp_path: Path) -> None:
     refused = streambus("restore", back_up(tmp_path, offline_at_first=True), "--dry-run")
     assert refused.returncode == 1
-    assert b"no earlier moment is exact: give --inexact" in refused.stderr
+    assert b"no earlier restore point is exact: pass --inexact" in refused.stderr

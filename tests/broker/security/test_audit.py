@@ -295,7 +295,7 @@ def test_a_full_disk_refuses_changes_and_counts_the_rest() -> None:
         first = audit.number
         disk.capacity_bytes = disk.used_bytes
         audit.note("login", None, "10.0.0.1", "certificate")
-        with pytest.raises(RefusedError, match="nothing is changed while the audit log"):
+        with pytest.raises(RefusedError, match="changes are rejected while the audit log"):
             audit.begin_change(None, "10.0.0.1", "create_topics", {})
         assert (audit.number, audit.lost) == (first, 2)
         assert audit.problem

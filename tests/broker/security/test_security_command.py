@@ -94,7 +94,7 @@ def test_check_names_every_certificate_and_what_is_wrong(
     assert sum("chmod 600" in line for line in said) == 1
     (security / "broker.key").write_bytes((security / "ca.key").read_bytes())
     (security / "broker.key").chmod(0o600)
-    assert "another one's" in streambus(environment, tmp_path, "security", "check", code=8).stdout
+    assert "does not match" in streambus(environment, tmp_path, "security", "check", code=8).stdout
 
 
 def test_check_finds_what_is_open_in_a_cluster_and_nothing_in_a_closed_one(
@@ -130,13 +130,13 @@ def test_check_finds_what_is_open_in_a_cluster_and_nothing_in_a_closed_one(
         run("grant", "bob", "write", "*", "--remove")
     data.chmod(0o700)
     with EmbeddedBroker(load_config(flags=flags | {"security_optional": True}).config) as broker:
-        assert "lets everybody do everything" in run(*check, code=8)
+        assert "allows anonymous clients full access" in run(*check, code=8)
 
 
 def test_check_warns_before_a_certificate_ends(environment: dict[str, str], tmp_path: Path) -> None:
     streambus(environment, tmp_path, "security", "init")
     now = dt.datetime.now(dt.UTC)
-    for days, problem in ((0, ""), (66, "ends in 23 days"), (4 * 365, "has ended")):
+    for days, problem in ((0, ""), (66, "expires in 23 days"), (4 * 365, "has expired")):
         at = now + dt.timedelta(days=days)
         found = {each.owner: each.problem for each in check_folder(tmp_path, at)}
         assert found["broker 1"].startswith(problem)
