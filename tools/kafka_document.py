@@ -10,48 +10,43 @@ from tools import ROOT
 
 DOCUMENT = ROOT / "docs/kafka/compatibility.md"
 
-_INTRODUCTION = """# What Kafka's clients can do
+_INTRODUCTION = """# Kafka compatibility
 
-Made from the tables in `streambus_broker.kafka`; do not edit by hand.
+Generated from the tables in `streambus_broker.kafka`; do not edit by hand.
 
-`streambus serve --kafka-listen HOST:PORT` listens for clients of Apache Kafka. They use the same
-topics as StreamBus's own clients. A record has the same key, value, headers, timestamp and offset
-for both.
-[The guide](clients.md) shows how to begin.
+`streambus serve --kafka-listen HOST:PORT` serves [Kafka clients](clients.md) on the same topics as
+native clients.
 
 ## APIs
-
-All of these are served since StreamBus 0.1.0.
 
 | API | versions | Kafka's newest | |
 |---|---|---|---|
 """
 
 _NOTES = {
-    "Produce": "Stored as sent, compressed or not. One batch a partition, as in Kafka. Versions 0"
-    " to 2 are on offer and refused, as Kafka does it (KAFKA-18659).",
+    "Produce": "Stored as sent, compressed or not. One batch per partition, as in Kafka. Versions 0"
+    " to 2 are advertised but rejected, as in Kafka (KAFKA-18659).",
     "ConsumerGroupHeartbeat": "Members with `group.protocol=consumer` (KIP-848) share groups with"
-    " StreamBus's own clients.",
+    " native clients.",
     "DescribeAcls": "Lists the stored ACLs, and the grants of users as ACLs.",
-    "CreateAcls": "[Stored as written](../operations/security.md#kafkas-acls): all of a request, or none.",
-    "AlterPartitionReassignments": "All moves of a request, or none.",
+    "CreateAcls": "[Stored as written](../operations/security.md#kafka-acls). Requests are atomic.",
+    "AlterPartitionReassignments": "Requests are atomic.",
     "DescribeLogDirs": "One directory for each broker.",
     "ListConfigResources": "Topics and brokers.",
     "Fetch": "Sessions (KIP-227) are declined, so each request names its partitions. Consumers"
     " read from a replica in their rack (KIP-392).",
-    "Metadata": "By name or by id. Each broker names itself as the controller: it takes"
+    "Metadata": "By name or by id. Each broker names itself as the controller: it accepts"
     " administrative requests.",
     "ListOffsets": "Earliest, latest, by time, and the largest timestamp (KIP-734).",
-    "OffsetCommit": "Offsets are those of StreamBus's own groups: a group goes on where it was with"
-    " clients of the other kind.",
+    "OffsetCommit": "Offsets are shared with native consumers.",
     "FindCoordinator": "For groups and transactions.",
-    "JoinGroup": "Groups of any kind, with fixed names (KIP-345). After the loss of a coordinator"
-    " members go on at the next one.",
+    "JoinGroup": "Any protocol type, with static membership (KIP-345). Membership survives a"
+    " coordinator failover.",
     "CreateTopics": "The cluster places the replicas: assignments are refused.",
     "InitProducerId": "Each start of a transactional producer raises its epoch, which fences its"
     " predecessor.",
     "AddPartitionsToTxn": "A late batch for a partition that was not added again is refused.",
-    "EndTxn": "Version 5 raises the epoch (transactions v2, KIP-890). Answered when every partition"
+    "EndTxn": "Version 5 raises the epoch (transactions v2, KIP-890). Completes when every partition"
     " has its marker.",
     "ListTransactions": "Producers with a `transactional.id`; `streambus transaction list` shows"
     " native transactions too.",
@@ -66,7 +61,7 @@ _NOTES = {
 }
 
 _SETTINGS = """
-## Settings of topics
+## Topic settings
 
 These have their Kafka names and values: {settings}.
 `max.message.bytes` can be at most 15 MiB.
@@ -77,7 +72,7 @@ stored: {without_effect}.
 These control features that StreamBus lacks. Only the value that turns the feature off is accepted,
 and it is not stored:
 
-| Setting | Accepted value | Why no other |
+| Setting | Accepted value | Reason |
 |---|---|---|
 {fixed}
 
@@ -90,7 +85,7 @@ MirrorMaker 2 cannot create or update the copy of a topic that has a refused val
 to its `config.properties.exclude`, and leave `auto_create_topics` off: otherwise the copy is
 created with the default retention and cleanup policy.
 
-## What is tested
+## Tested clients
 
 `hatch run kafka:test` runs these programs, unchanged:
 
@@ -99,12 +94,12 @@ created with the default retention and cleanup policy.
 - kcat 1.7, and Kafka's tools for topics, settings, groups, transactions and the quorum
 - VerifiableProducer, VerifiableConsumer and TransactionalMessageCopier, while brokers are killed
 - [Connect, Streams, Flink, Spark and Debezium](connectors.md)
-- TLS with a login: kcat, confluent-kafka, kafka-python and Kafka's console producer
+- TLS with SASL: kcat, confluent-kafka, kafka-python and Kafka's console producer
 
 [25 bugs of other implementations](../testing/kafka-failures.md) each have a test.
 [The benchmarks](../benchmarks/kafka.md#kafka-clients) compare speed and memory with Apache Kafka.
 
-## The clients' own test suites
+## Upstream test suites
 
 Run by hand in December 2026, each on a fresh broker without TLS, with `auto_create_topics`, four
 partitions by default (aiokafka: two), and, as franz-go needs it, 5,000 connections per address.
@@ -117,21 +112,20 @@ Tests of share groups were left out. The counts include tests that need no broke
 | aiokafka 0.14 | 206 | 0 | 2 need TLS, 1 broker id 0, 1 a higher minimum session | none |
 | franz-go 1.22, `pkg/kgo` | 148 | 4 | none | none |
 
-Three tests needed `__consumer_offsets`, which was added later: only they were run again.
-The suite of franz-go was run again after the fast lanes were added; the others were not.
+Only franz-go's suite ran with the current fast paths. Three tests that need `__consumer_offsets`
+were run separately.
 In an earlier run with this setup,
 Apache Kafka 4.4 failed 4 tests of kafka-python, 11 of librdkafka, 4 of aiokafka and none of
 franz-go; that run selected fewer tests of the last two.
 
-The machine was overloaded: one test of each suite failed once, and counts by its repetition.
+The machine was overloaded: one test of each suite failed once, and the table shows the rerun.
 librdkafka's transaction test ran with one replica. Its admin test ends at the ACLs; three of its
 later parts fail too, because they use settings of brokers or groups.
 
-## What differs
+## Differences from Kafka
 
-- `acks=all` is answered when the records are on the disks of the in-sync replicas. Kafka answers
-  when they are in memory.
-- Topics are created on first use only where `auto_create_topics` is set.
+- `acks=all` waits for the in-sync replicas' disks; Kafka waits only for their memory.
+- Topics are created on first use only if `auto_create_topics` is set.
 - `min.insync.replicas` is a majority unless it is set.
 - The records of a batch may take four times `max.message.bytes` when they are decompressed.
 - A request may name 100,000 topics, partitions, replicas and groups together, or five times
@@ -158,7 +152,7 @@ later parts fail too, because they use settings of brokers or groups.
 - Settings of brokers and groups cannot be changed through Kafka's APIs. Quotas apply to Kafka's
   clients, but only `streambus quota` shows and changes them.
 - Share groups (KIP-932), streams groups (KIP-1071), two-phase commit (KIP-939), client telemetry
-  (KIP-714), delegation tokens and Kerberos are not served.
+  (KIP-714), delegation tokens and Kerberos are not supported.
 """
 
 

@@ -22,18 +22,19 @@ INTRODUCTION = """# Messages
 
 The bodies of frames. A message is a msgpack array of its fields in the order given here; `T?` is T
 or nil, `[T]` an array, `{K: V}` a map, another message the array of its fields. A field added in a
-later version stands at the end and is marked with it: a body of an earlier version ends before it.
+later version is appended and marked with that version; earlier versions omit it.
 
 A receiver refuses a body with too few or too many fields for its version, a field of another type,
 or an int out of its range.
 It also refuses a request with an array or map of more than 100,000 entries, or with more than
-500,000 objects in all. An answer may have 5,000,000 objects.
+500,000 objects in all. A response may have 5,000,000 objects.
 
 A broker refuses a fetch or a description that repeats its topics or partitions more than 16 times.
-Answers about several
-topics or partitions stand in the request's order. This file is written from the declarations in
-`_messages.py` of `streambus-protocol`; what the fields mean is said there. Bodies of an API in all
-its versions: [vectors/message.json](vectors/message.json).
+Responses list topics and partitions in request order.
+
+This page is generated from `streambus_protocol._messages`, which documents the fields.
+Test vectors:
+[vectors/message.json](vectors/message.json).
 """
 
 
@@ -45,7 +46,7 @@ def render() -> str:
         lines.append(f"## API {api.key.value}: {api.key.name.lower()}")
         lines.append(f"\nVersions {api.version_min} to {api.version_max}.\n")
         lines += [_message(api.request, nested), _message(api.response, nested)]
-    lines.append("## Parts of messages\n")
+    lines.append("## Nested types\n")
     done: set[str] = set()
     while todo := [name for name in nested if name not in done]:
         done.update(todo)

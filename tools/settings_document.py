@@ -10,15 +10,14 @@ DOCUMENT = ROOT / "docs/reference/settings.md"
 
 INTRODUCTION = """# Settings
 
-Written from the declarations in `streambus_broker.config`; do not edit by hand.
+Generated from the declarations in `streambus_broker.config`; do not edit by hand.
 
-A broker takes its settings from a TOML file (`streambus serve --config FILE`, settings as top-level
-keys), then from the environment (`STREAMBUS_<SETTING>`), then from flags (`--data-dir` for
-`data_dir`, and so on for each); the later wins. A topic takes its own from
-`streambus topic create --config NAME=VALUE`. Durations are milliseconds and sizes bytes, or they
-have a unit, as in `1h30m` and `1.5GiB`; see [the accepted forms](command-line.md#accepted-forms).
-A value that is wrong is refused with its key, its source, the
-range and what to do.
+Flags (`--data-dir` for `data_dir`) override environment variables (`STREAMBUS_<SETTING>`), which
+override the top-level keys of a TOML file (`streambus serve --config FILE`). Set topic settings
+with `streambus topic create --config NAME=VALUE`.
+
+Durations are in milliseconds and sizes in bytes, unless they have a
+[unit](command-line.md#accepted-forms), as in `1h30m` and `1.5GiB`.
 
 ## Broker
 """
@@ -26,7 +25,7 @@ range and what to do.
 TOPIC = """
 ## Topics
 
-What a topic does not set, it takes from the broker's `default_<setting>`.
+Unset values come from `default_<setting>`.
 """
 
 

@@ -17,15 +17,14 @@ DOCUMENT = ROOT / "docs/reference/versions.md"
 
 INTRODUCTION = """# Versions
 
-Written from the tables in the code; do not edit by hand. [Upgrading](../operations/upgrading.md) says how
-to get from one release to the next.
+Generated from the code; do not edit by hand. See also [Upgrading](../operations/upgrading.md).
 
-## Which releases go together
+## Compatible releases
 
-A cluster is at one *level*. It says which commands and formats its brokers use. A release takes
-part in a range of levels, and a broker is let in if the cluster's level is in its range.
+The cluster version, or *level*, determines which commands and formats brokers use. A broker can
+join only if its release supports that level.
 
-| release | levels | joins clusters at level | may go back to a release with level |
+| release | levels | joins clusters at level | can roll back to a release with level |
 |---|---|---|---|
 """
 
@@ -34,8 +33,8 @@ FORMATS = (
     ("[table](../formats/sstable.md)", TABLE_VERSION),
     ("[manifest](../formats/manifest.md)", MANIFEST_VERSION),
     ("[entries of the metadata log](../formats/raft-log.md)", codec.FORMAT_VERSION),
-    ("commands of the metadata", commands.FORMAT_VERSION),
-    ("snapshots of the metadata", state.SNAPSHOT_VERSION),
+    ("metadata commands", commands.FORMAT_VERSION),
+    ("metadata snapshots", state.SNAPSHOT_VERSION),
     ("identity of a data directory", identity.FORMAT_VERSION),
     ("[groups and transactions](../formats/coordination.md)", ENTRY_VERSION),
 )
@@ -48,10 +47,10 @@ def _release() -> str:
 
 
 def _levels() -> list[str]:
-    lines = ["| level | what it brought |", "|---|---|"]
+    lines = ["| level | adds |", "|---|---|"]
     for level in range(1, commands.LEVEL_MAX + 1):
         brought = commands.brought_by(level)
-        named = ", ".join(f"`{each}`" for each in brought) if level > 1 else "what there was before"
+        named = ", ".join(f"`{each}`" for each in brought) if level > 1 else "the initial commands"
         lines.append(f"| {level} | {named} |")
     return lines
 
@@ -63,7 +62,7 @@ def render() -> str:
     lines += [f"| {name} | {version} |" for name, version in FORMATS]
     lines += [
         "\n## Requests\n",
-        "Both sides of a connection speak the newest version that both know.\n",
+        "A connection uses the newest version that both sides support.\n",
         "| API | number | versions |",
         "|---|---|---|",
     ]
