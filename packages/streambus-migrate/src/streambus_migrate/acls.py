@@ -41,7 +41,7 @@ _COMMON_NAME = re.compile(r"(?:^|,)\s*CN=([^,]+)", re.IGNORECASE)
 
 
 class Rule(NamedTuple):
-    """One access rule of Kafka.
+    """One Kafka ACL.
 
     Attributes:
         principal: As ``User:alice``.
@@ -62,7 +62,7 @@ class Rule(NamedTuple):
     pattern: int
 
     def __str__(self) -> str:
-        """Write it as Kafka's tool lists it."""
+        """Format the ACL as kafka-acls lists it."""
         verb = "denies" if self.permission == DENY else "allows"
         known = self.operation < len(_OPERATIONS)
         operation = _OPERATIONS[self.operation] if known else self.operation
@@ -125,7 +125,7 @@ def grants_of(rules: Iterable[Rule]) -> Rights:
 
 
 def user_of(principal: str) -> str:
-    """The user that a principal is here; empty for everybody, or a name that no user can have."""
+    """Map a principal to a user name; empty for the wildcard or an invalid name."""
     kind, _, name = principal.partition(":")
     found = _COMMON_NAME.search(name)
     name = found[1] if found else name
@@ -140,7 +140,7 @@ def _can_be_named(rule: Rule) -> bool:
 
 
 def _rights(resource: int, operations: set[int]) -> tuple[list[str], dict[int, str]]:
-    """Which rights operations on one resource become, and why the others become none."""
+    """Map the operations on one resource to permissions, with a reason for each unmapped one."""
     if resource == CLUSTER:
         reason = "`monitor`, `operate` and `admin` allow more: decide yourself"
         return [], dict.fromkeys(operations - _NOT_NEEDED, reason)
@@ -165,7 +165,7 @@ def _rights(resource: int, operations: set[int]) -> tuple[list[str], dict[int, s
 
 
 def _overlaps(rule: Rule, denying: Rule) -> bool:
-    """Whether a rule that denies takes away a part of what another allows."""
+    """Whether a deny ACL overlaps an allow ACL."""
     if denying.resource != rule.resource:
         return False
     if denying.principal not in {rule.principal, "User:*"}:

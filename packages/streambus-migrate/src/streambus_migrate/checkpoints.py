@@ -1,4 +1,4 @@
-"""Remember for each partition where it was cut over, and how much of it is back in Kafka.
+"""Per-partition checkpoints: the cutover offset, and the progress of the reverse copy to Kafka.
 
 The two logs alone cannot tell this: retention and compaction remove records on both sides, and a
 forgotten producer may write to Kafka. So the checkpoints are kept in a compacted topic of the
@@ -28,10 +28,10 @@ _LOG = TopicPartition(TOPIC, 0)
 
 @dataclass(frozen=True, slots=True)
 class Checkpoint:
-    """The way back of one partition.
+    """The progress of one partition's reverse copy.
 
-    A batch is announced here before it is sent. After a crash, Kafka's log must end either before
-    or exactly behind the announced batch. Any other record there was written by another producer.
+    Each batch is recorded here as pending before it is sent. After a crash, Kafka's log must end
+    immediately before or after the pending batch. Any other record came from another producer.
 
     Attributes:
         cut: The offset at which both logs ended at the cutover.
@@ -53,11 +53,11 @@ class Checkpoint:
 
     @property
     def shift(self) -> int:
-        """By how much Kafka's offsets are smaller than the target's, at ``position``."""
+        """The target's offset minus Kafka's offset, at ``position``."""
         return self.position - self.source_end
 
     def arrived(self) -> Checkpoint:
-        """Give the checkpoint behind the announced batch."""
+        """Return the checkpoint after the pending batch."""
         source_end = self.source_end + self.sent_count
         return Checkpoint(self.cut, self.sent_position, source_end, self.producer_id)
 

@@ -57,7 +57,7 @@ class Piece(NamedTuple):
 
 
 def piece_of_kafka(batch: bytes | memoryview) -> Piece:
-    """Take a batch of magic 2 as Kafka sent it.
+    """Wrap a magic 2 batch fetched from Kafka.
 
     Raises:
         BatchError: Its checksum is wrong.
@@ -73,7 +73,7 @@ def piece_of_kafka(batch: bytes | memoryview) -> Piece:
 
 
 def piece_of_copy(header: BatchHeader, batch: memoryview) -> Piece:
-    """Take a batch from StreamBus's log, whose checksum was verified."""
+    """Wrap a StreamBus batch whose checksum is already verified."""
     facts: tuple[int, ...] = (-1,)
     section = batch[:0]
     if header.magic == KAFKA_MAGIC:

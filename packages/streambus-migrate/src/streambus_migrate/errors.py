@@ -10,7 +10,7 @@ from typing import Any
 
 
 class MigrateError(Exception):
-    """Root of everything that this distribution raises on purpose.
+    """Base class of this package's errors.
 
     Attributes:
         exit_code: The command's exit code.
@@ -19,7 +19,7 @@ class MigrateError(Exception):
     exit_code = 1
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Cross from one process to another whole: by the message and the facts."""
+        """Pickle the error by its message and attributes."""
         return copyreg.__newobj__, (type(self), *self.args), self.__dict__  # type: ignore[attr-defined]  # its stubs miss it
 
 
@@ -60,7 +60,7 @@ class UnknownKindError(MigrateError):
 
 
 class OutputError(MigrateError):
-    """The configuration could not be written; an existing file is as it was."""
+    """The configuration could not be written; an existing file is unchanged."""
 
     def __init__(self, path: str, problem: str, exit_code: int) -> None:
         self.path = path
@@ -70,13 +70,13 @@ class OutputError(MigrateError):
 
 
 class AccessError(MigrateError):
-    """The source cannot be reached as its client configuration says. Correct that file."""
+    """The source's client configuration is invalid or unsupported. Correct that file."""
 
     exit_code = 2
 
 
 class SourceError(MigrateError):
-    """The root of errors at the Kafka cluster. Nothing was changed there.
+    """Base class of errors from the Kafka cluster. Nothing was changed there.
 
     Attributes:
         address: The broker, as ``host:port``.
@@ -96,20 +96,20 @@ class SourceLostError(SourceError):
 
 
 class SourceLoginError(SourceError):
-    """A broker refuses the user or the password, or they have expired."""
+    """Authentication failed: a broker rejected the credentials, or they have expired."""
 
     exit_code = 4
 
 
 class SourceTooOldError(SourceError):
-    """A broker does not know a request that the migration needs."""
+    """A broker does not support an API that the migration needs."""
 
     def __init__(self, address: str, api: str) -> None:
         super().__init__(address, f"it does not know {api} in a version of Kafka 2.1 or later")
 
 
 class SourceRefusalError(SourceError):
-    """A broker answered a request with an error code.
+    """A broker responded with an error code.
 
     Attributes:
         code: Kafka's number of the error.
@@ -149,7 +149,7 @@ class StoppedError(MigrateError):
 
 
 class RegistryError(MigrateError):
-    """A schema registry does not answer, refuses, or holds something else.
+    """A schema registry does not respond, rejects a request, or holds conflicting schemas.
 
     Attributes:
         name: The registry's address, as ``host:port``.

@@ -1,4 +1,4 @@
-"""The plan of a migration: what moves from where to where, as a TOML file that people may edit."""
+"""The migration plan: source, target, topics and groups, as an editable TOML file."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ class PlannedTopic:
 
     @property
     def places(self) -> list[TopicPartition]:
-        """Its partitions."""
+        """The topic's partitions."""
         return [TopicPartition(self.name, number) for number in range(self.partitions)]
 
     @property
@@ -100,7 +100,7 @@ class Plan:
 
     @property
     def moving(self) -> tuple[PlannedTopic, ...]:
-        """The topics that move."""
+        """The topics to migrate."""
         return tuple(topic for topic in self.topics if topic.moves)
 
     def provenance(self, topic: PlannedTopic) -> str:
@@ -108,7 +108,7 @@ class Plan:
         return f"kafka:{self.source_cluster}/{topic.id}"
 
     def chosen(self, names: list[str]) -> tuple[PlannedTopic, ...]:
-        """The topics that a command names, or all that move.
+        """Return the named topics, or by default all topics to migrate.
 
         Raises:
             PlanError: One is not in the plan, or does not move.
@@ -143,7 +143,7 @@ def encode_plan(plan: Plan) -> str:
 
 
 def decode_plan(path: str, content: str) -> Plan:
-    """Read what `encode_plan` wrote, and people have edited.
+    """Parse a plan written by `encode_plan` and possibly edited by hand.
 
     Raises:
         PlanError: It is no plan, or of a later version.

@@ -1,4 +1,4 @@
-"""Look at a Kafka cluster, and plan how it moves."""
+"""Inspect a Kafka cluster and plan its migration."""
 
 from __future__ import annotations
 

@@ -29,7 +29,7 @@ class State(StrEnum):
 
     @property
     def obstacle(self) -> str:
-        """Why a topic in this state takes no records from Kafka; empty for a copy."""
+        """Why a topic in this state cannot import from Kafka; empty if it can."""
         return _OBSTACLES.get(self, "")
 
 
@@ -99,7 +99,7 @@ def target_security() -> Security | None:
 
 
 async def create_copy(admin: AsyncAdmin, plan: Plan, topic: PlannedTopic) -> str:
-    """Create the topic that a copy goes to, or add the partitions that its source has got.
+    """Create the target topic, or add partitions to match the source.
 
     Returns:
         The action taken: ``created``, ``N partitions added``, ``is there``.

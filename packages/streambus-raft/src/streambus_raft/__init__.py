@@ -1,8 +1,7 @@
 """Raft consensus for any Python program that has a state machine to replicate.
 
-Start here: a program uses ``RaftServer``, and brings a ``StateMachine``. The algorithm is
-``RaftCore``, without clock, network, disk or random numbers of its own. ``_core.ready`` describes the
-duties of the core's owner.
+Start here: a program passes its ``StateMachine`` to ``RaftServer``. ``RaftCore`` is the algorithm
+alone, with no clock, network, disk or RNG. ``_core.ready`` describes how to drive the core.
 """
 
 from importlib import import_module

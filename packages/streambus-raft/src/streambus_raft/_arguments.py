@@ -1,4 +1,4 @@
-"""Checks what callers pass in, before anything is changed.
+"""Validation of callers' arguments, before any state changes.
 
 Settings of a constructor raise ``ConfigError``. Arguments of a running object raise
 ``InvalidTypeError`` or ``InvalidArgumentError``.
@@ -62,7 +62,7 @@ def take_node(value: object) -> NodeId:
 
 
 def check_setting(name: str, value: object, low: int, high: int = NUMBER_MAX) -> None:
-    """Check a whole number among the settings of a constructor.
+    """Validate an integer setting.
 
     Raises:
         ConfigError: it is no ``int``, or out of range.
@@ -72,7 +72,7 @@ def check_setting(name: str, value: object, low: int, high: int = NUMBER_MAX) ->
 
 
 def check_text(name: str, value: object, characters_max: int) -> None:
-    """Check a text among the settings of a constructor.
+    """Validate a string setting.
 
     Raises:
         ConfigError: it is no ``str``, or too long.
@@ -96,9 +96,9 @@ def take_address(value: object) -> tuple[str, int]:
 
 
 def check_part(name: str, part: object, protocol: type) -> None:
-    """Check that an object of the program's own has every method of its protocol.
+    """Check that an application object implements every method of its protocol.
 
-    Otherwise the mistake would appear with the first command, at all nodes at once.
+    Otherwise the first command would fail, on all nodes at once.
 
     Raises:
         ConfigError: it is a class, lacks a method, or a method is a coroutine or a generator.

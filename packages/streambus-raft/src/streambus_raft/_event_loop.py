@@ -26,16 +26,16 @@ _ANYIO_ON_ASYNCIO = "anyio._backends._asyncio"
 
 
 class Waiter(Protocol[T]):
-    """An answer that one task awaits. A callback gives it once, on the loop's thread."""
+    """A result that one task awaits. A callback sets the result once, on the loop's thread."""
 
     def done(self) -> bool:
-        """Whether it has an answer, or its task was cancelled."""
+        """Whether the result is set or the task was cancelled."""
 
     def set_result(self, value: T) -> None:
-        """Give the answer; only if not :meth:`done`."""
+        """Set the result. The waiter must not be :meth:`done`."""
 
     def set_exception(self, exception: BaseException) -> None:
-        """Give an exception as the answer; only if not :meth:`done`."""
+        """Set an exception. The waiter must not be :meth:`done`."""
 
     def __await__(self) -> Generator[Any, Any, T]: ...
 
@@ -47,23 +47,23 @@ class Tasks(Protocol):
     """
 
     def start_soon(self, work: Callable[..., Coroutine[Any, Any, None]], *args: Any) -> None:
-        """Begin a task."""
+        """Start a task."""
 
     def cancel(self) -> None:
-        """Cancel all tasks, now and from now on."""
+        """Cancel all tasks, including tasks started later."""
 
 
 class EventLoop(Protocol):
     """The server's interface to the running event loop."""
 
     def create_waiter(self) -> Waiter[Any]:
-        """Make an unanswered waiter."""
+        """Create a pending waiter."""
 
     def time(self) -> float:
         """Return the loop's time in seconds, as ``anyio.current_time`` does."""
 
     async def wait(self, signal: Signal, seconds: float) -> None:
-        """Wait for a signal, but not for longer than this."""
+        """Wait for a signal, with a timeout."""
 
     def tasks(self) -> AbstractAsyncContextManager[Tasks]:
         """Return a context that ends once its tasks have ended."""
@@ -77,7 +77,7 @@ def running_event_loop() -> EventLoop:
     try:
         return _AsyncioLoop(asyncio.get_running_loop())
     except RuntimeError:
-        return _TrioLoop()  # anyio knows no third
+        return _TrioLoop()  # anyio supports only asyncio and trio
 
 
 async def run_blocking(call: Callable[..., T], *args: Any) -> T:
@@ -105,7 +105,7 @@ def _asyncio_loop() -> asyncio.AbstractEventLoop | None:
 
 
 async def _to_its_end(future: asyncio.Future[T]) -> T:
-    """Await a future to its end; pass on a cancellation only then."""
+    """Await a future, and defer cancellation until the future completes."""
     cancelled: asyncio.CancelledError | None = None
     while not future.done():
         try:
@@ -253,7 +253,7 @@ class Signal:
 
     @property
     def is_set(self) -> bool:
-        """Whether it was set since the task waited last."""
+        """Whether the signal was set since the last wait."""
         return self._is_set
 
     def set(self) -> None:
@@ -265,7 +265,7 @@ class Signal:
                 waiter.set_result(None)
 
     async def wait(self) -> None:
-        """Wait until it is set, and reset it. One task at a time."""
+        """Wait until the signal is set, then reset it. Only one task may wait at a time."""
         if not self._is_set:
             self._waiter = self._loop.create_waiter()
             try:

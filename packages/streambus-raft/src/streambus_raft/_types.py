@@ -6,7 +6,7 @@ from enum import IntEnum
 from typing import NewType, Protocol, TypeAlias
 
 NodeId = NewType("NodeId", int)
-"""A member of the cluster: 1 to ``NUMBER_MAX``. Never give a listed number to another machine."""
+"""A member's id: 1 to ``NUMBER_MAX``. Never reuse a current member's id for another machine."""
 
 Term = NewType("Term", int)
 """A period with at most one leader, from 1. 0 is the term of the empty log."""
@@ -19,10 +19,10 @@ Casts would hide it and catch no mistake.
 """
 
 NUMBER_MAX = 2**63 - 1
-"""The largest node id, term, index or size that is accepted: what a signed 64-bit integer holds."""
+"""The largest valid node id, term, index or size: the signed 64-bit maximum."""
 
 NO_NODE = NodeId(0)
-"""In place of a node: no vote was given, or no leader is known."""
+"""A placeholder id: no vote was cast, or no leader is known."""
 
 
 class Dice(Protocol):
@@ -38,6 +38,6 @@ class Role(IntEnum):
 
     FOLLOWER = 0
     PRE_CANDIDATE = 1
-    """It asks the voters whether it could win, and keeps its term (thesis, section 9.6)."""
+    """The node runs a pre-vote without incrementing its term (thesis, section 9.6)."""
     CANDIDATE = 2
     LEADER = 3

@@ -18,7 +18,7 @@ class RaftError(Exception):
     retriable = False
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Cross from one process to another whole: by the message and the facts."""
+        """Pickle the error by its message and attributes."""
         return copyreg.__newobj__, (type(self), *self.args), self.__dict__  # type: ignore[attr-defined]  # its stubs miss it
 
 
@@ -35,7 +35,7 @@ class InvalidArgumentError(RaftError, ValueError):
 
 
 class NotLeaderError(RaftError):
-    """This node does not lead, or cannot act as a leader now. Ask ``leader``, if it is known."""
+    """This node is not the leader, or cannot act as leader now. Retry at ``leader``, if known."""
 
     retriable = True
 
@@ -46,7 +46,7 @@ class NotLeaderError(RaftError):
 
 
 class BusyError(RaftError):
-    """Too many uncommitted bytes or reads wait already. Nothing was begun; try again later."""
+    """Too many uncommitted bytes or reads are pending. The call had no effect; retry later."""
 
     retriable = True
 
@@ -58,7 +58,7 @@ class BusyError(RaftError):
 
 
 class LeaderBusyError(BusyError):
-    """The leader refused a forwarded proposal, because too many bytes wait there. Not proposed."""
+    """The leader rejected a forwarded proposal: too many bytes are pending. Not proposed."""
 
     def __init__(self) -> None:
         super().__init__(0, 0, "uncommitted bytes")
@@ -97,7 +97,7 @@ class MembershipPendingError(RaftError):
 
 
 class TransferPendingError(MembershipPendingError):
-    """A membership change must wait, because the leader is handing over to ``target``.
+    """A membership change must wait for the leadership transfer to ``target``.
 
     Try again at the new leader, or here if ``target`` does not take over.
     """
@@ -108,16 +108,16 @@ class TransferPendingError(MembershipPendingError):
 
 
 class TransferError(RaftError):
-    """Leadership was not transferred: the target is no voter, or did not take over in time.
+    """The leadership transfer failed: the target is not a voter, or did not take over in time.
 
-    A caller also gets it if another call redirected its transfer, or took it back.
+    Also raised if another call redirected or cancelled the transfer.
     """
 
     retriable = True
 
 
 class QuarantinedError(RaftError):
-    """This node takes no part: its storage failed, or has lost acknowledged entries."""
+    """This node is quarantined: its storage failed or lost acknowledged entries."""
 
     def __init__(self, reason: str) -> None:
         self.reason = reason
@@ -151,10 +151,10 @@ class SnapshotGoneError(StorageError):
 
 
 class StorageFullError(StorageError):
-    """The storage has no room for a write now, and has written nothing of it.
+    """The storage has no space for a write. No part of the write was stored.
 
-    The node stands still, as if paused, and another node leads. It repeats the write by itself, and
-    continues when there is room.
+    The node pauses, and another node becomes leader. The node retries the write automatically, and
+    resumes when space is available.
     """
 
     retriable = True
@@ -178,7 +178,7 @@ class StorageFailedError(StorageError):
 
 
 class LogDamagedError(StorageError):
-    """Durable bytes have changed: the disk has flipped bits, or a file was edited.
+    """Durable data is corrupt: the disk flipped bits, or a file was edited.
 
     Opening has changed nothing on the disk. The node must not take part with this log. Restore
     the file, or remove the node from the cluster and add it again with an empty directory.
@@ -200,7 +200,7 @@ class StorageLockedError(StorageError):
 
 
 class StorageMissingError(StorageError):
-    """The directory has no log, and ``create`` is False: an emptied or mixed-up disk."""
+    """The directory has no log and ``create`` is False: the disk was wiped, or is the wrong one."""
 
     def __init__(self, path: str) -> None:
         self.path = path
@@ -262,7 +262,7 @@ class StateMachineError(RaftError):
 
 
 class StoppedError(RaftError):
-    """The server does not run, or takes no part any more. This call proposed nothing."""
+    """The server is not running, or has failed. This call proposed nothing."""
 
     def __init__(self, reason: str) -> None:
         self.reason = reason
@@ -318,7 +318,7 @@ class SessionExpiredError(SessionError):
 
 
 class AnswerForgottenError(SessionError):
-    """The request is too old: its answer was acknowledged, or replaced by newer ones."""
+    """The request is too old: its cached result was acknowledged or evicted."""
 
     def __init__(self, session: int, sequence: int) -> None:
         self.session = session
@@ -327,11 +327,11 @@ class AnswerForgottenError(SessionError):
 
 
 class MessageError(RaftError):
-    """The root of the errors of messages from outside. The message had no effect."""
+    """Base class of errors in received messages. The message had no effect."""
 
 
 class MessageMalformedError(MessageError):
-    """Bytes are no message: a wrong shape or type, or a number out of range."""
+    """The bytes are not a valid message: a wrong shape or type, or a number out of range."""
 
 
 class MessageTooLargeError(MessageError):

@@ -1,4 +1,4 @@
-"""Prove that a copy is one.
+"""Verify that a copy matches its source.
 
 Start here: ``comparison`` compares two streams of batches without I/O, ``verifier`` reads them from
 both clusters.

@@ -1,4 +1,4 @@
-"""Compare how far consumer groups are on both sides."""
+"""Compare consumer group offsets between source and target."""
 
 from __future__ import annotations
 

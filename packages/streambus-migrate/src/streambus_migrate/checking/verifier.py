@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from streambus_migrate.source.cluster import KafkaCluster
 
 _AT_ONCE = 2
-"""Partitions that are compared at the same time: while one is waited for, another is hashed."""
+"""Partitions compared concurrently, so that fetching overlaps with hashing."""
 _AHEAD = 2
 _TAIL_OFFSETS = 16
 _COMMIT_ATTEMPTS, _COMMIT_PAUSE_S = 600, 0.1
@@ -72,12 +72,12 @@ class PartitionProof:
 
     @property
     def holds(self) -> bool:
-        """Whether the copy has the same records, as far as it goes."""
+        """Whether the records copied so far match the source."""
         return not self.error and not self.difference_count and self.source_hash == self.copy_hash
 
     @property
     def is_whole(self) -> bool:
-        """Whether it also goes as far as the source."""
+        """Whether the copy matches the source and has caught up."""
         return self.holds and self.copy_end == self.source_end
 
     @property
@@ -132,7 +132,7 @@ async def verify_tail(
 
 
 async def _measure(clusters: Clusters, proof: PartitionProof, state: State) -> None:
-    """Find the offsets that both sides have. The copy is asked first, so it never seems ahead."""
+    """Find the common offset range. The copy is queried first, so it never appears ahead."""
     where = TopicPartition(proof.topic, proof.partition)
     copy = await clusters.importer.position(where)
     start = (await offsets_at(clusters.source, [where], EARLIEST))[where]
@@ -182,7 +182,7 @@ async def _compare(clusters: Clusters, proof: PartitionProof, lane: str, *, comp
 
 
 async def _was_cut_over(clusters: Clusters, where: TopicPartition) -> bool:
-    """Report whether the target may have compacted a partition: it never compacts a mere copy."""
+    """Whether the partition was cut over. The target never compacts a partition before that."""
     topic_id = (await clusters.importer.position(where)).topic_id
     return await clusters.checkpoints.load(topic_id, where.partition) is not None
 
@@ -230,7 +230,7 @@ class _Ahead:
             await self._read.put(None)
 
     async def next(self) -> list[Piece] | None:
-        """Give the next batches; None at the end, and ever after."""
+        """Return the next batches, or None once the stream is exhausted."""
         if self._task.done() and self._read.empty():
             return None
         found = await self._read.get()
@@ -239,6 +239,6 @@ class _Ahead:
         return found
 
     async def close(self) -> None:
-        """Read no more."""
+        """Stop reading."""
         self._task.cancel()
         await asyncio.gather(self._task, return_exceptions=True)

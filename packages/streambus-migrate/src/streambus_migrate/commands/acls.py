@@ -1,4 +1,4 @@
-"""The commands that migrate access rights: acls, users."""
+"""The commands that migrate permissions: acls, users."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ def acls(
     ] = False,
     output_format: Format = OutputFormat.TABLE,
 ) -> None:
-    """Grant users what Kafka's access rules allow them.
+    """Convert Kafka's ACLs into grants.
 
-    No user gains a right: rules that deny, or have no counterpart, are listed for you to decide.
-    Ends with 7 if there are any.
+    No user gains a permission: deny ACLs and ACLs with no counterpart are listed for manual review.
+    Exits with 7 if there are any.
     """
 
     async def work() -> int:

@@ -1,4 +1,4 @@
-"""The commands that move a running cluster: thin shells around plan, copy and check.
+"""The commands that copy a running cluster: plan, topics, copy, verify.
 
 Exit codes: 0 done, 1 failed, 2 usage, 3 a cluster does not answer, 4 not allowed, 7 some topics
 were stopped, 8 a check failed, 130 interrupted.
@@ -212,9 +212,9 @@ def _schemas(url: str) -> str:
 def topics(
     plan_file: PlanFile, only: Topics = None, output_format: Format = OutputFormat.TABLE
 ) -> None:
-    """Create the topics of a plan, ready to take copies.
+    """Create the plan's topics on the target.
 
-    They have the partitions and the settings of their source, and are read-only until `cutover`.
+    Each topic gets the partitions and settings of its source, and is read-only until `cutover`.
     """
 
     async def work() -> int:
@@ -260,8 +260,8 @@ def copy(
 ) -> None:
     """Copy records, and follow the source until interrupted.
 
-    Offsets, times, headers and compression stay. It may be killed at any moment: the next run
-    resumes exactly where it was.
+    Offsets, timestamps, headers and compression are preserved. The command is safe to kill: the
+    next run resumes at the exact offset.
     """
 
     async def work() -> int:
@@ -296,10 +296,9 @@ def verify(
     output_format: Format = OutputFormat.TABLE,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Overwrite the report.")] = False,
 ) -> None:
-    """Compare each record of the copies with its source, and the offsets of groups.
+    """Compare copied records and group offsets with the source.
 
-    Ends with 8 if a record differs. Copies may be behind meanwhile; then they are compared as far
-    as they go.
+    Exits with 8 if a record differs. A lagging copy is compared up to its end offset.
     """
 
     async def work() -> int:

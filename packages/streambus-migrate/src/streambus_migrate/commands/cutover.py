@@ -1,4 +1,4 @@
-"""The commands that change over: groups, status, cutover, dual-write, rollback."""
+"""The commands that switch clusters: groups, status, cutover, dual-write, rollback."""
 
 from __future__ import annotations
 
@@ -27,10 +27,10 @@ def groups(
     ] = None,
     output_format: Format = OutputFormat.TABLE,
 ) -> None:
-    """Carry the offsets of consumer groups.
+    """Copy the offsets of consumer groups.
 
-    They are the same on both sides. A group that has members on the target is left alone, and none
-    is ever set back; so this may be repeated.
+    Offsets are identical on both clusters. Groups with members on the target are skipped, and
+    offsets are never rewound, so the command is safe to repeat.
     """
 
     async def work() -> int:
@@ -53,7 +53,7 @@ def status(
     live: Annotated[bool, typer.Option("--live", help="Refresh it until interrupted.")] = False,
     output_format: Format = OutputFormat.TABLE,
 ) -> None:
-    """Show how far each topic and each group is."""
+    """Show the progress of each topic and group."""
 
     async def work() -> int:
         from streambus_migrate.clusters import open_clusters
@@ -95,12 +95,11 @@ def cutover(
         ),
     ] = 5.0,
 ) -> None:
-    """Let producers write to the copies, topic by topic.
+    """Make the copied topics writable, one at a time.
 
-    Stop the producers and consumers of a topic before. Then this copies the remaining records,
-    compares each record, moves the groups, and ends the import. Where anything stands in the way,
-    the topic stays a copy. With --group and without --topic, only groups move, after the same
-    comparison.
+    Stop a topic's producers and consumers first. The command copies the remaining records, verifies
+    every record, moves the groups, and ends the import. If a check fails, the topic stays
+    read-only. With --group and without --topic, only groups move, after the same verification.
     """
 
     async def work() -> int:
@@ -127,7 +126,7 @@ def cutover(
 
 
 class _OpenToAllError(MigrateError):
-    """Anybody who reaches the address would write with the rights of the plan."""
+    """Any client that reaches the address could write with the plan's credentials."""
 
     exit_code = EXIT_USAGE
 
@@ -169,9 +168,9 @@ def dual_write(
 ) -> None:
     """Give producers one address that writes to both clusters.
 
-    Kafka decides about a topic until `cutover`, StreamBus afterwards; the other one follows at the
-    same offsets. `status` shows how far. Stop this during a cutover: producers wait, and continue
-    at its next start.
+    Kafka is a topic's primary until `cutover`, and StreamBus afterwards. The secondary follows at
+    the same offsets; `status` shows its lag. Stop this command during a cutover: producers wait,
+    and resume when it restarts.
     """
 
     async def work() -> int:
@@ -216,10 +215,10 @@ def rollback(
     ] = False,
     output_format: Format = OutputFormat.TABLE,
 ) -> None:
-    """Go back to Kafka, with everything that was written since the cutover.
+    """Roll back to Kafka, including all records written since the cutover.
 
-    Stop producers and consumers before. The topics become read-only here. It may be killed and
-    repeated: each record is brought back once.
+    Stop producers and consumers first. The topics become read-only in StreamBus. The command is
+    safe to kill and repeat: each record is copied back once.
     """
 
     async def work() -> int:

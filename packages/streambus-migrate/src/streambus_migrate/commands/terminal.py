@@ -29,7 +29,7 @@ def say(message: str) -> None:
 
 
 def write_new(path: str, content: str, *, overwrite: bool) -> None:
-    """Write a whole file or none: into a temporary file beside it, then into place.
+    """Write a file atomically, through a temporary file in the same directory.
 
     Raises:
         OutputError: It exists and ``overwrite`` is False, or it cannot be written.

@@ -47,7 +47,7 @@ def servers(value: str) -> str:
 
 
 def kept_closed(values: Mapping[str, str]) -> dict[str, str]:
-    """Keep a client that talked under TLS or SASL from talking in plain to the same addresses.
+    """List settings to omit, so that a TLS or SASL client does not fall back to plaintext.
 
     Args:
         values: Kafka key → value, of the whole file.

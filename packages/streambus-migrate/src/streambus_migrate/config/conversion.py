@@ -182,7 +182,7 @@ def _shortened(value: str) -> str:
 
 
 def printable(text: str) -> str:
-    """Replace what would move a terminal's cursor, colour it, or break a line into two."""
+    """Replace control characters that would move the cursor, change colours or break the line."""
     return "".join(character if character.isprintable() else "\ufffd" for character in text)
 
 
@@ -228,7 +228,7 @@ def _defaults(findings: list[Finding], given: dict[str, Entry], table: Table) ->
 
 
 def _order_pairs(settings: dict[str, Value], table: Table) -> list[Finding]:
-    """Lower the first setting of each pair to the second, which StreamBus insists on."""
+    """Cap the first setting of each pair at the second, as StreamBus requires."""
     lowered = []
     for low_name, high_name in table.pairs:
         low = settings.get(low_name, table.targets[low_name].default)

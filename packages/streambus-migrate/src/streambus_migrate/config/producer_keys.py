@@ -50,7 +50,7 @@ PRODUCER_TARGETS = {
 
 
 def acks(value: str) -> Value:
-    """Convert ``acks``; ``all`` and -1 are one."""
+    """Convert ``acks``; ``all`` and -1 are equivalent."""
     known: dict[str, Value] = {"all": "all", "-1": "all", "0": 0, "1": 1}
     if value not in known:
         raise InvalidValueError("is none of all, -1, 0, 1")

@@ -102,7 +102,7 @@ def print_table(console: Console, path: str, conversion: Conversion) -> None:
 
 
 def summary(conversion: Conversion) -> str:
-    """Count the fates in one line."""
+    """Count the outcomes, in one line."""
     counts = Counter(finding.fate for finding in conversion.findings)
     parts = [f"{counts[fate]} {fate}" for fate in Fate if counts[fate]]
     return ", ".join(parts) or "nothing to convert"

@@ -34,7 +34,7 @@ class Fate(enum.StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """A StreamBus setting that conversion may produce; a test holds it to the real one.
+    """A StreamBus setting that conversion may produce; a test compares it with the real setting.
 
     Attributes:
         type: ``int``, ``bool`` or ``str``.
@@ -142,7 +142,7 @@ def not_needed(reason: str, keys: str) -> Rows:
 def not_supported(
     reason: str, keys: str, harmless: Iterable[str] | Callable[[str], bool] = ()
 ) -> Rows:
-    """State that StreamBus cannot do what each of ``keys`` asks, but for ``harmless`` values."""
+    """Mark ``keys`` as unsupported, except for ``harmless`` values."""
     accepts = harmless if callable(harmless) else frozenset(harmless).__contains__
     for key in keys.split():
         yield key, Rule(Fate.NOT_SUPPORTED, reason, harmless=accepts)

@@ -30,7 +30,7 @@ def session_ms(value: str) -> int:
 
 
 def security_rows() -> Rows:
-    """Rows about who may connect, do what, and how much."""
+    """Rules for authentication, authorization and quotas."""
     yield from shared_security()
     yield from not_supported(
         OWN_TLS, "ssl.principal.mapping.rules ssl.allow.dn.changes ssl.allow.san.changes"

@@ -26,7 +26,7 @@ class InvalidValueError(ValueError):
 
 
 class NoCounterpartError(ValueError):
-    """A right value for which StreamBus has nothing; the message says why."""
+    """A valid value that has no StreamBus counterpart; the message gives the reason."""
 
 
 def integer(text: str) -> int:
@@ -45,7 +45,7 @@ def boolean(text: str) -> bool:
 
 
 def text(value: str) -> str:
-    """Take a text as it is."""
+    """Return a string unchanged."""
     return value
 
 

@@ -39,13 +39,13 @@ _COMMITTED = 1
 _CONFLICTS_MAX = 5
 _ASKED_AT_ONCE = 50
 _PATIENCE_S = 120.0
-"""A copy that has to end gives up after so long without progress."""
+"""With ``until_caught_up``, the copy fails after this long without progress."""
 _MOVED = MOVED | {
     KafkaErrorCode.UNKNOWN_TOPIC_ID,
     KafkaErrorCode.INCONSISTENT_TOPIC_ID,
     KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
 }
-"""After these the metadata tells whether the topic has moved, or is another one by now."""
+"""Errors after which fresh metadata shows whether the topic has moved or was re-created."""
 
 
 class Copier:
@@ -111,7 +111,7 @@ class Copier:
         return all(one.has_caught_up for one in self.going)
 
     async def run(self, *, until_caught_up: bool) -> None:
-        """Copy until cancelled, however long a cluster is away.
+        """Copy until cancelled, retrying through cluster outages.
 
         Args:
             until_caught_up: End once the copies have all that the source had at the start. Topics
@@ -146,7 +146,7 @@ class Copier:
         return asyncio.create_task(self._read(node_id))
 
     async def _rest(self) -> None:
-        """Wait for the next progress, for a moment at most."""
+        """Wait briefly for progress."""
         self._written.clear()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_IDLE_S):
@@ -166,19 +166,19 @@ class Copier:
                     self.stop(one.where.topic, f"no progress for {_PATIENCE_S:g} s: {reason}")
 
     async def _pause(self, error: Exception) -> None:
-        """Report an error that may pass, unless it was the last one, and wait before a retry."""
+        """Report a transient error unless it repeats the previous one, then back off."""
         if str(error) != self._trouble:
             self._trouble = str(error)
             self._warn(f"{error}; trying again")
         await asyncio.sleep(_RETRY_S)
 
     def stop(self, topic: str, reason: str) -> None:
-        """Copy a topic no further."""
+        """Stop copying a topic."""
         if topic not in self.stopped:
             self.stopped[topic] = reason
             self._warn(f"{topic} is stopped: {reason}")
 
-    # --- what the clusters look like -----------------------------------------------------------
+    # --- cluster metadata ---
 
     async def _look(self) -> None:
         """Refresh the leaders, and check that no planned topic was re-created."""
@@ -221,7 +221,7 @@ class Copier:
         await asyncio.gather(*map(begin, topics))
 
     async def _is_copy(self, name: str) -> bool:
-        """Report whether a topic of the target takes Kafka's records; stop it if it should."""
+        """Whether a target topic accepts imports; stop the topic if it unexpectedly does not."""
         state = await state_of(self._clusters.admin, self._plan, self._topics[name])
         if state is State.SWITCHED and (name, 0) not in self.partitions:
             self._warn(f"{name} is left out: {state.obstacle}")
@@ -267,7 +267,7 @@ class Copier:
     async def _compare_tails(
         self, connection: KafkaConnection, chosen: list[PartitionCopy]
     ) -> list[PartitionCopy]:
-        """Give the partitions whose copy was seen to match the source since a connection began.
+        """Return the partitions whose tail was verified against the source on this connection.
 
         A broker of Kafka 3 can lose its unsynced records in a restart, and keep its leader epoch.
         New records then get offsets that were copied already, and only a comparison shows that.
@@ -335,7 +335,7 @@ class Copier:
         return brought
 
     def _wait_ms(self) -> int:
-        """Tell how long Kafka may hold a fetch: briefly while another partition waits its turn."""
+        """Return the fetch's maximum wait, which is short if another partition is waiting."""
         going = self.going
         if not any(one.is_checked for one in going):
             return 0
@@ -394,7 +394,7 @@ class Copier:
         while one.chunks and one.where.topic not in self.stopped:
             chunk = one.chunks[0]
             epoch = chunk.epoch
-            if epoch < 0:  # there was no record to tell it; a copy's end always has one
+            if epoch < 0:  # no record supplied an epoch, but the copy's end needs one
                 epoch = max(0, self._source.leaders[one.where][1])
             try:
                 reached = await self._importer.append(

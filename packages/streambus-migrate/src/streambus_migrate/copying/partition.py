@@ -1,4 +1,4 @@
-"""One partition on its way: how far it was read, how far it is written, and why it stopped. Pure.
+"""The copy state of one partition: read position, write position and stop reason. Pure.
 
 The copy's log is the checkpoint: it tells the next offset, and the leader epoch that its last
 record had in the source. So a killed copier resumes at the exact offset. The epoch reveals whether

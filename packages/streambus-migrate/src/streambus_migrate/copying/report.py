@@ -1,4 +1,4 @@
-"""How a copy does: a line every few seconds."""
+"""Periodic progress reports for a copy."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _EVERY_S = 5.0
 
 
 def bytes_of(text: str) -> int:
-    """Read a size as people write it; 0 for an empty text.
+    """Parse a human-readable size; 0 for an empty string.
 
     Raises:
         PlanError: It is none.
@@ -44,7 +44,7 @@ def progress_line(
     left_s: float,
     stopped_count: int,
 ) -> str:
-    """Say in one line how far a copy is; a lag of None is unknown. Pure."""
+    """Format one line of progress; a lag of None is unknown. Pure."""
     done = (
         f"{copied_bytes / 1e6:,.0f} MB copied, {records:,} records, {bytes_per_s / 1e6:,.1f} MB/s"
     )

@@ -1,4 +1,4 @@
-"""Read no faster than allowed."""
+"""Throttling of reads from the source."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class Pace:
         self.free_s = 0.0
 
     async def spend(self, size_bytes: int) -> None:
-        """Wait until as much time has passed as so many bytes take."""
+        """Sleep long enough to keep these bytes within the rate limit."""
         if not self._bytes_per_s:
             return
         now_s = asyncio.get_running_loop().time()

@@ -1,10 +1,10 @@
-"""Write to both clusters while a migration runs: one address for producers of Kafka.
+"""Dual write: one address through which Kafka producers write to both clusters.
 
-Each topic has a cluster that decides about its records. The other one gets them from that cluster's
-log, at the same offsets, so nothing is missing or there twice after any kill. `gateway` speaks with
-producers, `routing` hands their batches on, `following` keeps the other cluster current.
+Each topic has a primary cluster. The secondary replicates the primary's log at the same offsets, so
+a crash neither loses nor duplicates records. `gateway` serves producers, `routing` forwards their
+batches, and `following` replicates to the secondary.
 
-``dual_write`` does it beside a program of one's own.
+``dual_write`` runs the gateway inside an application.
 """
 
 from streambus_migrate.dual_write.running import dual_write

@@ -1,7 +1,7 @@
-"""For each topic, keep the secondary cluster current from the log of the deciding cluster.
+"""Replicate each topic from its primary cluster to the secondary.
 
-Topics that Kafka decides are copied as in `copy`. Topics that StreamBus decides are copied back as
-in `rollback`. Both resume where they stopped, after any kind of crash.
+If Kafka is the primary, records are copied as in `copy`; otherwise they are copied back as in
+`rollback`. Both directions resume after any crash.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ class Follower:
             event.set()
 
     async def run(self) -> None:
-        """Follow until cancelled, however long a cluster is away.
+        """Replicate until cancelled, retrying through cluster outages.
 
         Raises:
             StoppedError: Kafka is another cluster by now.
@@ -108,7 +108,7 @@ class Follower:
 
 
 async def together(*work: Coroutine[Any, Any, None]) -> None:
-    """Run all of it; where one ends with an error, the others end, and the error is raised."""
+    """Run coroutines concurrently. If one fails, cancel the others and raise its error."""
     tasks = [asyncio.create_task(each) for each in work]
     try:
         await asyncio.gather(*tasks)

@@ -1,7 +1,7 @@
-"""The address that producers are given: it speaks Kafka's protocol as the one broker of a cluster.
+"""The producers' gateway, which appears as a single-broker Kafka cluster.
 
-Producers need four requests. Consumers read from a cluster itself, and transactions cannot span two
-clusters, so both are refused in words that clients show.
+Producers need four APIs. Consumers must read directly from a cluster, and transactions cannot span
+two clusters, so both are rejected with error messages that clients display.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ _OFFERED = {
     "ListOffsets": 7,
     "FindCoordinator": 4,
 }
-"""The newest version of each API that clients are told of."""
+"""The highest advertised version of each API."""
 _READ_BYTES = 256 * 1024
 _UNANSWERED_MAX = 100
 _CLOSING_S = 15.0
@@ -147,7 +147,7 @@ class Gateway:
         writer: asyncio.StreamWriter,
         answers: asyncio.Queue[tuple[kafka.RequestHeader, Any] | None],
     ) -> None:
-        """Write the answers in the order of their requests; nobody reads them after an error."""
+        """Write responses in request order; after an error the client no longer reads them."""
         while (one := await answers.get()) is not None:
             header, answer = one
             try:
@@ -161,7 +161,7 @@ class Gateway:
                 writer.close()
 
     async def _begin(self, frame: bytes, header: kafka.RequestHeader, client: int) -> Any:
-        """Give the answer to a request, or a task that ends with it; None is no answer.
+        """Return the response, a task that produces the response, or None for no response.
 
         Raises:
             KafkaProtocolError: It is no request.
@@ -184,7 +184,7 @@ class Gateway:
         raise _WrongPlaceError(f"it sends {kafka.APIS[header.api_key].name}; {_PRODUCERS_ONLY}")
 
     async def _metadata(self, request: MetadataRequest, version: int) -> MetadataResponse:
-        """Tell of Kafka's topics, all led from here."""
+        """Return Kafka's topic metadata, with the gateway as the leader of every partition."""
         host, port = self._advertised
         here = (MetadataResponseBroker(NODE_ID, host, port),)
         names = None
@@ -192,7 +192,7 @@ class Gateway:
             names = [topic.name or "" for topic in request.topics]
         try:
             found = await self._source.topics(names)
-        except SourceError as error:  # StreamBus may decide meanwhile: producers need not stop
+        except SourceError as error:  # StreamBus may be the primary, so keep serving
             self._tell(str(error))
             wanted = self._topics if names is None else names
             found = {name: self._topics[name] for name in wanted if name in self._topics}
@@ -228,13 +228,13 @@ class Gateway:
 
 
 class _WrongPlaceError(MigrateError):
-    """A client wants what only a cluster can give."""
+    """A client sent a request that only a real cluster can serve."""
 
 
 def _versions(code: KafkaErrorCode) -> ApiVersionsResponse:
     """List the served APIs. After an error clients ask again, in a version that they find here."""
     offered = tuple(
-        # Produce is said to begin at 0, as Kafka does it (KAFKA-18659).
+        # Advertise Produce from version 0, as Kafka does (KAFKA-18659).
         ApiVersion(api.key, api.version_min * (api.key != _PRODUCE), _OFFERED[api.name])
         for api in kafka.APIS.values()
         if api.name in _OFFERED
@@ -243,7 +243,7 @@ def _versions(code: KafkaErrorCode) -> ApiVersionsResponse:
 
 
 def _no_coordinator(request: FindCoordinatorRequest) -> FindCoordinatorResponse:
-    """Refuse groups and transactions, in words that clients show."""
+    """Reject groups and transactions with an error message that clients display."""
     code, problem = KafkaErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, _NO_TRANSACTIONS
     if request.key_type == _GROUP:
         code, problem = KafkaErrorCode.GROUP_AUTHORIZATION_FAILED, _PRODUCERS_ONLY
@@ -252,7 +252,7 @@ def _no_coordinator(request: FindCoordinatorRequest) -> FindCoordinatorResponse:
 
 
 async def _without_answer(task: asyncio.Task[ProduceResponse]) -> None:
-    """Wait until records have arrived whose producer wants no answer.
+    """Wait for an acks=0 write to complete.
 
     Raises:
         ConnectionAbortedError: They were refused. The end of the connection says so, as in Kafka.

@@ -1,7 +1,7 @@
-"""Hand producers' batches to the cluster that decides about them, and its answers back.
+"""Forward producers' batches to each topic's primary cluster, and relay the responses.
 
-Kafka gives out all producer ids. StreamBus has ids of its own, which may be the same numbers for
-other producers. So batches on the way there get an id that StreamBus never gives out.
+Kafka allocates all producer ids. These could collide with ids that StreamBus allocates, so batches
+sent to StreamBus get an id from a range that StreamBus never uses.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ _GRACE_S = 10.0
 
 
 class Router:
-    """Forwards each batch to the cluster that decides its topic.
+    """Forwards each batch to its topic's primary cluster.
 
     Args:
         source: Kafka.
@@ -66,7 +66,7 @@ class Router:
         self._wrote = wrote
 
     async def produce(self, request: ProduceRequest, client: int) -> asyncio.Task[ProduceResponse]:
-        """Send a request on; the task ends with the answer for the producer.
+        """Forward a request, and return a task that produces the response.
 
         The batches are in flight when this returns: requests of one client stay in their order.
 
@@ -113,14 +113,14 @@ class Router:
         for cluster, parts, asked in under_way:
             try:
                 answer = await asked
-            except SourceError as error:  # the batches may be there: their producer asks once more
+            except SourceError as error:  # the outcome is unknown: the producer retries
                 await _look_again(cluster, parts)
                 answers |= _refused(parts, KafkaErrorCode.REQUEST_TIMED_OUT, str(error))
                 continue
             throttle_ms = max(throttle_ms, answer.throttle_time_ms)
             moved = False
             names = {cluster.topic_ids[name]: name for name in parts}
-            for topic in answer.responses:  # Kafka answers in an order of its own
+            for topic in answer.responses:  # Kafka may reorder the topics
                 name = topic.name or names[topic.topic_id]
                 for one in topic.partition_responses:
                     answers[name, one.partition_index] = one
@@ -142,7 +142,7 @@ class Router:
 
 
 async def _look_again(cluster: KafkaCluster, parts: Parts) -> None:
-    """Ask who leads now. If no broker answers, the producer's next attempt asks again."""
+    """Refresh the leaders. If no broker responds, the producer's retry refreshes them."""
     with contextlib.suppress(SourceError):
         await cluster.topics(parts)
 
@@ -176,7 +176,7 @@ def _topics(cluster: KafkaCluster, parts: Parts) -> tuple[TopicProduceData, ...]
 
 
 def _refused(parts: Parts, code: KafkaErrorCode, problem: str) -> Answers:
-    """Answer with an error in the place of a broker."""
+    """Build an error response on behalf of a broker."""
     return {
         (name, data.partition_index): PartitionProduceResponse(
             data.partition_index, code, -1, error_message=problem

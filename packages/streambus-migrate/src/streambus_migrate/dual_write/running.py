@@ -1,4 +1,4 @@
-"""Run the address that writes to both clusters: in a loop, or beside a program of one's own."""
+"""Run the dual-write gateway, on an event loop or in a thread of an application."""
 
 from __future__ import annotations
 
@@ -96,7 +96,7 @@ async def writing_to_both(
 
 
 async def _state(clusters: Clusters, plan: Plan, topic: PlannedTopic) -> State:
-    """Find out who decides about a topic.
+    """Determine a topic's primary cluster.
 
     Raises:
         StoppedError: It does not move by this plan, or not yet.
@@ -109,7 +109,7 @@ async def _state(clusters: Clusters, plan: Plan, topic: PlannedTopic) -> State:
 
 
 async def _watch(clusters: Clusters, plan: Plan, states: dict[str, State]) -> None:
-    """End everything once another cluster decides about a topic: its records go the wrong way.
+    """Stop the gateway if a topic's primary changes, since records would be misrouted.
 
     Raises:
         StoppedError: So it is.
@@ -125,7 +125,7 @@ async def _watch(clusters: Clusters, plan: Plan, states: dict[str, State]) -> No
 
 @contextmanager
 def dual_write(plan_file: str, target_kafka: str, target_config: str = "") -> Iterator[str]:
-    """Write to both clusters from a program of one's own: give its producer this address.
+    """Run a dual-write gateway inside an application, and yield the address for its producer.
 
         with dual_write("plan.toml", "streambus:9094") as address:
             producer = KafkaProducer(bootstrap_servers=address)

@@ -1,4 +1,4 @@
-"""Schemas from one registry to another, both with Confluent's REST API.
+"""Copy schemas between registries that implement Confluent's REST API.
 
-Start here: ``copying`` decides and carries out, ``registry`` speaks HTTP.
+Start here: ``copying`` plans and runs the copy; ``registry`` is the HTTP client.
 """

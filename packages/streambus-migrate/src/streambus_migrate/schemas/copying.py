@@ -168,7 +168,7 @@ def copy_schemas(source: Registry, target: Registry) -> tuple[int, int]:
 
 
 def _restore_mode(target: Registry, subject: str, before: Any) -> None:
-    """Give a subject the mode that it had; ``IMPORT`` was left by an interrupted run."""
+    """Restore a subject's previous mode; ``IMPORT`` is a leftover of an interrupted run."""
     if before in (None, {"mode": "IMPORT"}):
         target.reset_mode(subject)
     else:

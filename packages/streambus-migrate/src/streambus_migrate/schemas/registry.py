@@ -49,7 +49,7 @@ class Registry:
         self._connection.close()
 
     def find(self, *path: object, **query: str) -> Any:
-        """Read something; None where there is no such thing.
+        """Fetch a resource; None if it does not exist.
 
         Raises:
             RegistryError: The registry does not answer, or refuses.
@@ -57,7 +57,7 @@ class Registry:
         return self._ask("GET", path, query, None, tolerated=(http.client.NOT_FOUND,))
 
     def get(self, *path: object, **query: str) -> Any:
-        """Read something that must exist.
+        """Fetch a resource that must exist.
 
         Raises:
             RegistryError: The registry does not respond, refuses, or does not have it.
@@ -93,7 +93,7 @@ class Registry:
             self.change("PUT", "mode", subject, body={"mode": "READWRITE"}, force="true")
 
     def change(self, method: str, *path: object, body: Any = None, **query: str) -> Any:
-        """Change something.
+        """Send a request that modifies the registry.
 
         Raises:
             RegistryError: The registry does not answer, or refuses.

@@ -1,5 +1,5 @@
-"""A client for the Kafka cluster that is migrated.
+"""A client for the source Kafka cluster.
 
-Start here: ``cluster`` finds leaders and asks them, ``connection`` carries requests, ``committed``
-tells which records of a fetch count. Batches are handed on as bytes; nobody here opens a record.
+Start here: ``cluster`` routes requests to leaders, ``connection`` sends them, and ``committed``
+filters a fetch for committed records. Batches are passed on as bytes, without decoding.
 """

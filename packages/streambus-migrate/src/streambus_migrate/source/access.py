@@ -1,4 +1,4 @@
-"""How the source is reached: TLS and login, from a properties file as Kafka's own tools take it."""
+"""TLS and SASL settings for the source, read from a Kafka client properties file."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ def read_access(path: str) -> Access:
 
 
 def access_of(given: Mapping[str, str]) -> Access:
-    """Take from a client's properties what a connection needs.
+    """Extract the security settings from a client's properties.
 
     Raises:
         AccessError: They ask for something that this version cannot do.

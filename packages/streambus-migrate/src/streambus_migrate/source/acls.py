@@ -23,7 +23,7 @@ _QUOTAS = {
     "request_percentage": ("handler_percent", 1),
     "controller_mutation_rate": ("changes_per_min", 60),
 }
-"""Kafka's limits of a user, as those of StreamBus."""
+"""Maps Kafka's user quotas to StreamBus's."""
 _MECHANISMS = {1: "SCRAM-SHA-256", 2: "SCRAM-SHA-512"}
 
 
@@ -49,7 +49,7 @@ async def read_rules(source: KafkaCluster) -> list[Rule]:
 
 
 async def read_users(source: KafkaCluster) -> dict[str, str]:
-    """Give the users that log in by SCRAM, with their mechanisms. Kafka keeps their secrets.
+    """Return the SCRAM users and their mechanisms. Kafka does not export credentials.
 
     Raises:
         SourceError: The cluster does not answer, or the caller may not see them.

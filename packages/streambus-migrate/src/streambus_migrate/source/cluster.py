@@ -1,4 +1,4 @@
-"""A Kafka cluster: its brokers, who leads what, and requests to the right one of them."""
+"""Kafka cluster metadata and request routing."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ class KafkaCluster:
             connection.close()
 
     async def topics(self, names: Iterable[str] | None = None) -> dict[str, MetadataResponseTopic]:
-        """Ask about topics, or about all; note who leads them.
+        """Fetch metadata for the given topics, or for all, and cache their leaders.
 
         Returns:
             The topics that exist, and that the caller may see.
@@ -97,7 +97,7 @@ class KafkaCluster:
         return found
 
     async def ask(self, request: tuple[Any, ...]) -> Any:
-        """Put a request to any broker that answers.
+        """Send a request to any reachable broker.
 
         Raises:
             SourceLostError: None does.
@@ -115,7 +115,7 @@ class KafkaCluster:
         raise last
 
     async def connect(self, node_id: int, lane: str) -> KafkaConnection:
-        """Give the connection to a broker; each lane has one of its own.
+        """Return a connection to a broker; each ``lane`` has a separate connection.
 
         Raises:
             SourceError: The broker is unknown or does not answer, or refuses the login.
@@ -136,7 +136,7 @@ class KafkaCluster:
 
 
 def read_address(text: str) -> tuple[str, int]:
-    """Take ``HOST:PORT`` apart.
+    """Parse ``HOST:PORT``.
 
     Raises:
         PlanError: The text is not an address.

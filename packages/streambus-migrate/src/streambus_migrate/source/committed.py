@@ -1,7 +1,7 @@
-"""Which batches of a fetch hold committed records: pure.
+"""Filter fetched batches for committed records. Pure.
 
-A fetch with isolation level *read committed* ends before the first open transaction, and names the
-aborted ones. Their records are in the answer all the same, and so are the markers of brokers.
+A read-committed fetch ends before the first open transaction, and lists the aborted transactions.
+The response still contains aborted records and transaction markers.
 """
 
 from __future__ import annotations

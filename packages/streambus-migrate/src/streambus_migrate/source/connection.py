@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 CLIENT_ID = "streambus-migrate"
 FRAME_BYTES_MAX = 1 << 30
-"""Kafka gives a record of any size that its topic allowed; a length beyond this is no Kafka."""
+"""A topic may allow very large records, but a longer frame means that the peer is not Kafka."""
 _RESPONSE_TIMEOUT_S = 60.0
 _CONNECT_S = 15.0
 _SOCKET_BUFFER_BYTES = 4 * 1024 * 1024
@@ -40,7 +40,7 @@ class _Frames(asyncio.BufferedProtocol):
         self._is_length = True
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        """Where the next bytes belong."""
+        """Return the buffer for the next bytes."""
         del sizehint
         return memoryview(self._buffer)[self._filled :]
 
@@ -91,7 +91,7 @@ class KafkaConnection:
 
     @classmethod
     async def connect(cls, host: str, port: int, access: Access) -> KafkaConnection:
-        """Connect, agree on versions, and log in where the cluster asks for it.
+        """Connect, negotiate API versions, and authenticate if SASL is configured.
 
         Raises:
             SourceLostError: No Kafka broker answers there.
@@ -130,7 +130,7 @@ class KafkaConnection:
         return self._versions.get(_APIS[request_type].key, -1)
 
     async def ask(self, request: tuple[Any, ...], answer_s: float = _RESPONSE_TIMEOUT_S) -> Any:
-        """Send a request, and give its answer.
+        """Send a request and return its response.
 
         Raises:
             SourceLostError: The connection ended, or no answer came in time.

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from streambus_migrate.source.cluster import KafkaCluster
 
 _BYTES, _OFFSET_BYTES = 8 * 1024 * 1024, 64 * 1024
-"""A fetch asks for so much at most: in all, and for each wanted offset."""
+"""Fetch size limits: in total, and per requested offset."""
 _COMMITTED, _WAIT_MS = 1, 500
 _ATTEMPTS, _PAUSE_S = 10, 0.3
 MOVED = {
@@ -25,13 +25,13 @@ MOVED = {
     KafkaErrorCode.OFFSET_NOT_AVAILABLE,
     KafkaErrorCode.KAFKA_STORAGE_ERROR,
 }
-"""After these another attempt may succeed, at the leader that the metadata names then."""
+"""Errors that are retriable after a metadata refresh."""
 
 
 async def fetch_committed(
     source: KafkaCluster, where: tuple[str, int], offset: int, stop: int, lane: str = "read"
 ) -> Committed:
-    """Read once from an offset on, up to another one at most.
+    """Fetch committed records in an offset range, with one request.
 
     Reads in the same lane share a connection to each broker.
 

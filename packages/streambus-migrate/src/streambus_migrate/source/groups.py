@@ -1,4 +1,4 @@
-"""Consumer groups of a Kafka cluster, and how far they are."""
+"""Consumer groups of a Kafka cluster, and their offsets."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ _HAS_MEMBERS = {
 }
 NO_ID = bytes(16)
 _BY_KEYS, _BY_GROUP = 4, 8
-"""From these versions of FindCoordinator and OffsetFetch on, a request may ask for several."""
+"""The first versions of FindCoordinator and OffsetFetch that support batching."""
 
 
 _P = ParamSpec("_P")
@@ -89,7 +89,7 @@ async def list_groups(source: KafkaCluster) -> dict[str, str]:
 
 @_retried
 async def committed_offsets(source: KafkaCluster, group: str) -> dict[tuple[str, int], int]:
-    """Give all that a group has committed.
+    """Return a group's committed offsets.
 
     Raises:
         SourceError: Its coordinator cannot be asked.
@@ -130,7 +130,7 @@ def _name_of(topic: Any, names: Mapping[bytes, str]) -> str:
 async def commit_offsets(
     source: KafkaCluster, group: str, offsets: Mapping[tuple[str, int], int]
 ) -> bool:
-    """Set how far a group without members is; return False where it has some.
+    """Commit offsets for an empty group; return False if the group has members.
 
     Raises:
         SourceError: Its coordinator cannot be asked, or refuses.

@@ -40,7 +40,7 @@ async def offsets_at(
     time_ms: int,
     isolation: int = _COMMITTED,
 ) -> dict[tuple[str, int], int]:
-    """Find the offset of each partition for a time; by LATEST, where committed records end.
+    """Look up each partition's offset for a timestamp; LATEST gives the last stable offset.
 
     Raises:
         SourceError: A leader cannot be asked.
@@ -131,7 +131,7 @@ async def settings_of(source: KafkaCluster, topics: Iterable[str]) -> dict[str, 
 
 
 async def sizes_of(source: KafkaCluster) -> dict[tuple[str, int], int]:
-    """Give the bytes of each partition on its leader; nothing where the caller may not see them."""
+    """Return each partition's size on its leader; empty if the caller lacks permission."""
     found = {}
     for node_id in source.brokers:
         answer = await (await source.connect(node_id, "ask")).ask(DescribeLogDirsRequest(None))

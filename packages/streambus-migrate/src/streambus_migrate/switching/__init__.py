@@ -1,5 +1,5 @@
-"""Change over to the target, and back.
+"""Cutover to the target, and rollback.
 
-Start here: ``groups`` carries offsets, ``cutover`` lets producers write to a copy, ``rollback``
-brings back their records, each partition by ``reverse_copy``.
+Start here: ``groups`` copies offsets, ``cutover`` makes a copy writable, and ``rollback`` copies
+new records back to Kafka, using ``reverse_copy`` for each partition.
 """

@@ -1,4 +1,4 @@
-"""Let a group read from the copies, or producers write to them. The gate for both is `verify`.
+"""Switch consumer groups or producers to the target, once `verify` passes.
 
 A topic becomes writable last. Before that, its source must be quiet, the copy must have every
 record unchanged, and its groups must have moved. Otherwise the topic stays a copy.
@@ -49,18 +49,18 @@ class Cutover:
         self._committed: dict[str, dict[tuple[str, int], int]] = {}
 
     async def watch(self, topics: Sequence[PlannedTopic], quiet_s: float) -> None:
-        """Note where topics end and groups are in the source, and wait: neither may change."""
+        """Record the source's end offsets and group offsets, then wait; neither may change."""
         source = self._clusters.source
         places = [where for topic in topics for where in topic.places if where in source.leaders]
         self._ends = await high_watermarks(source, places)
-        # Kafka's list silently omits the groups that this login may not see; by name it refuses.
+        # ListGroups silently omits unauthorized groups, but a request that names one fails.
         for group in sorted({*await list_groups(source), *self._plan.groups}):
             if group not in self._plan.groups_staying:
                 self._committed[group] = await committed_offsets(source, group)
         await asyncio.sleep(quiet_s)
 
     async def switch_topic(self, topic: PlannedTopic) -> None:
-        """Make a copy the topic that producers write to.
+        """Make a copied topic writable.
 
         Raises:
             StoppedError: A condition does not hold; the topic stays a copy.
@@ -131,7 +131,7 @@ class Cutover:
         if group not in self._plan.groups:
             advice = "add it to `groups` or to `groups_staying`"
             raise StoppedError(subject, f"group {group} is not in the plan: {advice}")
-        # Consumers that assign partitions themselves are no members. Only commits show them.
+        # Consumers with manual assignment are not group members; only their commits reveal them.
         changed = (await committed_offsets(source, group)).items() - self._committed[group].items()
         commits = any(name in topics for (name, _), _ in changed)
         if commits or (await list_groups(source)).get(group) in _READING:

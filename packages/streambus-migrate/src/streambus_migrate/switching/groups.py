@@ -1,4 +1,4 @@
-"""Carry the offsets of consumer groups as they are: copies have the offsets of their sources."""
+"""Copy consumer group offsets unchanged, since copied records keep their offsets."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ async def move_group(clusters: Clusters, group: str, topics: Collection[str]) ->
     if wanted:
         try:
             await clusters.admin.reset_group(group, dict(wanted))
-        except GroupNotEmptyError:  # somebody has joined just now
+        except GroupNotEmptyError:  # a member has just joined
             return {"group": group, "outcome": BEHIND, "partitions": 0}
     outcome = f"{WAITS} of {waiting[0]}" if waiting else MOVED
     for where, end in (await high_watermarks(clusters.source, waiting)).items():

@@ -1,7 +1,7 @@
-"""Append to Kafka the records that one partition has received since its cutover, each once.
+"""Copy a partition's records written since the cutover back to Kafka, exactly once.
 
-Every batch is announced in the partition's checkpoint, and then sent. Its sequence number follows
-from its offset in Kafka. So Kafka drops a repeated batch, even from a process that was killed.
+Each batch is recorded as pending in the checkpoint, and then sent. Its sequence number derives from
+its Kafka offset, so Kafka drops duplicates even after this process is killed.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ _REFUSALS: dict[int, str] = {
 
 
 class ReverseCopy:
-    """One partition on its way back; make it with `open`.
+    """The reverse copy of one partition; create it with `open`.
 
     Attributes:
         where: The partition, on both sides.
@@ -122,7 +122,8 @@ class ReverseCopy:
         if self.log.next_offset == self.checkpoint.cut:  # a compaction would have left its mark
             return
         source, where, stop = self._clusters.source, self.where, self.checkpoint.source_end
-        # Kafka's offsets are never the larger ones, so retention explains no key from here on.
+        # Kafka's offsets never exceed the target's, so a key missing from here on was not removed
+        # by retention.
         start = max(self.log.log_start_offset, (await offsets_at(source, [where], EARLIEST))[where])
         living: dict[bytes | None, int] = {}
         while start < stop:
@@ -164,7 +165,7 @@ class ReverseCopy:
         self.check_complete()
         before = self.checkpoint.source_end
         async for records, codec, reached in self._read(self.checkpoint.position):
-            while records:  # an announced batch may be in flight: repeat it with the same size
+            while records:  # a pending batch may be in flight: resend it with the same size
                 count = self.checkpoint.sent_count or _BATCH_RECORDS_MAX
                 await self._send(records[:count], codec)
                 del records[:count]
@@ -173,7 +174,7 @@ class ReverseCopy:
         return self.checkpoint.source_end - before
 
     async def translate(self, offsets: Collection[int]) -> dict[int, int]:
-        """Give Kafka's offset for each of the target's, after `bring_back`.
+        """Translate target offsets to Kafka offsets; call after `bring_back`.
 
         Where the target has deleted records since they were brought back, a result may be too
         small. It is never too large: a group may read a record again, but skips none.
@@ -201,7 +202,7 @@ class ReverseCopy:
             yield records, max((header.codec for header, _ in batches), default=0), reached
 
     async def _send(self, records: list[Record], codec: int) -> None:
-        """Announce one batch and append it; halve it if Kafka refuses its size or a record."""
+        """Checkpoint and append one batch; halve it if Kafka rejects its size or a record."""
         source, before = self._clusters.source, self.checkpoint
         producer_id = before.producer_id
         if producer_id < 0:
@@ -238,7 +239,7 @@ class ReverseCopy:
             self._saved = self.checkpoint
 
     async def _has_arrived(self) -> bool:
-        """Report whether the next batch in Kafka is the announced one."""
+        """Whether the next batch in Kafka is the pending batch."""
         source, offset = self._clusters.source, self.checkpoint.source_end
         found = await fetch_committed(source, self.where, offset, offset + 1)
         records = [
@@ -249,7 +250,7 @@ class ReverseCopy:
         return _hash(records) == self.checkpoint.sent_hash
 
     async def _stopped(self, problem: str) -> StoppedError:
-        """Make the error for a problem, with the records that going back now would lose."""
+        """Build an error that also counts the records that a rollback would lose now."""
         left = f"{await self.count_left():,} records from offset {self.checkpoint.position} on"
         reason = f"partition {self.where.partition}: {problem}; {left} are only on the target"
         return StoppedError(self.where.topic, reason)

@@ -1,7 +1,7 @@
-"""Go back to Kafka: close a topic on the target, bring back its new records, move its groups.
+"""Roll back to Kafka: make a topic read-only, copy its new records back, and move its groups.
 
-Only a topic whose provenance names this Kafka topic goes back, and only from its cutover on. So
-copied records never return to their source.
+Only a topic imported from this Kafka topic is rolled back, and only from its cutover offset.
+Imported records therefore never return to their source.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _FENCE_ATTEMPTS, _FENCE_PAUSE_S = 300, 0.1
 
 
 async def open_ways(clusters: Clusters, topic: PlannedTopic) -> list[ReverseCopy]:
-    """Find for each partition of a topic how much of it is in Kafka. Nothing is written.
+    """Open a reverse copy for each partition of a topic. Nothing is written.
 
     Raises:
         StoppedError: Kafka's topic is not as the cutover left it, or has too few partitions.
@@ -77,7 +77,7 @@ class Rollback:
                     self._committed.setdefault(where, {})[group.name] = offset
 
     async def take_back(self, topic: PlannedTopic) -> list[dict[str, Any]]:
-        """Bring back the new records of a topic; give a row for each partition that may have any.
+        """Copy a topic's new records back; return a row for each partition that may have any.
 
         Raises:
             StoppedError: Records cannot go back. The topic stays writable if that was foreseen.
@@ -149,7 +149,7 @@ class Rollback:
         raise StoppedError(where.topic, f"partition {where.partition} still takes records")
 
     async def move_groups(self) -> list[dict[str, Any]]:
-        """Commit in Kafka how far the groups are; never backwards, and not for an active group."""
+        """Commit the groups' offsets in Kafka, without rewinding; skip active groups."""
         source, rows = self._clusters.source, []
         for group, offsets in sorted(self._wanted.items()):
             there = await committed_offsets(source, group)

@@ -1,4 +1,4 @@
-"""How far a migration is, on one page."""
+"""A summary of migration progress."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _NEGATIVE_LAG = {
 
 
 async def topic_rows(clusters: Clusters, plan: Plan) -> list[dict[str, Any]]:
-    """Tell where each topic and its copy end, and how far the following side is behind.
+    """Return each topic's end offsets on both clusters, and the secondary's lag.
 
     The source's end and the lag are None for a topic that is no longer the planned one.
 
@@ -55,7 +55,7 @@ async def topic_rows(clusters: Clusters, plan: Plan) -> list[dict[str, Any]]:
 
 
 async def group_rows(clusters: Clusters, plan: Plan) -> list[dict[str, Any]]:
-    """Tell each group's state on both sides, and by how many offsets it is behind on the target.
+    """Return each group's state on both clusters, and its offset lag on the target.
 
     Raises:
         SourceError, ClientError: One of the clusters does not answer.

@@ -1,4 +1,4 @@
-"""Entries that were handed on and not yet reported back, counted in bytes."""
+"""Byte accounting for outstanding entries."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Changing the members, in one step or through a joint configuration (paper, section 6).
+"""Membership changes, in one step or through joint consensus (paper, section 6).
 
 Rules:
 
@@ -78,7 +78,7 @@ def after_commit(node: Node) -> None:
 
 
 def register_storages(node: Node) -> None:
-    """Write the identity of each member's storage into the configuration, once it has answered."""
+    """Record each member's storage id in the configuration, once the member has responded."""
     if not node.committed_in_term() or is_pending(node):
         return
     current = node.track.current

@@ -1,4 +1,4 @@
-"""The configurations in a node's log: the one in force now, and the one at an index."""
+"""The history of configurations in a node's log."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class MembershipHistory:
 
     @property
     def index(self) -> Index:
-        """Where the configuration in force stands in the log."""
+        """The log index of the active configuration."""
         return self._history[-1][0]
 
     def append(self, index: Index, membership: Membership) -> None:
@@ -34,7 +34,7 @@ class MembershipHistory:
         self._history.append((index, membership))
 
     def truncate(self, start: Index) -> bool:
-        """Drop the configurations from ``start`` on; return whether another one is in force now."""
+        """Drop configurations from ``start`` on; return whether the active configuration changed."""
         before = len(self._history)
         while len(self._history) > 1 and self._history[-1][0] >= start:
             self._history.pop()

@@ -24,7 +24,7 @@ class Config:
     heartbeat_ticks: int = 2
     """Ticks between two heartbeats of a leader. 1 or more."""
     election_ticks: int = 10
-    """Silence after which a follower may campaign. Each wait is drawn from this to twice this.
+    """The election timeout. Each actual timeout is random, between this value and twice it.
 
     More than ``2 * heartbeat_ticks``, so that one lost heartbeat causes no election.
     """
@@ -39,9 +39,11 @@ class Config:
     """A leader steps down after ``election_ticks`` without contact to a quorum. Followers of a live
     leader ignore candidates (thesis, sections 4.2.3 and 6.2). Lease reads need it."""
     quorum_ticks: int = 1
-    """With ``check_quorum``: how long a leader waits for its quorum, where that is longer than
-    ``election_ticks``. On busy machines followers answer late, and electing the same leader again
-    helps nobody. A leader that is cut off notices it later; its followers elect as soon as ever."""
+    """With ``check_quorum``: how long a leader waits for a quorum, if above ``election_ticks``.
+
+    Followers on busy machines respond late, and re-electing the same leader gains nothing. A
+    partitioned leader takes longer to step down; its followers' election timeout is unaffected.
+    """
     storage_stall_ticks: int = 20
     """A leader steps down if its own write takes longer than this, and another voter has made
     the same entries durable. 1 or more."""
@@ -53,7 +55,7 @@ class Config:
     shortens the lease."""
 
     append_bytes_max: int = 1 << 20
-    """Bytes of entries in one append message. A single larger entry travels alone."""
+    """Maximum bytes of entries per append message. A larger entry is sent alone."""
     inflight_appends_max: int = 64
     """Append messages in flight to one follower."""
     inflight_bytes_max: int = 16 << 20
@@ -63,7 +65,7 @@ class Config:
     uncommitted_bytes_max: int = 64 << 20
     """Bytes proposed and not yet committed. Above it, proposals raise ``BusyError``."""
     apply_bytes_max: int = 16 << 20
-    """Bytes handed out and not yet reported as applied."""
+    """Maximum bytes of entries returned for applying and not yet reported as applied."""
     snapshot_chunk_bytes: int = 1 << 20
     """Bytes of one piece of a snapshot."""
     pending_reads_max: int = 100_000

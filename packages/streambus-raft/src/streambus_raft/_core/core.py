@@ -1,10 +1,10 @@
-"""The algorithm's interface: the owner's calls, and the owner's duties.
+"""``RaftCore``: the interface to the Raft algorithm.
 
-This package revolves around ``RaftCore``. It has no clock, socket, thread, file, log or randomness.
-Time comes in as ticks, and randomness is injected. A ``Ready`` lists the owner's duties; ``ready``
-describes their order. The theory of operation is in ``docs/design/raft.md``.
+The core uses no clock, socket, thread, file or logger. Time is passed in as ticks, and the RNG is
+injected. A ``Ready`` lists the work for the core's owner; the ``ready`` module gives its order.
+``docs/design/raft.md`` describes the design.
 
-Call it from one thread at a time. No method waits for anything.
+Call the core from one thread at a time. No method blocks.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ QUIET_TICKS_MAX = 100
 
 
 class Proposal(NamedTuple):
-    """Where a proposal stands in the log.
+    """The log position of a proposal.
 
     When an entry with another term is applied at ``index``, the proposal is certainly lost. Until
     an entry is applied there, the outcome is unknown.
@@ -71,7 +71,7 @@ class Proposal(NamedTuple):
 
 
 class RaftCore:
-    """One node.
+    """The Raft algorithm for one node.
 
     Args:
         config: this node's settings.
@@ -118,7 +118,7 @@ class RaftCore:
         self._settle()
 
     def quiet_ticks(self) -> int:
-        """Return how many of the next ticks certainly do nothing but count."""
+        """Return how many upcoming ticks will only advance counters."""
         return quiet_ticks(self._node)
 
     @property
@@ -301,10 +301,10 @@ class RaftCore:
         return _reads.confirmed_at(node, node.now if now_seconds is None else now_seconds)
 
     def transfer_leadership(self, target: NodeId) -> None:
-        """Hand over to ``target``; given up if it does not take over within ``election_ticks``.
+        """Transfer leadership to ``target``; the transfer times out after ``election_ticks``.
 
-        Another call redirects the transfer. This node as the target takes it back. A target that
-        was told to campaign before that may still win.
+        Another call redirects the transfer, or cancels it if the target is this node. A target that
+        was already told to campaign may still win.
 
         Raises:
             NotLeaderError, QuarantinedError: as for ``propose_many``.
@@ -324,18 +324,18 @@ class RaftCore:
             self._settle()
 
     def leader_gone(self, leader: NodeId) -> None:
-        """Report that a leader's process has ended: elect another one without a timeout.
+        """Report that the leader's process has exited, to start an election without a timeout.
 
-        Without effect if this node does not follow ``leader``. A wrong call harms lease reads
-        alone: a leader that still lives may go on to answer them after its successor was
-        elected. Do not use both if the source of this knowledge may be wrong.
+        Has no effect unless this node follows ``leader``. A false report affects only lease reads:
+        the old leader may keep serving them after its successor is elected. Do not use lease reads
+        if reports can be false.
         """
         if self._node.quarantine is None:
             election.leader_gone(self._node, leader)
             self._settle()
 
     def report_unreachable(self, member: NodeId) -> None:
-        """Tell that messages to ``member`` were lost: send again from its last acknowledgement."""
+        """Report lost messages to ``member``; replication resumes at its last acknowledgement."""
         progress = self._node.progress.get(member)
         if progress is not None and progress.state == ProgressState.REPLICATE:
             progress.become_probe()
@@ -406,7 +406,7 @@ class RaftCore:
     def has_ready(self) -> bool:
         """Whether ``ready`` has work for the owner."""
         node = self._node
-        # The likely and cheap questions come first, because owners ask after every event.
+        # Check the cheap and likely conditions first: owners call this after every event.
         if node.messages or node.reads.answered or node.reads.failed or node.reads.round_wanted:
             return True
         if node.is_dirty() or (node.commit > node.handed_out and self._can_apply()):
@@ -448,7 +448,7 @@ class RaftCore:
         return False
 
     def ready(self) -> Ready:
-        """Return the owner's next duties."""
+        """Return the next batch of work for the owner."""
         node = self._node
         if node.role == Role.LEADER:
             replication.broadcast_appends(node)
@@ -554,14 +554,14 @@ class RaftCore:
         return membership
 
     def status(self) -> Status:
-        """Return a copy of everything worth watching."""
+        """Return a copy of the node's observable state."""
         return status_of(self._node)
 
 
 def quiet_ticks(node: Node) -> int:
-    """Return how many of the next ticks certainly do nothing but count.
+    """Return how many upcoming ticks will only advance counters.
 
-    It is ``QUIET_TICKS_MAX`` for a node that waits for nothing: an only member that leads.
+    The leader of a single-node cluster has no timeout to wait for, and gets ``QUIET_TICKS_MAX``.
     """
     config = node.config
     quiet = QUIET_TICKS_MAX

@@ -1,4 +1,4 @@
-"""Messages: first their term is judged, then their kind."""
+"""Message dispatch: check the term, then call the handler for the message type."""
 
 from __future__ import annotations
 
@@ -81,10 +81,10 @@ def _enter_higher_term(node: Node, message: Message) -> bool:
 
 
 def _reply_to_lower_term(node: Node, message: Message) -> None:
-    """Tell a leader or candidate of an earlier term the present one; ignore other messages.
+    """Send the current term to a stale leader or candidate; ignore other stale messages.
 
-    Without an answer a leader could continue for ever beside a node of a later term. Because of
-    pre-vote and the protection of the leader, that node could never win (etcd issue 5468).
+    Without this response, the leader could coexist forever with a node in a later term. Pre-vote
+    and leader stickiness would keep that node from ever winning (etcd issue 5468).
     """
     if isinstance(message, _FROM_LEADER):
         node.send(
@@ -112,11 +112,11 @@ def _reply_to_lower_term(node: Node, message: Message) -> None:
             )
         )
     elif isinstance(message, ReadReply):
-        # The answer still holds: the leader was confirmed after the read began.
+        # The response is still valid: leadership was confirmed after the read began.
         read_index.handle_read_reply(node, message)
     elif isinstance(message, ReadRequest):
-        # The reader asks a former leader. This answer tells it the new term, so it asks the next
-        # one.
+        # The request reached a former leader. The response carries the new term, so the follower
+        # retries at the new leader.
         read_index.refuse_read(node, message)
     else:
         node.ignored += 1
@@ -173,7 +173,7 @@ def _note_refusal(node: Node, message: Refusal) -> None:
 
 
 def _timeout_now(node: Node, message: TimeoutNow) -> None:
-    """Campaign at once, because the leader hands over; the voters do not protect it then."""
+    """Campaign immediately for a leadership transfer, which bypasses leader stickiness."""
     if node.role == Role.LEADER or message.sender != node.leader:
         node.ignored += 1
         return

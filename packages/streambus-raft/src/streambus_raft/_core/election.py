@@ -33,12 +33,12 @@ if TYPE_CHECKING:
 _TURN_TICKS = 2
 """The head start of each voter over the next one, after a leader's process has ended."""
 _SYNCS_AWAITED = 3
-"""After its own slow sync a node waits this many more: a voter's sync may queue behind another."""
+"""Extra sync durations to wait after a slow local sync: a voter's sync may be queued."""
 _DOUBLINGS_MAX = 3
 
 
 def may_campaign(node: Node) -> bool:
-    """Whether this node is a voter, and its storage is the known one and keeps up."""
+    """Whether this node is a voter whose storage has the registered id and is not stalled."""
     return (
         node.quarantine is None
         and node.track.may_campaign(node.id, node.commit)
@@ -152,7 +152,7 @@ def handle_vote_request(node: Node, message: VoteRequest) -> None:
 
 
 def handle_vote_reply(node: Node, message: VoteReply) -> None:
-    """Count an answer to the present campaign; ignore an answer to an earlier one."""
+    """Count a vote response for the current campaign; ignore stale responses."""
     if message.pre_vote:
         asked = Term(node.term + 1) if message.granted else node.term
         expected = node.role == Role.PRE_CANDIDATE and message.term <= asked
@@ -182,7 +182,7 @@ def _count(node: Node, voter: int, *, granted: bool) -> None:
 
 
 def _become_leader(node: Node) -> None:
-    """Become leader, and open the term with an empty entry: its commit commits all before it."""
+    """Become leader and append a no-op entry, whose commit also commits all earlier entries."""
     node.role = Role.LEADER
     node.leader = node.id
     node.lost_campaigns = 0

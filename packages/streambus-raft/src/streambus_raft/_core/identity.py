@@ -1,11 +1,11 @@
-"""Telling a member's storage from another storage with the same node id.
+"""Detection of replaced disks by storage id.
 
-A member that lost its disk has forgotten its votes and acknowledgements. If it simply went on, a
-majority could decide twice. So each storage draws an identity when it is created. Every answer
-names it, and the configuration in the log remembers it.
+A member that lost its disk has forgotten its votes and acknowledgements. If the member kept voting,
+a majority could make two conflicting decisions. Each storage therefore gets a random id at
+creation. Every response carries the id, and the configuration records it.
 
-A voter with another storage does not count, vote or campaign. It still receives the log. It
-comes back by a demotion to learner (``ChangeKind.LEARNER``) and a promotion.
+A voter with an unexpected storage id does not count towards quorums, vote or campaign, but still
+receives the log. To restore the voter, demote it (``ChangeKind.LEARNER``) and promote it again.
 """
 
 from __future__ import annotations
@@ -79,7 +79,7 @@ def admit_reply(node: Node, member: NodeId, progress: Progress, storage_id: int)
 
 
 def enter_quarantine(node: Node, reason: str) -> None:
-    """Take no part from now on: write nothing, and send nothing but refusals."""
+    """Quarantine this node: stop writing, and send only refusals."""
     if node.quarantine is not None:
         return
     become_follower(node, node.term, NO_NODE)
@@ -89,7 +89,7 @@ def enter_quarantine(node: Node, reason: str) -> None:
 
 
 def refuse(node: Node, message: Message) -> None:
-    """Answer a leader or candidate with the reason for the quarantine."""
+    """Send the quarantine reason to a leader or candidate."""
     if isinstance(message, AppendRequest | Heartbeat | SnapshotChunk | VoteRequest):
         reason = (node.quarantine or "")[:REASON_CHARACTERS_MAX]
         node.messages.append(Refusal(node.id, message.sender, node.term, node.storage_id, reason))

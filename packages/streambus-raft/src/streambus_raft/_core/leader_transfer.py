@@ -1,4 +1,4 @@
-"""A leader gives up its office: to a chosen successor, or because its own disk is too slow."""
+"""Leadership transfer: on request, or because the leader's disk is too slow."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def _send_timeout_now(node: Node, target: NodeId) -> None:
 
 
 def tick_transfer(node: Node) -> None:
-    """Give up a target that does not take over within an election timeout."""
+    """Abort the transfer if the target does not take over within an election timeout."""
     if node.transfer.target == NO_NODE:
         return
     node.transfer.ticks += 1

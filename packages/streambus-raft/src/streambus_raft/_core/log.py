@@ -134,7 +134,7 @@ class Log:
             write[1] = min(write[1], last)
 
     def take_unwritten(self, sequence: int) -> list[Entry]:
-        """Return the entries that are in no write yet; they belong to write ``sequence`` now."""
+        """Return the unwritten entries, and assign them to write ``sequence``."""
         taken = self.tail[max(self.handed + 1 - self.offset, 0) :]
         self.handed = self.last
         self._writes.append([sequence, self.last])
@@ -174,7 +174,7 @@ class Log:
             index -= 1
 
     def find_conflict(self, entries: list[Entry]) -> int:
-        """How many of ``entries`` this log has already; the entry before them matches."""
+        """Count the ``entries`` that this log already has. The preceding entry must match."""
         if entries and entries[0].index == self.last + 1:
             return 0
         same = 0

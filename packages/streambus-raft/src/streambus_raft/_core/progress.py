@@ -37,7 +37,7 @@ class ProgressState(IntEnum):
 
 
 class Window:
-    """Appends that were sent and not yet answered, bounded in number and bytes.
+    """In-flight appends, bounded in number and bytes.
 
     The number adapts as TCP's window does: a rejection halves it, each success adds one. A network
     that reorders makes the follower reject each append that overtakes another. With a fixed window
@@ -102,12 +102,11 @@ class Progress:
         self.commit_sent: Index = 0
         """The highest commit that was sent."""
         self.storage_id = 0
-        """The identity of the storage that answers; 0 while it is unknown."""
+        """The storage id in the member's responses; 0 if unknown."""
         self.foreign = False
-        """The member answers with another storage than the configuration names, so it does not
-        count."""
+        """The member's storage id differs from the configuration's, so quorums exclude it."""
         self.refusal: str | None = None
-        """The member's own reason for taking no part; None while it takes part."""
+        """The quarantine reason that the member reported; None if not quarantined."""
         self.snapshot: SnapshotMeta | None = None
         self.snapshot_offset = 0
         """The byte offset of the snapshot piece in flight."""
@@ -115,7 +114,7 @@ class Progress:
         """Ticks since that piece was sent."""
 
     def become_probe(self) -> None:
-        """Search for the place where the logs meet, from the known match on."""
+        """Probe for the last matching entry, starting from the known match."""
         self.state = ProgressState.PROBE
         self.next = self.match + 1
         self.probe_sent = False
@@ -123,7 +122,7 @@ class Progress:
         self.window.sent.clear()
 
     def become_replicate(self) -> None:
-        """Send entries without waiting for answers, because the logs meet."""
+        """Pipeline appends, now that the logs are known to match."""
         self.state = ProgressState.REPLICATE
         self.next = self.match + 1
         self.snapshot = None
@@ -160,7 +159,7 @@ class Progress:
         The next append follows the entry at ``hint``.
         """
         if self.state == ProgressState.REPLICATE:
-            # An append from before the last restart of the search says nothing new.
+            # Ignore the rejection of an append that was sent before probing last restarted.
             if not self.match < index < self.next:
                 return False
             self.become_probe()

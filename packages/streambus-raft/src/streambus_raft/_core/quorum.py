@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class VoteResult(IntEnum):
-    """How an election stands."""
+    """The outcome of an election so far."""
 
     PENDING = 0
     WON = 1
@@ -52,7 +52,7 @@ def _majority_vote(voters: Sequence[NodeId], votes: Mapping[NodeId, bool]) -> Vo
 
 
 def vote_result(membership: Membership, votes: Mapping[NodeId, bool]) -> VoteResult:
-    """How an election stands after ``votes``; only voters count."""
+    """Tally ``votes``; only voters count."""
     first = _majority_vote(membership.voters, votes)
     if not membership.outgoing:
         return first

@@ -1,12 +1,12 @@
-"""Linearizable reads without writing to the log (thesis, section 6.4).
+"""Linearizable reads without writing to the log: ReadIndex and leases (thesis, section 6.4).
 
-A read gets the commit index at its arrival. It may be answered when a quorum has answered a
-round of heartbeats that began *after* that: then this leader still led. A new leader does not
-know the true commit before it has committed an entry of its own term. Until then its reads wait.
+The leader records its commit index when a read arrives. The read may be served once a quorum
+acknowledges a heartbeat round that began *afterwards*, which confirms leadership. A new leader
+defers reads until it commits an entry of its own term, because its commit index may be stale.
 
-A lease saves the round. For some time after a quorum has answered, none of its members votes for
-another candidate, so no other node can lead. A lease rests on clocks that run about equally
-fast. It ends for the rest of the term when a member was told to campaign.
+A lease avoids the round. After acknowledging a round, a quorum refuses other candidates for some
+time, so no other node can become leader. Leases assume bounded clock drift. Telling a member to
+campaign disables leases for the rest of the term.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 def start_read(node: Node) -> int:
-    """Begin a read of this node's own; its ticket comes back in a ready, answered or failed."""
+    """Start a local read. A later ``Ready`` reports its ticket as confirmed or failed."""
     ticket = node.reads.next_ticket
     node.reads.next_ticket += 1
     if node.role == Role.LEADER:
@@ -37,7 +37,7 @@ def start_read(node: Node) -> int:
 
 
 def pending_reads(node: Node) -> int:
-    """Count the reads that are neither answered nor failed."""
+    """Count the reads that are neither confirmed nor failed."""
     return len(node.reads.deferred) + len(node.reads.waiting) + len(node.reads.forwarded)
 
 
@@ -51,7 +51,7 @@ def handle_read_request(node: Node, message: ReadRequest) -> None:
 
 
 def refuse_read(node: Node, message: ReadRequest) -> None:
-    """Tell a reader to ask again, perhaps another node."""
+    """Tell the requester to retry the read, possibly at another node."""
     node.send(ReadReply(node.id, message.sender, node.term, message.ticket, 0))
 
 
@@ -78,7 +78,7 @@ def _enqueue(node: Node, origin: NodeId, ticket: int) -> None:
 
 
 def enqueue_deferred(node: Node) -> None:
-    """Let the reads continue that waited for the first commit of this term."""
+    """Resume the reads that were deferred until the first commit of this term."""
     deferred, node.reads.deferred = node.reads.deferred, []
     for origin, ticket in deferred:
         _enqueue(node, origin, ticket)
@@ -132,14 +132,14 @@ def expire_forwarded(node: Node) -> None:
 
 
 def set_clock(node: Node, now_seconds: float) -> None:
-    """Note the time of a tick. If it went back, the times of earlier rounds prove nothing."""
+    """Record the time of a tick. A backward clock jump invalidates the times of earlier rounds."""
     if now_seconds < node.now:
         node.reads.round_times.clear()
     node.now = now_seconds
 
 
 def confirmed_at(node: Node, now_seconds: float) -> float | None:
-    """When the last round began that a quorum has answered; None if there is none."""
+    """The start time of the last round that a quorum acknowledged, or None."""
     if not node.committed_in_term():
         return None
     if node.is_only_voter():

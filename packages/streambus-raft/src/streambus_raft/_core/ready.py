@@ -1,4 +1,4 @@
-"""The duties of the core's owner, and their order.
+"""The work that the core's owner must do, and its order.
 
     ready = core.ready()
     1. hand ``ready.write`` to the storage    (then, once durable: ``core.persisted(sequence)``)
@@ -44,26 +44,28 @@ class Standing(NamedTuple):
 
 
 class Ready(NamedTuple):
-    """The owner's next duties; the module's docstring gives their order."""
+    """A batch of work for the core's owner; the module docstring gives the order."""
 
     write: Write | None
-    """Write it to the storage, in the order of ``sequence``. Duty: call ``persisted`` when it is
-    durable, not earlier."""
+    """Data to store, in ``sequence`` order. Call ``persisted`` only once the write is durable."""
     messages: list[Message]
-    """Send them at once. They may be lost."""
+    """Messages to send immediately. Message loss is tolerated."""
     restore: SnapshotMeta | None
-    """Replace the state machine's whole state by this durable snapshot. Duty: after everything
-    of earlier readies, and before ``committed`` of this one."""
+    """A durable snapshot that replaces the state machine's state.
+
+    Restore it after the work of every earlier ``Ready``, and before applying ``committed``.
+    """
     committed: list[Entry]
     """Apply each entry once, in order; only those of kind ``COMMAND`` are for the state machine.
     Duty: call ``applied``, or no more entries will come."""
     reads: list[ReadState]
     """Answer each read when its index is applied, not earlier."""
     reads_failed: list[int]
-    """Tickets of reads that get no answer, because the leader changed or a message was lost. Ask
-    again."""
+    """Tickets of reads that failed after a leader change or a lost message. Retry these reads."""
     standing: Standing | None
     """Set if role, term or leader changed."""
     quarantine: str | None
-    """The reason why this node takes no part any more; set once. Duty: call
-    ``LogStorage.condemn``, so that a restart does not forget it. Only refusals to send follow."""
+    """The quarantine reason; set once. The core emits only refusals afterwards.
+
+    Call ``LogStorage.condemn``, so that the quarantine survives a restart.
+    """

@@ -48,7 +48,7 @@ def _memberships_in(entries: list[Entry]) -> list[tuple[Index, Membership]]:
 
 
 def _adopt_memberships(node: Node, memberships: list[tuple[Index, Membership]]) -> None:
-    """Put new configurations in force."""
+    """Activate new configurations."""
     if not memberships:
         return
     before = node.track.current
@@ -69,7 +69,7 @@ def reconcile_progress(node: Node) -> None:
     for member in members:
         if member != node.id and member not in node.progress:
             progress = node.progress[member] = node.new_progress(node.log.last)
-            # A new member had no time to answer. The next check for a quorum counts it as heard.
+            # A new member has had no time to respond, so the next quorum check counts it as active.
             progress.active = True
     judge_storages(node)
 

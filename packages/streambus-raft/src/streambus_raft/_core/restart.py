@@ -1,4 +1,4 @@
-"""Making a node from its storage, and finding out whether it may take part."""
+"""Restore a node from its storage, and check the storage for data loss."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""Sending a snapshot piece by piece, and receiving it.
+"""Sending and receiving snapshots in chunks.
 
-After each piece the receiver reports how much is durable, and the sender continues from there. So a
-broken transfer continues where it stopped. The first piece also asks what an earlier attempt has
-left, of this leader or another one: snapshots with equal facts have equal bytes.
+After each chunk the receiver reports how many bytes are durable, and the sender continues from
+there, so an interrupted transfer resumes. The response to the first chunk also covers bytes
+received from an earlier attempt or leader: snapshots with equal metadata have equal bytes.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ def _send_piece(node: Node, member: NodeId, progress: Progress) -> None:
 
 
 def resend_if_idle(node: Node, member: NodeId, progress: Progress) -> None:
-    """Send the piece again if it was not answered for an election timeout."""
+    """Resend a chunk that has gone unacknowledged for an election timeout."""
     if progress.snapshot_idle_ticks >= node.config.election_ticks:
         _send_piece(node, member, progress)
 
@@ -91,7 +91,7 @@ def handle_chunk(node: Node, message: SnapshotChunk) -> bool:
         _reply(node, message, 0, done=True)
         return False
     if node.log.matches(meta.index, meta.term):
-        # The log holds all of it already. This node only learns that it is committed.
+        # The log already covers the snapshot, so only the commit index advances.
         node.commit = meta.index
         node.commit_moved = True
         _reply(node, message, 0, done=True)

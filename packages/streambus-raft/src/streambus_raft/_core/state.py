@@ -1,7 +1,7 @@
-"""Everything one node knows, and the few operations that every part of the algorithm needs.
+"""A node's state, its role transitions, and operations shared by all parts of the algorithm.
 
-The parts (``state``, ``election``, ``replication``, ``read_index``, ``conf_change``, ``snapshots``,
-``leader_transfer``) are functions over one ``Node``. ``RaftCore`` in ``core`` is the door to them.
+``election``, ``replication``, ``read_index``, ``conf_change``, ``snapshots`` and
+``leader_transfer`` are functions over one ``Node``. ``RaftCore`` is their public interface.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ if TYPE_CHECKING:
 
 
 ROUNDS_MAX = 1024
-"""Rounds of heartbeats whose time is remembered. Without the time of its round a lease ends."""
+"""Maximum heartbeat rounds whose start time is kept. A lease expires with its round's record."""
 
 
 class Reads:
-    """Linearizable reads on their way, and the heartbeat rounds that confirm them (``read_index``)."""
+    """Pending linearizable reads, and the heartbeat rounds that confirm them."""
 
     def __init__(self, random: Dice) -> None:
         self.round = 0
@@ -47,9 +47,9 @@ class Reads:
         self.waiting: deque[tuple[int, Index, NodeId, int]] = deque()
         """(round, index, origin, ticket). They wait until a quorum has answered the round."""
         self.forwarded: dict[int, int] = {}
-        """Ticket to the tick at which a follower asked the leader."""
+        """Maps each forwarded read's ticket to the tick at which the read was sent."""
         self.next_ticket = random.randrange(1, NUMBER_MAX // 2)
-        """Starts at random, so that an answer to an earlier life of this node matches no ticket."""
+        """Starts at random, so that responses from before a restart match no ticket."""
         self.answered: list[ReadState] = []
         """Confirmed reads, for the next ready."""
         self.failed: list[int] = []
@@ -65,13 +65,13 @@ class Writes:
         self.hard_state = hard_state
         """The hard state of the latest write."""
         self.hint_wanted = False
-        """The next ready shall write the commit down, even if it writes nothing else."""
+        """The next ``Ready`` must persist the commit index, even with nothing else to write."""
         self.pieces: list[SnapshotPiece] = []
         """For the next write: parts of a snapshot that arrived."""
         self.install: SnapshotMeta | None = None
         """For the next write: a snapshot that is complete."""
         self.installing: dict[int, SnapshotMeta] = {}
-        """Sequence of a write to the snapshot that it installs."""
+        """Maps a write's sequence number to the snapshot that the write installs."""
         self.under_way: deque[tuple[int, int]] = deque()
         """Writes that are not yet durable: (sequence, tick at which it was handed out)."""
         self.vote_sequence = 0
@@ -81,13 +81,13 @@ class Writes:
 
 
 class Transfer:
-    """A leader hands over (``leader_transfer``)."""
+    """The state of a leadership transfer."""
 
     def __init__(self) -> None:
         self.target: NodeId = NO_NODE
         """``NO_NODE`` while no transfer is in progress."""
         self.ticks = 0
-        """Since the transfer began."""
+        """Ticks since the transfer began."""
         self.told = False
         """The target was told to campaign, since the last heartbeat."""
 
@@ -112,10 +112,10 @@ class Node:
         self.votes: dict[NodeId, bool] = {}
         """Answers to this node's present campaign."""
         self.quarantine: str | None = None
-        """Why this node takes no part. Final."""
+        """The quarantine reason. Never cleared."""
         self.quarantine_told = False
         self.standing = Standing(self.role, self.term, self.leader)
-        """The standing that the latest ready reported."""
+        """The role, term and leader that the latest ``Ready`` reported."""
 
         # Commit and application: applied <= handed_out <= commit, and handed_out <= log.stable.
         self.commit: Index = state.snapshot.index
@@ -132,15 +132,15 @@ class Node:
         self.now = 0.0
         """The clock at the last tick; for leases alone."""
         self.elapsed_ticks = 0
-        """Follower: since it heard the leader, or gave a vote. Leader: since the last check."""
+        """Ticks since the last leader contact or vote (follower), or quorum check (leader)."""
         self.unheard_ticks = 0
-        """Leader: for how long it has heard no quorum, in whole election timeouts."""
+        """On a leader: ticks without contact to a quorum, in whole election timeouts."""
         self.timeout_ticks = 0
         self.lost_campaigns = 0
         """Campaigns in a row that timed out; each doubles the wait of the next one."""
         self.heartbeat_elapsed_ticks = 0
         self.grace = state.hard_state.term > 0
-        """After a restart: this node may have promised, before, to protect a leader for a while."""
+        """Set after a restart: a leader's lease may still rely on this node refusing votes."""
 
         # Leadership. All of it is empty while this node does not lead.
         self.progress: dict[NodeId, Progress] = {}
@@ -178,9 +178,9 @@ class Node:
         return current.voters == (self.id,) and not current.outgoing
 
     def is_other_storage(self) -> bool:
-        """Whether the configuration knows this node by another storage.
+        """Whether the configuration records a different storage id for this node.
 
-        This storage then lacks the votes and acknowledgements that the other one gave.
+        If so, this storage lacks the votes and acknowledgements of the recorded storage.
         """
         known = self.track.current.storage_of(self.id)
         return known is not None and known != self.storage_id

@@ -23,12 +23,14 @@ class MemberStatus(NamedTuple):
     next: Index
     state: ProgressState
     active: bool
-    """The leader has heard from it since the last check for a quorum."""
+    """Whether the member has responded since the last quorum check."""
     foreign: bool
-    """It answers with another storage than the configuration names, so it does not count. Demote
-    it to learner, and promote it when it has caught up."""
+    """The member's storage id differs from the configuration's, so quorums exclude the member.
+
+    Demote the member to learner, and promote it once it has caught up.
+    """
     refusal: str | None
-    """The member's own reason for taking no part."""
+    """The quarantine reason that the member reported."""
     snapshot_offset: int
     """While a snapshot is being sent: the bytes of it that the member is known to hold."""
     inflight_bytes: int
@@ -36,7 +38,7 @@ class MemberStatus(NamedTuple):
 
 @also_dataclass
 class Status(NamedTuple):
-    """One node at one moment; a copy."""
+    """A point-in-time copy of a node's state."""
 
     node_id: NodeId
     storage_id: int
@@ -57,7 +59,7 @@ class Status(NamedTuple):
     membership_pending: bool
     """The configuration is not committed, or joint."""
     quarantine: str | None
-    """Why this node takes no part."""
+    """The reason why this node is quarantined."""
     uncommitted_bytes: int
     pending_reads: int
     transfer_target: NodeId

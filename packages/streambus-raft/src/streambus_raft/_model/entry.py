@@ -23,7 +23,7 @@ class EntryKind(IntEnum):
     COMMAND = 0
     """Commands for the state machine."""
     NOOP = 1
-    """Nothing. A leader opens its term with it (paper, section 8)."""
+    """An empty entry that a leader appends at the start of its term (paper, section 8)."""
     MEMBERSHIP = 2
     """An encoded ``Membership``. It is in force as soon as it is in the log (thesis, section
     4.1)."""

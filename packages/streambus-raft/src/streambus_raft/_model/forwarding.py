@@ -1,8 +1,8 @@
-"""Messages between servers beside the core's: proposals on their way to the leader.
+"""Server-level messages that forward proposals to the leader.
 
-A follower sends its callers' commands to the leader, which appends them with their origin. The
-leader does not answer that. The follower finds its callers again when it applies the entry. The
-leader only answers a refusal, and then it certainly appended nothing.
+A follower sends its callers' commands to the leader, which appends them with their origin and sends
+no acknowledgement. The follower returns the results when it applies the entry. The leader responds
+only to reject a proposal, in which case nothing was appended.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ class ForwardRefused(NamedTuple):
 
 
 ForwardMessage: TypeAlias = Forward | ForwardRefused
-"""Messages about proposals on their way."""
+"""The messages used to forward proposals."""
 
 PeerMessage: TypeAlias = Message | ForwardMessage
 """All messages between servers."""

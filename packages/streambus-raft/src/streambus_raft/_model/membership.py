@@ -34,7 +34,7 @@ UNPACK_ERRORS = (ValueError, TypeError, OverflowError, RecursionError, msgpack.U
 """The errors that msgpack raises for invalid bytes."""
 
 MEMBERS_MAX = 1000
-"""Most members of a configuration. It bounds the memory that a bad message takes."""
+"""Maximum members of a configuration; bounds the memory used by a malformed message."""
 
 
 class ChangeKind(IntEnum):
@@ -88,7 +88,7 @@ class Membership(NamedTuple):
         return None
 
     def with_storages(self, found: Mapping[NodeId, int]) -> Membership:
-        """Return a copy that also has the identities in ``found``, of members alone."""
+        """Return a copy with the storage ids in ``found`` added, ignoring non-members."""
         known = {**dict(self.storages), **found}
         members = self.members()
         return self._replace(
@@ -140,7 +140,7 @@ def new_membership(voters: Iterable[int], learners: Iterable[int] = ()) -> Membe
 
 
 def decode_membership(data: bytes) -> Membership:
-    """Read what ``Membership.encode`` made.
+    """Decode the output of ``Membership.encode``.
 
     Raises:
         MessageMalformedError: it is anything else.

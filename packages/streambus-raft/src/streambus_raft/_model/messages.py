@@ -28,7 +28,7 @@ class VoteRequest(NamedTuple):
     last_term: Term
     pre_vote: bool
     transfer: bool
-    """The leader itself asked for this election, so voters do not protect it."""
+    """The leader requested this election, so voters bypass leader stickiness."""
 
 
 class VoteReply(NamedTuple):
@@ -46,7 +46,7 @@ class VoteReply(NamedTuple):
 
 
 class AppendRequest(NamedTuple):
-    """Entries after ``prev_index``; without entries, a question whether the logs match there."""
+    """Entries after ``prev_index``. An empty request probes whether the logs match there."""
 
     sender: NodeId
     to: NodeId
@@ -79,7 +79,7 @@ class AppendReply(NamedTuple):
 
 
 class Heartbeat(NamedTuple):
-    """The leader's regular sign of life.
+    """The leader's periodic heartbeat.
 
     ``commit`` never exceeds the index that the storage ``storage_id`` has acknowledged in this
     session. So a follower with that storage and a shorter log has lost entries.
@@ -94,7 +94,7 @@ class Heartbeat(NamedTuple):
     """The number of the leader's round. An answer proves that it led when the round began. 0
     only carries ``commit``, and has no answer."""
     storage_id: int
-    """0 while it is unknown."""
+    """The follower's storage id; 0 if unknown."""
 
 
 class HeartbeatReply(NamedTuple):
@@ -134,7 +134,7 @@ class SnapshotReply(NamedTuple):
 
 
 class TimeoutNow(NamedTuple):
-    """The leader hands over: the receiver shall campaign at once (thesis, section 3.10)."""
+    """Leadership transfer: the receiver must campaign immediately (thesis, section 3.10)."""
 
     sender: NodeId
     to: NodeId
@@ -161,7 +161,7 @@ class ReadReply(NamedTuple):
 
 
 class Refusal(NamedTuple):
-    """The sender takes no part, and says why: it is in quarantine."""
+    """The sender is quarantined, and reports the reason."""
 
     sender: NodeId
     to: NodeId

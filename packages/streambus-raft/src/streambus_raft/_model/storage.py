@@ -27,10 +27,10 @@ READ_BYTES = 1 << 20
 
 
 class SnapshotMeta(NamedTuple):
-    """The facts of a snapshot; equal facts mean equal bytes.
+    """Snapshot metadata. Snapshots with equal metadata have equal bytes.
 
-    Every log begins with the snapshot at index 0. It has no bytes, and the configuration that
-    the cluster began with. At a node that waits to join, that is empty.
+    Every log begins with an empty snapshot at index 0, which holds the initial configuration. That
+    configuration is empty on a node that is waiting to join.
     """
 
     index: Index  # type: ignore[assignment]  # hides tuple.index on purpose
@@ -74,7 +74,7 @@ class StorageState(NamedTuple):
 
 
 class Write(NamedTuple):
-    """All that one ``Ready`` has to write, in this order.
+    """The data that one ``Ready`` persists, in field order.
 
     After a crash the storage holds a prefix of the sequence of writes. It holds at most a prefix of
     the first lost write, in the order of these fields.
@@ -196,7 +196,7 @@ class LogStorage(LogReader, Protocol):
 
 
 def bootstrap_snapshot(membership: Membership) -> SnapshotMeta:
-    """Make the first snapshot of a new cluster; every founder's storage begins with the same."""
+    """Create the initial snapshot, which is identical on every node that bootstraps the cluster."""
     return EMPTY_SNAPSHOT._replace(membership=membership)
 
 

@@ -1,8 +1,8 @@
-"""How a node's log begins: the node founds a cluster, waits to join one, or does not start.
+"""Log initialization: a node bootstraps a cluster, waits to join one, or refuses to start.
 
-An empty storage belongs to a new node, or to a member that lost its disk. The node cannot tell. If
-every founder with an empty storage founded its cluster again, a lost disk could make a second
-cluster. A single founder would always do so. So the caller has to order it.
+A node cannot tell whether its storage is empty because the node is new or because its disk was
+lost. Bootstrapping automatically after a disk loss could create a second cluster, and always would
+with a single initial voter. The caller must therefore request the bootstrap explicitly.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 def begin_log(
     storage: LogStorage, node_id: NodeId, founders: Membership, *, bootstrap: bool, join: bool
 ) -> None:
-    """Begin an empty log as ordered; leave any other log alone. Blocks for the disk.
+    """Initialize the log if it is empty. Blocks on disk I/O.
 
     Args:
         storage: Open, and not in use yet.

@@ -1,15 +1,14 @@
-"""Carries out a core's readies, one turn of the event loop at a time, without waiting.
+"""Drives the core: processes each ``Ready`` on the event loop, without blocking.
 
-:meth:`Driver.turn` does all of it. It takes in new messages, proposes, asks for reads, and carries
-out each ready, in the order of its duties. Blocking work (a sync, writing or restoring a snapshot)
-begins here, and a later turn handles its completion.
+:meth:`Driver.turn` handles new messages, submits proposals and reads, and processes each ``Ready``
+in order. One turn starts blocking work (a sync, writing or restoring a snapshot), and a later turn
+handles its completion.
 
-After a failure of the storage or the state machine the node takes no part any more. The core
-goes into quarantine, and peers and callers get the reason.
+If the storage or the state machine fails, the core is quarantined, and peers and callers get the
+reason.
 
-A full storage is no failure. The node stands still until the refused write succeeds. Its core
-sees no time and no messages, and sends nothing. To the other nodes it looks like a paused
-process. Its callers get an error.
+A full storage only pauses the node until the rejected write succeeds. Meanwhile the core receives
+no ticks or messages and sends nothing, so peers see a paused process. Callers get an error.
 """
 
 from __future__ import annotations
@@ -60,11 +59,11 @@ if TYPE_CHECKING:
 logger = logging.getLogger("streambus_raft.server")
 
 _FULL_TICKS = 4
-"""Ticks between two attempts of a write that found no room."""
+"""Ticks between retries of a write while the storage is full."""
 
 
 class Driver:
-    """One node's core, and what surrounds it.
+    """Connects one node's core to its storage, transport and state machine.
 
     Args:
         core: The decisions.
@@ -124,7 +123,7 @@ class Driver:
             bytes_max=sent_on_bytes_max,
         )
         self.catch_up: Callable[[], object] = lambda: None
-        """Lets ticks pass that have ended; called before anything else happens."""
+        """Delivers elapsed ticks; called before any other input is handled."""
         self._on_standing = on_standing
         self._on_restore = on_restore
         self._node_id = NodeId(core.status().node_id)
@@ -139,15 +138,14 @@ class Driver:
         self._membership_waiters: list[tuple[Proposal, Waiter[Membership]]] = []
         self._turning = False
         self._halted: Ready | None = None
-        """The ready whose write found no room."""
+        """The ``Ready`` whose write failed because the storage is full."""
 
-    # --- what comes in; each method takes note and wakes the turn ---
+    # --- inputs: each method records an event and schedules a turn ---
 
     def receive(self, messages: Sequence[PeerMessage]) -> None:
-        """Take messages from the transport.
+        """Receive messages from the transport.
 
-        Most answers to heartbeats cause no work. Such an answer is taken in here, without a
-        turn.
+        Most heartbeat responses cause no work, and are handled here without a turn.
         """
         self.catch_up()
         if len(messages) == 1 and type(messages[0]) is HeartbeatReply and self._is_idle():
@@ -163,11 +161,10 @@ class Driver:
         self._signal.set()
 
     def tick(self, now_seconds: float) -> None:
-        """Let a tick pass.
+        """Advance by one tick.
 
-        Many ticks cause no work. Such a tick passes here, without a
-        turn. If the loop is late or a message waits, the next turn handles the tick after the
-        messages.
+        A tick that causes no work is handled here without a turn. If the loop is late or a message
+        is queued, the next turn handles the tick after the messages.
         """
         self._now_seconds = now_seconds
         self._ticks_due += 1
@@ -182,13 +179,13 @@ class Driver:
         self._signal.set()
 
     def quiet_ticks(self) -> int:
-        """Return how many of the next ticks certainly do nothing but count."""
+        """Return how many upcoming ticks will only advance counters."""
         if self._ticks_due or self._halted or self._relay.is_holding or self.proposals.forwarded:
             return 0
         return 0 if self.reading.pending_count else self.core.quiet_ticks()
 
     def pass_quietly(self, now_seconds: float, count: int) -> None:
-        """Let ticks pass that do nothing but count; at most `quiet_ticks`."""
+        """Advance over idle ticks; at most `quiet_ticks`."""
         self._now_seconds = now_seconds
         for _ in range(count):
             self.ticks += 1
@@ -207,7 +204,7 @@ class Driver:
         return not (self._signal.is_set or self._turning or self._halted)
 
     def persisted(self, sequence: int, failure: StorageError | None) -> None:
-        """Take the storage's report; see ``Persister``."""
+        """Handle a completed sync; see ``Persister``."""
         if failure is not None:
             self.fail(failure)
         elif self._turning:  # the storage reported before ``request`` returned
@@ -257,18 +254,18 @@ class Driver:
         self._signal.set()
 
     def expect_membership(self, proposal: Proposal, waiter: Waiter[Membership]) -> None:
-        """Answer ``waiter`` once the change is committed, and no longer joint."""
+        """Resolve ``waiter`` once the change is committed and no longer joint."""
         self._membership_waiters.append((proposal, waiter))
         self._signal.set()
 
     # --- the turn ---
 
     def turn(self) -> None:
-        """Do everything that is due. An error is kept, and this node takes no part any more."""
+        """Do all pending work. An error is recorded, and quarantines this node."""
         self._turning = True
         try:
             self._turn()
-        except Exception as exc:  # noqa: BLE001 - a fault of our own: it ends this node's part
+        except Exception as exc:  # noqa: BLE001 - an internal error quarantines this node
             self._fault(exc)
         finally:
             self._turning = False
@@ -304,10 +301,10 @@ class Driver:
             self._apply_all()
         self._answer_reads()
 
-    # --- standing still ---
+    # --- pausing while the storage is full ---
 
     def _stand_still(self, ready: Ready, full: StorageFullError) -> None:
-        """Keep a ready whose write found no room; step down, and tell the callers that wait."""
+        """Pause on a full storage: keep the ``Ready``, step down, and fail waiting callers."""
         logger.error("node %d stands still: %s", self._node_id, full)
         self._halted, self.full = ready, full
         self.core.resign()
@@ -331,7 +328,7 @@ class Driver:
         return True
 
     def _held_back(self) -> None:
-        """Drop the messages that came, as a network may, and tell the callers that wait."""
+        """Drop received messages, as a network may, and fail waiting callers."""
         full = self.full
         assert full is not None
         self._inbox.clear()
@@ -396,7 +393,7 @@ class Driver:
             self._finish(ready)
 
     def _write_of(self, ready: Ready) -> bool:
-        """Make the write of a ready; stand still if there is no room."""
+        """Store the write of a ``Ready``; pause if the storage is full."""
         if ready.write is not None and self.failure is None:
             try:
                 self._write(ready.write)
@@ -523,10 +520,10 @@ class Driver:
             else:
                 waiter.set_result(membership)
 
-    # --- the end ---
+    # --- failure and shutdown ---
 
     def fail(self, failure: RaftError) -> None:
-        """Take no part from now on, and tell the callers that wait."""
+        """Quarantine this node, and fail waiting callers."""
         if self.failure is None:
             self.failure = failure
             logger.error("node %d takes no part any more: %s", self._node_id, failure)
@@ -535,7 +532,7 @@ class Driver:
         self._signal.set()
 
     def release_all(self, reason: str) -> None:
-        """Tell the callers that wait that no answer will come."""
+        """Fail all waiting callers."""
         self._release(reason, lambda: StoppedError(reason))
 
     def _release(self, reason: str, not_begun: Callable[[], Exception]) -> None:

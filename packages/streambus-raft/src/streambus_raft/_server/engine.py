@@ -81,8 +81,8 @@ class Engine:
         patience_ticks: int,
         clock: Callable[[], float] | None,
     ) -> None:
-        # Two runs of a node must not draw equal numbers, even from one seed. Otherwise an entry or
-        # an answer for the earlier run could find a caller of this one.
+        # Two runs of a node must use different random numbers, even with the same seed. Otherwise
+        # an entry or response from the earlier run could match a caller in this run.
         self.loop = running_event_loop()
         life = f"{random.getrandbits(64)} {self.loop.time()}"
         chance = random_module.Random(life)  # noqa: S311 - election timeouts and tickets, no secret
@@ -175,7 +175,7 @@ class Engine:
         while True:
             driver.turn()
             self._ticker.look()
-            if driver.failure is not None:  # even if this node's standing is as before
+            if driver.failure is not None:  # even if role, term and leader are unchanged
                 self._watch.wake()
             if limit and driver.applied_bytes >= limit and not snapshotting.is_busy:
                 self._tasks.start_soon(snapshotting.save_quietly)

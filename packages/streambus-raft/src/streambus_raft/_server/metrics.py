@@ -1,4 +1,4 @@
-"""A server's description of itself."""
+"""A server's metrics and leadership status."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class Leadership(NamedTuple):
 
 @also_dataclass
 class ServerMetrics(NamedTuple):
-    """One server at one moment.
+    """A point-in-time copy of a server's metrics.
 
     Attributes:
         status: The core's state: role, term, indexes, membership, and at the leader its members.

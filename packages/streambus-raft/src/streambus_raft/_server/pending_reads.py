@@ -1,4 +1,4 @@
-"""Reads on their way: first they wait for a confirmation, then for their index.
+"""Pending reads, which wait for leadership confirmation and then for their index to be applied.
 
 Pure bookkeeping. The reads of one event-loop turn share a ticket, so the leader confirms them
 together.
@@ -46,12 +46,12 @@ class Reading:
         self._fresh.append(read)
 
     def take_fresh(self) -> list[PendingRead]:
-        """Take the reads that the core was not asked about."""
+        """Remove and return the reads not yet submitted to the core."""
         fresh, self._fresh = self._fresh, []
         return fresh
 
     def asked(self, ticket: int, reads: list[PendingRead]) -> None:
-        """Note that the core was asked about ``reads``."""
+        """Record that ``reads`` were submitted to the core."""
         self._asked[ticket] = reads
 
     def confirmed(self, ticket: int, index: int) -> None:
@@ -65,7 +65,7 @@ class Reading:
         self._retry += self._asked.pop(ticket, ())
 
     def ask_again(self) -> bool:
-        """Ask about failed reads now, because a leader is known; return whether there are reads."""
+        """Retry failed reads now that a leader is known; return whether there are reads."""
         self._fresh, self._retry = [*self._retry, *self._fresh], []
         return bool(self._fresh)
 

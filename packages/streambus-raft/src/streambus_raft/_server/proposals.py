@@ -1,4 +1,4 @@
-"""Proposals on their way, and the callers that wait for their answers.
+"""Pending proposals, and the callers that wait for their results.
 
 Pure bookkeeping. A *group* is the proposals of one event-loop turn, up to a size; one entry
 holds it. Each group has a ticket, and the entry carries it. So the node that applies the entry
@@ -99,7 +99,7 @@ class Proposals:
 
     @property
     def group_count(self) -> int:
-        """How many groups have not ended."""
+        """The number of unfinished groups."""
         return len(self._appended) + len(self.forwarded)
 
     def add(self, command: bytes, request: SessionRequest | None, waiter: Waiter[Any]) -> None:
@@ -175,7 +175,7 @@ class Proposals:
         return None if ticket is None else self.forwarded.pop(ticket, None)
 
     def dropped_before(self, term: int) -> list[Group]:
-        """Return the groups that can no longer be applied, because an entry of ``term`` was."""
+        """Return the groups that are lost because an entry of the later ``term`` was applied."""
         if not self._appended or self._appended[0].term >= term:
             return []
         dropped = [group for group in self._appended if group.term < term]
@@ -193,7 +193,7 @@ class Proposals:
         return jumped
 
     def overdue(self, tick: int) -> list[Group]:
-        """Take out the forwarded groups whose time is over."""
+        """Remove and return the forwarded groups that have timed out."""
         late = [group for group in self.forwarded.values() if group.deadline_tick <= tick]
         for group in late:
             del self.forwarded[group.ticket]
@@ -236,7 +236,7 @@ def _cuts(commands: list[bytes], room_bytes: int) -> Iterator[tuple[int, int]]:
 
 
 def answer(waiters: Sequence[Waiter[Any]], answers: Sequence[Any]) -> None:
-    """Give each waiter its answer; an answer that is an exception is raised there."""
+    """Resolve each waiter. A result that is an exception is raised in the waiting task."""
     for waiter, value in zip(waiters, answers, strict=True):
         if not waiter.done():
             if isinstance(value, Exception):
@@ -253,7 +253,7 @@ def fail(waiters: Sequence[Waiter[Any]], make_error: Callable[[], Exception]) ->
 
 
 class Collector:
-    """Gives its waiter a list of answers, once all slots have theirs.
+    """Collects many results for one waiter; a future per result would cost more than a proposal.
 
     Args:
         waiter: Gets the list of answers, or the error of the first slot that failed, in the end.
@@ -274,7 +274,7 @@ class Collector:
         return [Slot(self, position) for position in range(len(self._answers))]
 
     def settle(self, position: int, value: Any, failure: BaseException | None) -> None:
-        """Take the answer of a slot."""
+        """Record the result of a slot."""
         self._answers[position] = value
         if failure is not None and position < self._first_failed:
             self._first_failed, self.failure = position, failure
@@ -298,16 +298,16 @@ class Slot:
         self._done = False
 
     def done(self) -> bool:
-        """Whether it was answered."""
+        """Whether the slot has a result."""
         return self._done
 
     def set_result(self, value: Any) -> None:
-        """Answer."""
+        """Set the result."""
         self._done = True
         self._collector.settle(self._position, value, None)
 
     def set_exception(self, exception: BaseException) -> None:
-        """Answer with a failure."""
+        """Set an exception."""
         self._done = True
         self._collector.settle(self._position, None, exception)
 

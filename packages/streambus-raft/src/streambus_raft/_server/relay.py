@@ -1,8 +1,8 @@
-"""Proposals on their way to the leader: proposed on this node, or forwarded to another.
+"""Routes proposals to the leader: appends them locally, or forwards them.
 
-A forwarded group either is applied, or the leader refuses it; there is no other answer. If the
-leader changes meanwhile, this node also sends groups of session requests to the new leader:
-sessions apply them once. Any other group waits for its time to be over.
+The leader responds to a forwarded group only to reject it. After a leader change, this node resends
+groups of session requests to the new leader, since sessions deduplicate them. Other groups wait
+until they are applied or time out.
 """
 
 from __future__ import annotations
@@ -70,14 +70,14 @@ class Relay:
         self._held: list[Group] = []
         """Groups that wait for a leader to be known."""
         self._seen: dict[int, dict[int, None]] = {}
-        """Sender to the tickets of the groups that this leader appended for it, in this term."""
+        """For each sender, the tickets of the groups that this leader appended in this term."""
 
     @property
     def is_holding(self) -> bool:
         """Whether anything waits to be proposed again."""
         return bool(self._held)
 
-    # --- this node's own ---
+    # --- local proposals ---
 
     def propose(self) -> None:
         """Propose new groups, and groups whose pause is over."""
@@ -123,7 +123,7 @@ class Relay:
         self._held.append(group)
 
     def pass_time(self, tick: int) -> None:
-        """Note the tick, and give up the groups that have waited for too long."""
+        """Record the tick, and fail the groups that have timed out."""
         self._tick = tick
         if not (self._held or self._proposals.forwarded):  # nearly always
             self._waiting_bytes = 0
@@ -163,12 +163,12 @@ class Relay:
         return bool(self._held)
 
     def release(self, make_error: Callable[[], Exception]) -> None:
-        """Give up the groups that wait for a leader."""
+        """Fail the groups that are waiting for a leader."""
         held, self._held = self._held, []
         for group in held:
             _give_up(group, make_error)
 
-    # --- what others send ---
+    # --- proposals forwarded by other nodes ---
 
     def take_forward(self, message: Forward) -> None:
         """Append another node's proposals, or refuse them.

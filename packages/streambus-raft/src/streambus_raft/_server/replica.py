@@ -152,7 +152,7 @@ def sessions_prefix(sessions: Sessions) -> bytes:
 
 
 def _guarded_pieces(index: int, chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """Read the program's snapshot. Its mistakes must not pass for failures of the storage."""
+    """Read the application's snapshot, keeping its errors distinct from storage failures."""
     try:
         for chunk in chunks:
             yield chunk if type(chunk) is bytes else bytes(memoryview(chunk))

@@ -191,7 +191,7 @@ class RaftServer:
         traceback: TracebackType | None,
     ) -> None:
         self._stopped = "it was stopped"
-        # Pass no error on: the task groups inside would wrap it in a group.
+        # Do not pass the exception in: the task groups would wrap it in an ExceptionGroup.
         await self._run_context.__aexit__(None, None, None)
 
     @asynccontextmanager
@@ -216,7 +216,7 @@ class RaftServer:
     # --- proposals ---
 
     async def propose(self, command: BytesLike, *, request: SessionRequest | None = None) -> Any:
-        """Replicate ``command``, and return this node's answer to it once it is applied.
+        """Replicate ``command``, and return its result once this node has applied it.
 
         The proposals of one turn of the event loop share a log entry and a sync. So many tasks
         that propose at once cost little more than one. Cancelling ends the waiting, not the
@@ -428,7 +428,7 @@ class RaftServer:
         return await self.change_membership([Change(ChangeKind.REMOVE, NodeId(node))])
 
     async def transfer_leadership(self, target: int) -> None:
-        """Hand leadership over to another voter, and wait until it has it.
+        """Transfer leadership to another voter, and wait for the transfer to complete.
 
         Proposals and membership changes are refused meanwhile; reads continue. Given up after
         ``config.election_ticks``. A call with another target redirects the transfer. A call with
@@ -496,7 +496,7 @@ class RaftServer:
                     return leadership.leader
         raise StoppedError("it was stopped")
 
-    # --- the rest ---
+    # --- snapshots and monitoring ---
 
     async def take_snapshot(self) -> SnapshotMeta:
         """Write a snapshot of the present state, and drop the log that it replaces.
@@ -511,7 +511,7 @@ class RaftServer:
         return await self._engine.snapshotting.save()
 
     async def wait_failed(self) -> RaftError:
-        """Wait until this node takes no part any more, and return the reason; for supervisors.
+        """Wait until this node fails or stops, and return the reason; for supervisors.
 
         The reason is a ``StoppedError`` after an orderly stop, and before the start.
         """
@@ -520,12 +520,12 @@ class RaftServer:
 
     @property
     def full(self) -> str | None:
-        """Why this node stands still: its storage is full. None while it runs."""
+        """The storage-full error that has paused this node, or None."""
         engine = getattr(self, "_engine", None)
         return str(engine.driver.full) if engine and engine.driver.full else None
 
     def metrics(self) -> ServerMetrics:
-        """Describe this node at this moment. Cost: a copy of the core's state.
+        """Return this node's current metrics. Cost: a copy of the core's state.
 
         Raises:
             StoppedError: the server was never started, or is reading its log.
@@ -566,7 +566,7 @@ class ClientSession:
         self._pending: set[int] = set()
 
     async def propose(self, command: BytesLike) -> Any:
-        """Propose a command until it has an answer; it is applied once.
+        """Propose a command, retrying until there is a result. The command is applied once.
 
         This keeps trying while there is no leader. Limit it by a cancel scope, such as
         ``anyio.fail_after``.

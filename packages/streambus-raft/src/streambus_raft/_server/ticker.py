@@ -1,11 +1,11 @@
-"""Turns time into ticks, and wakes up only for ticks that matter.
+"""Converts time into ticks, and wakes up only for ticks that cause work.
 
-Most ticks only count: a follower that hears its leader does nothing for a whole election timeout.
-Such *quiet* ticks pass together, when something happens or when the next tick that matters has
-ended. So an idle node sleeps.
+Most ticks only advance counters: a follower in contact with its leader is idle for a whole election
+timeout. These *quiet* ticks are delivered together, at the next event or the next tick that causes
+work, so an idle node sleeps.
 
-After a pause of the process its peers' messages wait in the sockets. The silence may have been the
-node's own. So a follower has one more tick to read them before it campaigns.
+After a process pause, messages from peers may be waiting in the sockets. A follower therefore gets
+one extra tick to read them before it campaigns.
 """
 
 from __future__ import annotations
@@ -43,12 +43,12 @@ class Ticker:
         self._clock = clock
         self._length = tick_seconds
         self._due = loop.time() + tick_seconds
-        """When the first tick ends that the driver does not know of."""
+        """The end time of the first tick not yet delivered to the driver."""
         self._wakes_at = 0.0
         self._sooner = Signal(loop)
 
     async def run(self) -> None:
-        """Let time pass for the driver, for ever."""
+        """Deliver ticks to the driver until cancelled."""
         while True:
             self._wakes_at = self._next()
             await self._loop.wait(self._sooner, self._wakes_at - self._loop.time())
@@ -75,7 +75,7 @@ class Ticker:
         return ended > quiet
 
     def look(self) -> None:
-        """Sleep no longer than until the next tick that matters; something may have changed it."""
+        """Wake earlier if the next tick that causes work is now due sooner."""
         sooner = self._wakes_at - self._length / 2
         if self._due < sooner and self._next() < sooner:  # a busy node wakes for every tick
             self._sooner.set()

@@ -35,7 +35,7 @@ class Watch:
         self.wake()
 
     def wake(self) -> None:
-        """Wake all watching tasks: the standing changed, or the node ends."""
+        """Wake all watchers after a change of role, term or leader, or at shutdown."""
         for watcher in self._watchers:
             watcher.set()
 

@@ -17,7 +17,7 @@ _HEAD: Final = struct.Struct("<8sIIQ")  # magic, version, body length, checksum 
 
 
 class CheckedFileError(Exception):
-    """The file does not have the bytes that were written."""
+    """The file is corrupt."""
 
 
 def encode_checked(magic: bytes, version: int, fields: Sequence[object]) -> bytes:

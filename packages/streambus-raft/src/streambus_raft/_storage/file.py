@@ -359,10 +359,10 @@ class FileLogStorage:
         self._writer.queue(DropStep(self._writer.number if first_needed is None else first_needed))
 
     def condemn(self, reason: str) -> None:
-        """See ``LogStorage``. A file beside the log tells it to later openings.
+        """See ``LogStorage``. A marker file next to the log records the reason.
 
-        After a failed sync the kernel may show bytes that are not on the disk. A new process
-        must not believe them. It sees the file even if the file cannot be made durable.
+        After a failed sync the page cache may hold bytes that are not on disk, which a new process
+        must not trust. That process sees the marker even if the marker could not be synced.
         """
         if self._loss is None:
             self._loss = reason

@@ -1,4 +1,4 @@
-"""The index of a log in memory: new entries whole, and the term and place of older ones.
+"""The in-memory log index: recent entries in full, and the term and location of older entries.
 
 Pure bookkeeping without I/O, shared by the storages. Invariants:
 
@@ -27,7 +27,7 @@ _segment_and_position = itemgetter(1, 2)
 
 
 class Place(NamedTuple):
-    """The place of a record with entries."""
+    """The location of an entries record."""
 
     first: Index
     segment: int
@@ -149,7 +149,7 @@ class LogIndex:
         return found
 
     def valid_until(self, place: Place) -> Index:
-        """Return the last index for which ``place`` is right: the next record follows it."""
+        """Return the last index served by ``place``; later entries are in the next record."""
         at = bisect_right(self._places, place.first, key=_first)
         return self._places[at].first - 1 if at < len(self._places) else self.last_index
 

@@ -35,7 +35,7 @@ _SEGMENT_NAME: Final = re.compile(r"log-(\d{20})\.seg")
 
 
 class TornTail(NamedTuple):
-    """The unfinished bytes of a crash, which were cut off."""
+    """An incomplete write left by a crash, and truncated during recovery."""
 
     path: str
     offset: int

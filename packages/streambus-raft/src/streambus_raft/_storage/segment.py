@@ -1,4 +1,4 @@
-"""The bytes of a log segment: header, records, and the verdict on damaged ones.
+"""The log segment format: header, records, and corruption detection.
 
 Pure functions. ``docs/formats/raft-log.md`` describes the format.
 
@@ -96,7 +96,7 @@ def decode_record(data: bytes, number: int, position: int) -> bytes | None:
 
 
 def scan_segment(data: bytes, number: int) -> SegmentScan:
-    """Read a segment, and judge a bad record in it.
+    """Scan a segment, and classify an invalid record as corruption or a torn tail.
 
     Cost: one checksum over all bytes; after a bad record also a search in the rest.
     """

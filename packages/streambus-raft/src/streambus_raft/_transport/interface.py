@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class Receiver(Protocol):
-    """The server's side: it takes messages that arrive."""
+    """The server's callback for incoming messages."""
 
     def receive(self, messages: Sequence[PeerMessage]) -> None:
         """Take messages to this node. Call it on the event loop's thread; it never blocks."""

@@ -72,7 +72,7 @@ _CLOSED = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TcpOptions:
-    """Limits and times of a :class:`TcpTransport`.
+    """Limits and timeouts of a :class:`TcpTransport`.
 
     Attributes:
         message_bytes_max: Longest message that is accepted. It must exceed the core's longest
@@ -381,7 +381,7 @@ class TcpTransport:
         self._greeting += 1
         try:
             with anyio.fail_after(self.options.greeting_seconds_max):
-                if self._server_ssl is not None:  # here, so that the limits of greetings cover it
+                if self._server_ssl is not None:  # here, so that the handshake limits cover TLS
                     stream = await TLSStream.wrap(
                         stream,
                         server_side=True,

@@ -195,9 +195,9 @@ class Faults:
         return True
 
     def _wipe(self) -> bool:
-        """Replace the disk of a voter; not of a second one before the first is back.
+        """Replace a voter's disk, unless another wiped voter has not been readmitted yet.
 
-        Its server restarts as a joining one: it must not found a second cluster.
+        The node restarts in join mode, so that it cannot bootstrap a second cluster.
         """
         leader = self.leader()
         if leader is None or self._wiped is not None:

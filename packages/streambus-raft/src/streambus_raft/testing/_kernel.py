@@ -10,15 +10,15 @@ if TYPE_CHECKING:
 
 
 EVENTS_MAX = 300_000
-"""Most events of one simulation. With more, events cause each other without end."""
+"""Maximum events per simulation; exceeding this limit indicates an infinite loop."""
 
 
 class EndlessError(AssertionError):
-    """Events cause each other without end."""
+    """The simulation is in an infinite loop of events."""
 
 
 class Kernel:
-    """Runs events in the order of their time, and events of one time in the order of planning."""
+    """Runs events in time order, and simultaneous events in scheduling order."""
 
     def __init__(self) -> None:
         self.now = 0.0

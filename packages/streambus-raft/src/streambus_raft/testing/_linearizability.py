@@ -1,4 +1,4 @@
-"""Whether a single copy could have produced a history of concurrent operations.
+"""A linearizability checker for histories of concurrent operations.
 
 The search follows Wing and Gong (1993), with the memoisation of Lowe (2017). Take any operation
 that no finished one precedes, see whether its result fits the state, and continue with the others.
@@ -52,7 +52,7 @@ def _step(state: object, operation: Operation) -> tuple[bool, object]:
 
 
 def find_violation(operations: Iterable[Operation]) -> list[Operation] | None:
-    """Return the history of a key that no order explains; None if every key is linearizable.
+    """Return the history of a key that is not linearizable, or None.
 
     Cost: exponential in the number of operations that overlap, for each key.
     """

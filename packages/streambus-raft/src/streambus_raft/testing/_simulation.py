@@ -27,7 +27,7 @@ HEAL_SECONDS = 120.0
 
 
 class Report(NamedTuple):
-    """The numbers of a simulation without a breach."""
+    """Statistics of a successful simulation."""
 
     seed: int
     seconds: float
@@ -41,7 +41,7 @@ class Report(NamedTuple):
 
 
 class Simulation(World):
-    """One run; use it once.
+    """A single-use simulation run.
 
     Args:
         plan: the parameters, such as ``plan_of(seed)``.

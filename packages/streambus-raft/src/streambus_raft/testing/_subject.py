@@ -24,7 +24,7 @@ class Subject(NamedTuple):
     """A state machine under test."""
 
     make_machine: Callable[[], StateMachine]
-    """Makes an empty one."""
+    """Creates an empty state machine."""
     make_command: Callable[[Random], bytes]
     """Draws a command."""
     invariant: Callable[[Any], object]
@@ -52,7 +52,7 @@ class HostedMachine:
         self.machine = subject.make_machine()
         self.index = index
         self._captured: tuple[bytes, Any] | None = None
-        """The last snapshot, read at once, and the same one not read yet."""
+        """The last snapshot, twice: as bytes read immediately, and as an unread iterable."""
         if data:
             third = len(data) // 3 + 1  # other pieces than `snapshot` gave, as over a network
             pieces = [data[at : at + third] for at in range(0, len(data), third)]

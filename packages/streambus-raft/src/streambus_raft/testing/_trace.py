@@ -1,4 +1,4 @@
-"""A simulation as a conversation that people can read."""
+"""Human-readable traces of a simulation."""
 
 from __future__ import annotations
 

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
 
 READIES_MAX = 5_000
-"""Most readies after one event."""
+"""Maximum ``Ready`` batches after one event."""
 
 
 class World:
@@ -133,7 +133,7 @@ class SimulatedNode:
         self.hung = False
         """While this is True, no sync ends."""
         self.life = 0
-        """The number of starts. Events of an earlier life have no effect."""
+        """The number of starts. Events scheduled before a restart are ignored."""
         self.up = False
         self.paused_until = 0.0
         self.machine = HostedMachine(simulation.subject)
@@ -163,7 +163,7 @@ class SimulatedNode:
         self.due_reads: list[tuple[Index, Answer, str]] = []
         self._last_sync = 0.0
 
-    # Life
+    # Start and crash
 
     def start(self) -> None:
         """Start with the content of the disk."""
