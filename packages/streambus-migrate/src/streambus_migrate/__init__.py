@@ -1,4 +1,4 @@
-"""Move from Apache Kafka to StreamBus: topics, groups, access rules, schemas, configuration."""
+"""Move from Apache Kafka to StreamBus: topics, groups, ACLs, schemas, configuration."""
 
 from streambus_migrate._version import __version__
 

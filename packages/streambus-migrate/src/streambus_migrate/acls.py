@@ -1,8 +1,8 @@
-"""Turn Kafka's access rules into grants: pure. No user gains a right.
+"""Turn Kafka's ACLs into grants: pure. No user gains a permission.
 
 StreamBus only knows grants, so some rules have no counterpart:
 
-- Rules that deny. Rights that overlap them are not granted either.
+- Rules that deny. Permissions that overlap them are not granted either.
 - Rules for one host, or for everybody.
 - Rules that allow a part of what a grant allows, such as to alter a topic and not to delete it.
 - Rules for a name that a grant would read otherwise, such as a literal ``orders*``.
@@ -46,9 +46,9 @@ class Rule(NamedTuple):
     Attributes:
         principal: As ``User:alice``.
         host: ``*`` for any.
-        operation: Kafka's number.
+        operation: Kafka's operation code.
         permission: 2 denies, 3 allows.
-        resource: Kafka's number of the kind.
+        resource: Kafka's resource type code.
         name: The resource's name, or a prefix of it.
         pattern: 3 literal, 4 prefixed.
     """
@@ -73,7 +73,7 @@ class Rule(NamedTuple):
 
 
 class Rights(NamedTuple):
-    """The result of converting Kafka's access rules.
+    """The result of converting Kafka's ACLs.
 
     Attributes:
         grants: By user, as `streambus grant` takes them.

@@ -38,9 +38,9 @@ class Checkpoint:
         position: The target's records before this offset are in Kafka.
         source_end: Where Kafka's log ends with those records.
         producer_id: The idempotent producer that writes to Kafka; -1 before the first batch.
-        sent_count: Records in the announced batch; 0 if no batch is announced.
-        sent_position: The value of ``position`` once the announced batch has arrived.
-        sent_hash: Hash of the announced batch's keys, values and headers.
+        sent_count: Records in the pending batch; 0 if no batch is pending.
+        sent_position: The value of ``position`` once the pending batch has arrived.
+        sent_hash: Hash of the pending batch's keys, values and headers.
     """
 
     cut: int
@@ -75,10 +75,10 @@ class Checkpoints:
         self._has_topic = False
 
     async def load(self, topic_id: bytes, partition: int) -> Checkpoint | None:
-        """Give the newest checkpoint of a partition; None if it was never cut over.
+        """Return the newest checkpoint of a partition; None if it was never cut over.
 
         Raises:
-            ClientError: The target does not answer.
+            ClientError: The target does not respond.
         """
         async with self._reading:
             try:
@@ -100,7 +100,7 @@ class Checkpoints:
         """Write a checkpoint; it is on the target's disks when this returns.
 
         Raises:
-            ClientError: The target does not answer. The checkpoint may have been written.
+            ClientError: The target does not respond. The checkpoint may have been written.
         """
         if not self._has_topic:
             with suppress(TopicExistsError):

@@ -32,8 +32,8 @@ async def open_clusters(plan: Plan) -> AsyncIterator[Clusters]:
     """Open the clusters of a plan, and check that the source is the planned cluster.
 
     Raises:
-        StoppedError: It is another Kafka cluster.
-        MigrateError, ClientError: One of them cannot be reached.
+        StoppedError: The source's cluster id differs from the plan's.
+        MigrateError, ClientError: A cluster cannot be reached.
     """
     security = target_security()
     async with (

@@ -1,7 +1,7 @@
 """Compare a partition with its copy, record by record, and hash both sides. Pure.
 
 Batches that have the same bytes have the same records: their hashes are compared, and they are not
-decoded. Where batches differ, as after a compaction, they are opened, and each record is compared:
+decoded. If batches differ, as after a compaction, they are opened, and each record is compared:
 its offset, timestamp, key, value and headers.
 
 Each side compacts at its own time. So a record may be missing on a side that compacts. It must then
@@ -46,8 +46,8 @@ class Piece(NamedTuple):
         facts: The header's fields about the records. Equal facts and equal bytes mean equal
             records.
         section: The records as they are encoded.
-        record_count: How many they are.
-        open: Decodes them.
+        record_count: The number of records.
+        open: Decodes the records.
     """
 
     facts: bytes
@@ -133,7 +133,7 @@ class Comparison:
 
     Attributes:
         record_count: Records that are the same on both sides.
-        differences: The first ones that are not.
+        differences: The first records that differ.
         difference_count: All records that differ.
         compacted_count: Records that one side has removed by compaction.
     """
@@ -245,7 +245,7 @@ class Comparison:
 
 
 def records_of(columns: Columns) -> Iterable[Record]:
-    """Give the records of an opened batch, one by one."""
+    """Return the records of an opened batch, one by one."""
     count = len(columns.values)
     headers = columns.flat_headers or [None] * count
     rows = zip(

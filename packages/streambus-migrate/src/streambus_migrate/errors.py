@@ -1,6 +1,6 @@
 """Errors of the migration tool: one root; each names the file, the problem and a remedy.
 
-Nothing has been written where one of these is raised.
+Nothing has been written when one of these is raised.
 """
 
 from __future__ import annotations
@@ -90,7 +90,7 @@ class SourceError(MigrateError):
 
 
 class SourceLostError(SourceError):
-    """A broker does not answer, or its connection ended. Another attempt may succeed."""
+    """A broker does not respond, or its connection ended. Another attempt may succeed."""
 
     exit_code = 3
 
@@ -112,7 +112,7 @@ class SourceRefusalError(SourceError):
     """A broker responded with an error code.
 
     Attributes:
-        code: Kafka's number of the error.
+        code: The Kafka error code.
     """
 
     def __init__(self, address: str, what: str, code: int) -> None:

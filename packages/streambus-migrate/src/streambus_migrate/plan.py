@@ -33,13 +33,13 @@ class PlannedTopic:
     """One topic of the source.
 
     Attributes:
-        name: The same on both sides.
+        name: The topic name on both clusters.
         id: Kafka's topic id, as 32 hexadecimal digits; a re-created topic has another.
-        partitions: How many it has.
-        moves: Whether it is moved; to be edited.
-        reason: Why it is not, or what to know about it.
+        partitions: The partition count.
+        moves: Whether to migrate the topic; the operator may edit this.
+        reason: Why the topic is excluded, or a note about it.
         size_bytes: The size on the source's disks; 0 if the source did not report it.
-        records_per_s: How fast it was written to while the plan was made.
+        records_per_s: The write rate measured during planning.
         settings: The copy's settings, under StreamBus's names; the operator may edit them.
     """
 
@@ -82,7 +82,7 @@ class Plan:
 
     Attributes:
         source: Addresses of Kafka brokers, with commas between them.
-        source_config: A client's properties file with TLS and login; empty for neither.
+        source_config: A client's properties file with TLS and SASL settings; empty for neither.
         source_cluster: The id of the Kafka cluster: another one is refused.
         target: Addresses of StreamBus brokers.
         topics: All topics of the source that the plan knows.
@@ -111,7 +111,7 @@ class Plan:
         """Return the named topics, or by default all topics to migrate.
 
         Raises:
-            PlanError: One is not in the plan, or does not move.
+            PlanError: A topic is not in the plan, or is excluded.
         """
         moving = {topic.name: topic for topic in self.moving}
         for name in names:
@@ -146,7 +146,7 @@ def decode_plan(path: str, content: str) -> Plan:
     """Parse a plan written by `encode_plan` and possibly edited by hand.
 
     Raises:
-        PlanError: It is no plan, or of a later version.
+        PlanError: The text is not a valid plan, or is from a later version.
     """
     try:
         given = parse_toml(content, path)
@@ -181,7 +181,7 @@ def read_plan(path: str) -> Plan:
     """Read a plan from a file.
 
     Raises:
-        PlanError: It cannot be read, or is no plan.
+        PlanError: The file is unreadable, or is not a valid plan.
     """
     try:
         return decode_plan(path, read_text(path, _BYTES_MAX))

@@ -38,7 +38,7 @@ async def make_plan(
     """Plan a migration.
 
     Args:
-        source: The cluster, to be asked.
+        source: The Kafka cluster to inspect.
         brokers: Its addresses, as they are written into the plan.
         config: The properties file with which it was reached; empty for none.
         target: Addresses of StreamBus.
@@ -46,7 +46,7 @@ async def make_plan(
         watch_s: How long to measure the topics' write rates; 0 skips the measurement.
 
     Raises:
-        SourceError: The cluster does not answer, or refuses to.
+        SourceError: The cluster does not respond, or rejects a request.
     """
     known = await source.topics()
     settings = await settings_of(source, known)

@@ -45,7 +45,7 @@ _OBSTACLES = {
 
 
 def rolled_back(provenance: str) -> str:
-    """Give the ``imported_from`` of a topic that a rollback has closed."""
+    """Return the ``imported_from`` of a topic that a rollback has closed."""
     return f"rollback:{provenance}"
 
 
@@ -53,7 +53,7 @@ async def state_of(admin: AsyncAdmin, plan: Plan, topic: PlannedTopic) -> State:
     """Find the state of a topic by its provenance.
 
     Raises:
-        ClientError: The target does not answer.
+        ClientError: The target does not respond.
     """
     try:
         config = (await admin.describe_topic(topic.name)).config
@@ -73,8 +73,8 @@ async def read_batches(
     The iteration ends early at an open transaction.
 
     Raises:
-        ClientError: The target does not answer, or has deleted ``start``.
-        BatchError: A batch is damaged.
+        ClientError: The target does not respond, or has deleted ``start``.
+        BatchError: A batch is corrupt.
     """
     while start < stop:
         found = await importer.read(where, start, bytes_max=bytes_max)
@@ -105,7 +105,7 @@ async def create_copy(admin: AsyncAdmin, plan: Plan, topic: PlannedTopic) -> str
         The action taken: ``created``, ``N partitions added``, ``is there``.
 
     Raises:
-        StoppedError: There is a topic of this name that is no copy of this one.
+        StoppedError: A topic with this name exists, and is not a copy of the source topic.
         ClientError: The target refuses it.
     """
     origin = plan.provenance(topic)

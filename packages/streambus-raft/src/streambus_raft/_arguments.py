@@ -24,7 +24,7 @@ def take_command(command: object) -> bytes:
     """Return a command as ``bytes``; a buffer that the caller could change is copied.
 
     Raises:
-        InvalidTypeError: it is not bytes-like.
+        InvalidTypeError: the command is not bytes-like.
     """
     if isinstance(command, BytesLike):
         return bytes(command)
@@ -45,8 +45,8 @@ def take_number(name: str, value: object, low: int, high: int = NUMBER_MAX) -> i
     """Return a whole number of any integer type as ``int``.
 
     Raises:
-        InvalidTypeError: it is no whole number.
-        InvalidArgumentError: it is not from ``low`` to ``high``.
+        InvalidTypeError: the value is not an integer.
+        InvalidArgumentError: the value is outside ``low`` to ``high``.
     """
     if isinstance(value, bool) or not hasattr(value, "__index__"):
         raise InvalidTypeError(f"{name} is a whole number, not {value!r:.60}")
@@ -65,7 +65,7 @@ def check_setting(name: str, value: object, low: int, high: int = NUMBER_MAX) ->
     """Validate an integer setting.
 
     Raises:
-        ConfigError: it is no ``int``, or out of range.
+        ConfigError: the value is not an ``int``, or out of range.
     """
     if not isinstance(value, int) or isinstance(value, bool) or not low <= value <= high:
         raise ConfigError(f"{name} is {value!r}; it must be a whole number from {low} to {high}")
@@ -75,7 +75,7 @@ def check_text(name: str, value: object, characters_max: int) -> None:
     """Validate a string setting.
 
     Raises:
-        ConfigError: it is no ``str``, or too long.
+        ConfigError: the value is not a ``str``, or too long.
     """
     if not isinstance(value, str) or len(value) > characters_max:
         limit = f"a text of at most {characters_max} characters"
@@ -86,7 +86,7 @@ def take_address(value: object) -> tuple[str, int]:
     """Return a pair of host and port.
 
     Raises:
-        ConfigError: it is something else, or the port is out of range.
+        ConfigError: the value is not such a pair, or the port is out of range.
     """
     if isinstance(value, tuple | list) and len(value) == 2:
         host, port = value
@@ -101,7 +101,8 @@ def check_part(name: str, part: object, protocol: type) -> None:
     Otherwise the first command would fail, on all nodes at once.
 
     Raises:
-        ConfigError: it is a class, lacks a method, or a method is a coroutine or a generator.
+        ConfigError: the object is a class, lacks a method, or a method is a coroutine or a
+            generator.
     """
     if isinstance(part, type):
         raise ConfigError(f"{name} is the class {part.__name__}; pass an object of it")

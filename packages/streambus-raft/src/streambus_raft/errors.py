@@ -1,6 +1,6 @@
 """The errors of this package; all of them descend from ``RaftError``.
 
-Facts are attributes, and the message is built from them.
+Details are attributes, and the message is built from them.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from typing import Any
 
 
 class RaftError(Exception):
-    """The root of this package's errors.
+    """Base class of this package's errors.
 
     ``retriable``: whether the same call may succeed later, here or at another node.
     """
@@ -125,7 +125,7 @@ class QuarantinedError(RaftError):
 
 
 class StorageError(RaftError):
-    """The root of the errors of a ``LogStorage``."""
+    """Base class of ``LogStorage`` errors."""
 
 
 class CompactedError(StorageError):
@@ -167,7 +167,7 @@ class StorageFullError(StorageError):
 class StorageFailedError(StorageError):
     """The disk failed while reading or writing. The storage accepts no more writes.
 
-    Writes since the last good sync may be lost. Restart the node on a sound disk. If the log
+    Writes since the last good sync may be lost. Restart the node on a healthy disk. If the log
     does not open there, remove the node from the cluster and add it again.
     """
 
@@ -180,7 +180,7 @@ class StorageFailedError(StorageError):
 class LogDamagedError(StorageError):
     """Durable data is corrupt: the disk flipped bits, or a file was edited.
 
-    Opening has changed nothing on the disk. The node must not take part with this log. Restore
+    Opening has changed nothing on the disk. The node must not participate with this log. Restore
     the file, or remove the node from the cluster and add it again with an empty directory.
     """
 
@@ -210,8 +210,8 @@ class StorageMissingError(StorageError):
 class StorageEmptyError(StorageError):
     """The storage is empty, and neither ``bootstrap`` nor ``join`` is True.
 
-    Pass ``bootstrap=True`` once, to found a new cluster. If the node was a member before, it has
-    lost its disk. Start it with ``join=True``, and add it at the leader as a learner, then as a
+    Pass ``bootstrap=True`` once, to bootstrap a new cluster. If the node was a member before, it
+    has lost its disk. Start it with ``join=True``, and add it at the leader as a learner, then as a
     voter.
     """
 
@@ -239,7 +239,7 @@ class ForeignStorageError(StorageError):
 
 
 class SnapshotMismatchError(StorageError):
-    """A snapshot from a leader is incomplete or damaged. Its pieces were dropped."""
+    """A snapshot from a leader is incomplete or corrupt. Its chunks were dropped."""
 
     def __init__(self, index: int, problem: str) -> None:
         self.index = index
@@ -248,9 +248,9 @@ class SnapshotMismatchError(StorageError):
 
 
 class StateMachineError(RaftError):
-    """The state machine raised, or gave the wrong number of answers. This node has stopped.
+    """The state machine raised, or gave the wrong number of results. This node has stopped.
 
-    Its state is unknown now. Mend the state machine and restart the node, which begins with its
+    Its state is unknown now. Fix the state machine and restart the node, which begins with its
     last snapshot.
     """
 
@@ -270,7 +270,7 @@ class StoppedError(RaftError):
 
 
 class ProposalDroppedError(RaftError):
-    """The command was not applied, and this attempt never will be. You may repeat it."""
+    """The command was not applied, and this attempt never will be. The call is safe to retry."""
 
     retriable = True
 
@@ -278,14 +278,14 @@ class ProposalDroppedError(RaftError):
 class ProposalUnknownError(RaftError):
     """The outcome is unknown: the command may have been applied, or may be applied later.
 
-    Repeat it only if applying it twice does no harm. A client session repeats safely.
+    Retry only if the command is idempotent. A client session retries safely.
     """
 
 
 class EnvelopeError(RaftError):
     """The content of an entry is malformed.
 
-    Every node passes over a committed entry of that kind, and applies none of its commands. The
+    Every node skips a committed entry of that kind, and applies none of its commands. The
     proposer gets this error.
     """
 
@@ -293,7 +293,7 @@ class EnvelopeError(RaftError):
 class EnvelopeVersionError(EnvelopeError):
     """A newer version of this library wrote a committed entry.
 
-    This node cannot know what the others apply there, so it stops taking part before the entry.
+    This node cannot know what the others apply there, so it stops participating before the entry.
     Upgrade it and start it again.
     """
 
@@ -303,7 +303,7 @@ class EnvelopeVersionError(EnvelopeError):
 
 
 class SessionError(RaftError):
-    """The root of the errors of client sessions. This attempt was not applied."""
+    """Base class of client session errors. This attempt was not applied."""
 
 
 class SessionExpiredError(SessionError):

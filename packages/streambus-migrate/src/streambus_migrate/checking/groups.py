@@ -20,7 +20,7 @@ async def target_offsets(admin: AsyncAdmin, group: str) -> dict[tuple[str, int],
     """Return a group's offsets on the target; empty if the group is unknown there.
 
     Raises:
-        ClientError: Its coordinator does not answer.
+        ClientError: Its coordinator does not respond.
     """
     try:
         found = await admin.describe_group(group)
@@ -39,8 +39,8 @@ async def compare_groups(
     """Report where each planned group's offsets differ; the target may be ahead.
 
     Raises:
-        SourceError: The source does not answer.
-        ClientError: The target does not answer.
+        SourceError: The source does not respond.
+        ClientError: The target does not respond.
     """
     rows = []
     for group in plan.groups:

@@ -25,13 +25,12 @@ def make_report(
         plan: The migration plan.
         proofs: One for each partition.
         groups: The result of `compare_groups`.
-        time: When it was found out, in ISO 8601.
+        time: The time of the verification, in ISO 8601.
 
     Returns:
-        The report, to be written as JSON. ``holds``: the copies have the same records, as far as
-        they go. ``whole``: nothing is left to copy, and all groups are where they were. ``seal``:
-        SHA-256 of everything else, see `seal_of`; a report that was changed afterwards does not fit
-        it.
+        The report, to be written as JSON. ``holds``: the records copied so far match. ``whole``:
+        nothing is left to copy, and all groups are where they were. ``seal``: SHA-256 of everything
+        else, see `seal_of`; a report that was changed afterwards does not fit it.
     """
     report: dict[str, Any] = {
         "format": FORMAT,

@@ -41,19 +41,19 @@ class PartitionProof:
     """The result of comparing a partition with its copy.
 
     Attributes:
-        topic: Its topic.
-        partition: Its number.
+        topic: The topic name.
+        partition: The partition number.
         start: The first offset that was compared.
         stop: Where the comparison ended.
-        source_end: Where the source ended when it began.
+        source_end: The source's end offset when the comparison began.
         copy_end: Where the copy ended.
         records: Records that are the same on both sides.
         compacted: Superseded records that only one side has removed so far.
         source_hash: The hash of the records of the source, from ``start`` to ``stop``.
         copy_hash: The hash of the copy's records in the same range.
         differences: The first records that differ.
-        difference_count: All that do.
-        error: Why it could not be compared; empty where it was.
+        difference_count: The number of records that differ.
+        error: Why the comparison failed; empty on success.
     """
 
     topic: str
@@ -93,7 +93,7 @@ async def verify_topic(clusters: Clusters, plan: Plan, topic: PlannedTopic) -> l
     """Compare every partition of a topic with its copy.
 
     Raises:
-        SourceError, ClientError: One of the clusters does not answer.
+        SourceError, ClientError: One of the clusters does not respond.
     """
     source = clusters.source
     state = await state_of(clusters.admin, plan, topic)
@@ -121,8 +121,8 @@ async def verify_tail(
     """Compare only the last offsets of one copy with its source.
 
     Raises:
-        SourceError, ClientError: One of the clusters does not answer.
-        ProtocolError: A batch is damaged.
+        SourceError, ClientError: One of the clusters does not respond.
+        ProtocolError: A batch is corrupt.
     """
     proof = PartitionProof(topic.name, partition)
     await _measure(clusters, proof, State.COPYING)

@@ -53,7 +53,7 @@ def acls(
 def users(plan_file: PlanFile, output_format: Format = OutputFormat.TABLE) -> None:
     """List the users of the source, and whether they are on the target.
 
-    Kafka exports no password, not even hashed: each user gets a new one, or a certificate. Ends
+    Kafka exports no password, not even hashed: each user gets a new one, or a certificate. Exits
     with 7 while some are missing.
     """
 

@@ -76,7 +76,7 @@ def config(
 
     Reads server.properties, topic, producer and consumer properties, what
     kafka-configs --describe prints, and KAFKA_* variables in env files and Compose files.
-    Ends with 7 if something has no counterpart.
+    Exits with 7 if something has no counterpart.
     """
     try:
         complete = _run(files, kind, output_format, output, overwrite=yes, service=service)

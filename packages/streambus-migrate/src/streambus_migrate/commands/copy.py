@@ -1,6 +1,6 @@
 """The commands that copy a running cluster: plan, topics, copy, verify.
 
-Exit codes: 0 done, 1 failed, 2 usage, 3 a cluster does not answer, 4 not allowed, 7 some topics
+Exit codes: 0 done, 1 failed, 2 usage, 3 a cluster does not respond, 4 not allowed, 7 some topics
 were stopped, 8 a check failed, 130 interrupted.
 """
 
@@ -141,7 +141,7 @@ def plan(
 ) -> None:
     """Inspect a Kafka cluster, and write a migration plan.
 
-    Nothing is changed anywhere. Edit the plan to exclude topics. Users, access rules and quotas are
+    Nothing is changed anywhere. Edit the plan to exclude topics. Users, ACLs and quotas are
     counted, with the command that moves them.
     """
     config = os.path.abspath(source_config) if source_config else ""

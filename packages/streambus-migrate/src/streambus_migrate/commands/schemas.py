@@ -18,7 +18,7 @@ def schemas(
     """Copy schemas between registries with Confluent's REST API.
 
     Ids, versions, references, rules, metadata, deleted versions and configuration are copied and
-    compared. It may be repeated. Nothing is written if an id means another schema there.
+    compared. The command is safe to repeat. Nothing is written if an id means another schema there.
     """
     from streambus_migrate.schemas.copying import copy_schemas
     from streambus_migrate.schemas.registry import Registry

@@ -53,14 +53,14 @@ def kept_closed(values: Mapping[str, str]) -> dict[str, str]:
         values: Kafka key → value, of the whole file.
 
     Returns:
-        Setting → reason; empty where nothing was protected.
+        Setting → reason; empty if nothing was protected.
     """
     protected = values.get("security.protocol", "").upper() not in ("", "PLAINTEXT")
     return {"brokers": CLOSED} if protected else {}
 
 
 def shared_client() -> Rows:
-    """Rows that hold for producers and consumers alike."""
+    """Rules that apply to producers and consumers alike."""
     brokers = "name the StreamBus brokers here when you move"
     yield from becomes("bootstrap.servers", "brokers", servers, brokers)
     yield from becomes("client.id", "client_id", text)

@@ -74,12 +74,12 @@ def _reset(word: str) -> str:
 
 
 def fetch_bytes(value: str) -> int:
-    """Convert an answer's size limit, capped at the size of a frame."""
+    """Convert a response's size limit, capped at the size of a frame."""
     return min(integer(value), FRAME_BYTES_MAX)
 
 
 def fetch_minimum(value: str) -> int:
-    """Convert ``fetch.min.bytes``; 0 and 1 both answer at once when a record is there."""
+    """Convert ``fetch.min.bytes``; 0 and 1 both respond at once when a record is there."""
     return max(integer(value), 1)
 
 

@@ -36,10 +36,10 @@ class Finding:
         line: Its number from 1; 0 for a default of Kafka that the file does not hold.
         key: As written; a placeholder where it does not look like a key and may be a secret.
         fate: The outcome of the conversion.
-        reason: Why, or how it was converted; may be empty where nothing needs saying.
-        given: The value as written; None where it must not be shown.
-        setting: Name of the StreamBus setting; empty where none results.
-        value: Its value; None where none results.
+        reason: Why, or how it was converted; may be empty if nothing needs saying.
+        given: The value as written; None if it must not be shown.
+        setting: Name of the StreamBus setting; empty if none results.
+        value: Its value; None if none results.
     """
 
     line: int
@@ -191,7 +191,7 @@ def _overridden(entry: Entry, reason: str) -> Finding:
 
 
 def _resolve_ranks(findings: list[Finding], ranks: dict[int, int]) -> list[Finding]:
-    """Where several keys feed one setting, keep the key that Kafka would obey."""
+    """If several keys feed one setting, keep the key that Kafka would obey."""
     winners: dict[str, int] = {}
     for index, finding in enumerate(findings):
         if finding.setting and (

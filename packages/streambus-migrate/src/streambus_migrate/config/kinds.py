@@ -22,7 +22,7 @@ def recognise(path: str, section: Section) -> Table:
     """Choose the table that knows the most keys of a section.
 
     Raises:
-        UnknownKindError: None knows any, or several know equally many.
+        UnknownKindError: No table knows any key, or several tables tie.
     """
     if section.kind is not None:
         return TABLES[section.kind]

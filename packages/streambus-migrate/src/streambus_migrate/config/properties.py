@@ -4,7 +4,7 @@ Rules:
 
 - Every entry is kept, in order, with its line; duplicates too. The converter decides between them.
 - ``.properties`` is read as Java reads it (and so Kafka): ISO-8859-1, ``=``, ``:`` or white space
-  behind the key, lines continued by a backslash, ``\\uXXXX``. A broken ``\\u`` is an error in Java,
+  after the key, lines continued by a backslash, ``\\uXXXX``. A broken ``\\u`` is an error in Java,
   and is one here.
 - Sizes are bounded before anything is parsed.
 
@@ -51,7 +51,7 @@ class Entry:
         line: Number of the line on which it begins, from 1.
         key: Unescaped; never empty in a file that makes sense, but Java allows it.
         value: Unescaped; white space at its end is kept, as Java keeps it.
-        hidden: True where the source itself says that the value is secret.
+        hidden: True if the source itself says that the value is secret.
     """
 
     line: int

@@ -1,7 +1,7 @@
 """The possible outcomes for a Kafka key: the vocabulary in which the tables are written.
 
 A table maps each key to its `Rule`; to several only where one key feeds several settings. A rule
-either converts (``convert`` and ``target``), or states a fate with its reason. ``harmless``
+either converts (``convert`` and ``target``), or states an outcome with its reason. ``harmless``
 recognises the values of an unsupported key that match StreamBus's behaviour anyway.
 """
 
@@ -41,7 +41,7 @@ class Target:
         minimum: Smallest integer, inclusive.
         maximum: Largest integer, inclusive.
         unlimited: Whether -1 stands for no limit.
-        choices: Allowed words; empty where any text will do.
+        choices: Allowed words; empty if any text will do.
         default: StreamBus's default value.
     """
 
@@ -70,11 +70,11 @@ class Rule:
     """How one key is converted.
 
     Attributes:
-        fate: The fate; CONVERTED where there is a ``target`` (which may turn out SAME).
+        fate: The outcome; CONVERTED where there is a ``target`` (which may turn out SAME).
         reason: Why, or how it is converted; one sentence without a full stop.
         target: Name of the StreamBus setting.
         convert: Text to value; raises what `values` defines.
-        rank: Where several keys feed one target, the lowest rank wins, as in Kafka.
+        rank: If several keys feed one target, the lowest rank wins, as in Kafka.
         harmless: Whether a value (in lower case) asks for nothing special.
     """
 
@@ -152,7 +152,7 @@ def table(*groups: Rows) -> dict[str, list[Rule]]:
     """Collect rows.
 
     Raises:
-        ValueError: A key stands twice without converting to two settings: a mistake in the table.
+        ValueError: A key appears twice without converting to two settings: a mistake in the table.
     """
     rules: dict[str, list[Rule]] = {}
     for group in groups:

@@ -46,7 +46,7 @@ def is_secret(key: str, value: str) -> bool:
 
 
 def shared_security() -> Rows:
-    """Rows that hold for brokers and clients alike."""
+    """Rules that apply to brokers and clients alike."""
     yield from not_supported(OWN_TLS, SSL_KEYS)
     yield from not_supported(NO_SASL, SASL_KEYS)
     yield from not_supported("Java security providers have no meaning here", "security.providers")

@@ -1,4 +1,4 @@
-"""Broker keys about Kafka's inner works: log files, replication, ZooKeeper, KRaft, groups.
+"""Broker keys about Kafka's internals: log files, replication, ZooKeeper, KRaft, groups.
 
 Source: ServerTopicConfigSynonyms, CleanerConfig, ReplicationConfigs, ZkConfigs, KRaftConfigs,
 QuorumConfig, GroupCoordinatorConfig, ShareGroupConfig, ShareCoordinatorConfig,

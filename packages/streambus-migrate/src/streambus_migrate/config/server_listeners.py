@@ -1,7 +1,7 @@
 """Listeners: the one address for clients, and what keeps it from being converted.
 
 A Kafka listener has a name and a security protocol. The protocol follows from the name, or from
-``listener.security.protocol.map``. TLS, SASL and access rules are not carried over. So a protected
+``listener.security.protocol.map``. TLS, SASL and ACLs are not carried over. So a protected
 listener yields no ``listen`` and no ``advertise``. The broker listens on loopback only, until an
 operator decides otherwise.
 
@@ -70,7 +70,7 @@ def kept_closed(values: Mapping[str, str]) -> dict[str, str]:
         values: Kafka key → value, of the whole file.
 
     Returns:
-        Setting → reason; empty where nothing was protected.
+        Setting → reason; empty if nothing was protected.
     """
     reason = _protection(values)
     return dict.fromkeys(SETTINGS, reason) if reason else {}

@@ -54,15 +54,15 @@ class Copier:
     Args:
         clusters: Source and target.
         plan: The migration plan.
-        topics: Those to copy.
-        bytes_per_s: Read no faster; 0 for as fast as possible.
+        topics: The topics to copy.
+        bytes_per_s: The read rate limit; 0 for unlimited.
         warn: Called with each warning for the operator.
 
     Attributes:
-        partitions: By name and number.
+        partitions: The copy state of each partition, by topic and number.
         stopped: Topics that cannot continue, with the reason.
         copied_bytes: Bytes of records that were written.
-        copied_records: How many there were.
+        copied_records: The number of records written.
     """
 
     def __init__(
@@ -101,7 +101,7 @@ class Copier:
 
     @property
     def reaches_source(self) -> bool:
-        """Whether every partition has a leader that answers; otherwise the lag may be stale."""
+        """Whether every partition has a reachable leader; otherwise the lag may be stale."""
         leaders = {self._source.leaders[one.where][0] for one in self.going}
         return leaders.isdisjoint({-1, *self._silent_brokers})
 
@@ -118,9 +118,9 @@ class Copier:
                 that are still behind after two minutes without any progress are stopped.
 
         Raises:
-            SourceError: The source refuses the login, or does not answer at the start.
-            ClientError: The target does not answer at the start.
-            StoppedError: The source is another cluster by now.
+            SourceError: The source refuses the login, or does not respond at the start.
+            ClientError: The target does not respond at the start.
+            StoppedError: The source now has a different cluster id.
         """
         await self._look()
         await self._begin()
@@ -232,7 +232,7 @@ class Copier:
     # --- reading -------------------------------------------------------------------------------
 
     async def _read(self, node_id: int) -> None:
-        """Read the partitions of one leader, for ever."""
+        """Read the partitions of one leader, forever."""
         loop = asyncio.get_running_loop()
         while True:
             try:
@@ -250,7 +250,7 @@ class Copier:
     def _next(self, node_id: int) -> list[PartitionCopy]:
         """Choose the partitions to read from: those with few bytes waiting to be written.
 
-        Kafka fills an answer in the order of the request, and only its first batch may exceed the
+        Kafka fills a response in the order of the request, and only its first batch may exceed the
         limits (KIP-74). So the partition that has waited longest comes first.
         """
         going = self.going

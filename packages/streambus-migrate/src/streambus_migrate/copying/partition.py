@@ -27,11 +27,11 @@ class Chunk(NamedTuple):
     """Batches that are written by one request.
 
     Attributes:
-        start: Where the copy ends before them.
-        end: Where it ends behind them.
+        start: The copy's end offset before these batches.
+        end: The copy's end offset after these batches.
         epoch: The source's leader epoch before ``end``.
-        batches: One behind the other.
-        record_count: Records in them.
+        batches: The concatenated batches.
+        record_count: The number of records in the batches.
     """
 
     start: int
@@ -61,7 +61,7 @@ class PartitionCopy:
         copy_start: The first offset that the copy has.
         written: The end of the copy.
         chunks: The chunks that are read and not yet written.
-        waiting_bytes: The bytes of that.
+        waiting_bytes: The total size of ``chunks``.
     """
 
     __slots__ = (
@@ -119,7 +119,7 @@ class PartitionCopy:
         """Accept fetched batches; return how many bytes there are to write.
 
         Raises:
-            BatchError: The source sent damaged batches.
+            BatchError: The source sent corrupt batches.
             ValueError: A batch is larger than StreamBus takes.
         """
         self.is_checked = True

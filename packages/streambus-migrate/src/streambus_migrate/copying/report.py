@@ -22,7 +22,7 @@ def bytes_of(text: str) -> int:
     """Parse a human-readable size; 0 for an empty string.
 
     Raises:
-        PlanError: It is none.
+        PlanError: The text is not a size.
     """
     if not text:
         return 0
@@ -63,7 +63,7 @@ class Reporter:
 
     Args:
         copier: The copier to watch.
-        tell: Takes a line.
+        tell: Called with each progress line.
     """
 
     def __init__(self, copier: Copier, tell: Callable[[str], None]) -> None:

@@ -9,7 +9,7 @@ class Pace:
     """Limits the rate of reading.
 
     Args:
-        bytes_per_s: 0 for as fast as possible.
+        bytes_per_s: The rate limit; 0 for unlimited.
 
     Attributes:
         free_s: The loop's time from which the next read is allowed.

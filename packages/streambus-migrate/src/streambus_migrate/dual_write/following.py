@@ -28,10 +28,10 @@ class Follower:
     """Keeps the secondary cluster of each topic current.
 
     Args:
-        clusters: Both.
+        clusters: Source and target.
         plan: The migration plan.
-        at_source: Topics that Kafka decides about.
-        at_target: Topics that StreamBus decides about.
+        at_source: Topics whose primary is Kafka.
+        at_target: Topics whose primary is StreamBus.
         tell: Called with each message for the operator.
 
     Attributes:
@@ -63,7 +63,7 @@ class Follower:
         """Replicate until cancelled, retrying through cluster outages.
 
         Raises:
-            StoppedError: Kafka is another cluster by now.
+            StoppedError: Kafka now has a different cluster id.
         """
         await together(self._copy(), *map(self._follow, self._at_target))
 
@@ -85,7 +85,7 @@ class Follower:
     async def _follow(self, topic: PlannedTopic) -> None:
         """Copy StreamBus's new records back, partition by partition.
 
-        After an error the checkpoints tell how much has arrived: an answer may have been lost.
+        After an error the checkpoints tell how much has arrived: a response may have been lost.
         """
         try:
             while True:

@@ -66,9 +66,9 @@ class Gateway:
     """Serves Kafka's producers as if it were a cluster of one broker.
 
     Args:
-        source: Kafka, which knows all topics and gives out producer ids.
+        source: Kafka, which knows all topics and allocates producer ids.
         router: Takes the records.
-        tell: Called with a message about each client that is in the wrong place.
+        tell: Called with a message about each rejected client.
     """
 
     def __init__(self, source: KafkaCluster, router: Router, tell: Callable[[str], None]) -> None:
@@ -87,14 +87,14 @@ class Gateway:
         Args:
             host: A name or an address of this machine.
             port: 0 takes a free one.
-            advertised: Host and port that producers are told, where they are others.
+            advertised: Host and port to advertise to producers, if different.
 
         Returns:
-            ``host:port``, as it is.
+            The actual ``host:port``.
 
         Raises:
             OSError: The address cannot be bound.
-            SourceError: Kafka does not answer.
+            SourceError: Kafka does not respond.
         """
         self._topics = await self._source.topics()
         self._server = await asyncio.start_server(self._accept, host, port)
@@ -109,7 +109,7 @@ class Gateway:
         task.add_done_callback(self._clients.discard)
 
     async def close(self) -> None:
-        """Stop taking requests, answer the pending ones, and close the connections."""
+        """Stop taking requests, complete the pending ones, and close the connections."""
         if self._server is not None:
             self._server.close()
         for task in self._clients:
@@ -164,8 +164,8 @@ class Gateway:
         """Return the response, a task that produces the response, or None for no response.
 
         Raises:
-            KafkaProtocolError: It is no request.
-            _WrongPlaceError: It is one for another address.
+            KafkaProtocolError: The frame is not a valid request.
+            _WrongPlaceError: The gateway does not serve this API.
         """
         if header.api_key == _API_VERSIONS and header.api_version > _OFFERED["ApiVersions"]:
             return _versions(KafkaErrorCode.UNSUPPORTED_VERSION)
@@ -255,7 +255,7 @@ async def _without_answer(task: asyncio.Task[ProduceResponse]) -> None:
     """Wait for an acks=0 write to complete.
 
     Raises:
-        ConnectionAbortedError: They were refused. The end of the connection says so, as in Kafka.
+        ConnectionAbortedError: The write failed. Closing the connection signals this, as in Kafka.
     """
     for topic in (await task).responses:
         for one in topic.partition_responses:

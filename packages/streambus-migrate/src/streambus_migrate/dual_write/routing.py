@@ -49,7 +49,8 @@ class Router:
     Args:
         source: Kafka.
         target: StreamBus, by its port for Kafka's clients.
-        at_target: Names of the topics that are at home in StreamBus. All others are in Kafka.
+        at_target: Names of the topics whose primary is StreamBus. Kafka is the primary of all
+            others.
         wrote: Called with each partition that got records.
     """
 
@@ -85,7 +86,7 @@ class Router:
                 continue
             if cluster is self._target:
                 answers |= _take_foreign_ids(parts)
-            # A request with acks=0 is forwarded with acks=1, so the leader's answer is awaited.
+            # A request with acks=0 is forwarded with acks=1, so the leader's response is awaited.
             handed_on = ProduceRequest(
                 None, request.acks or _LEADER, request.timeout_ms, _topics(cluster, parts)
             )

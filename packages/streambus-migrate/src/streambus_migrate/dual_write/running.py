@@ -63,8 +63,8 @@ async def writing_to_both(
         tell: Called with each message for the operator.
 
     Raises:
-        StoppedError: A topic is no copy of the plan's, or was cut over while this ran.
-        SourceError, ClientError: One of the clusters does not answer, or refuses the caller.
+        StoppedError: A topic is not a copy made by this plan, or was cut over while this ran.
+        SourceError, ClientError: One of the clusters does not respond, or refuses the caller.
         OSError: The address cannot be bound.
     """
     async with open_clusters(plan) as clusters, target:
@@ -99,8 +99,8 @@ async def _state(clusters: Clusters, plan: Plan, topic: PlannedTopic) -> State:
     """Determine a topic's primary cluster.
 
     Raises:
-        StoppedError: It does not move by this plan, or not yet.
-        ClientError: The target does not answer.
+        StoppedError: This plan does not migrate the topic, or has not created it yet.
+        ClientError: The target does not respond.
     """
     state = await state_of(clusters.admin, plan, topic)
     if state not in _DECIDES:
@@ -112,7 +112,7 @@ async def _watch(clusters: Clusters, plan: Plan, states: dict[str, State]) -> No
     """Stop the gateway if a topic's primary changes, since records would be misrouted.
 
     Raises:
-        StoppedError: So it is.
+        StoppedError: A topic's primary has changed.
     """
     while True:
         await asyncio.sleep(_LOOK_S)
@@ -135,7 +135,8 @@ def dual_write(plan_file: str, target_kafka: str, target_config: str = "") -> It
     Args:
         plan_file: As `migrate plan` wrote it.
         target_kafka: ``host:port`` where StreamBus listens for Kafka's clients.
-        target_config: A Kafka client's properties file with TLS and login for it, or empty.
+        target_config: A Kafka client's properties file with the target's TLS and SASL settings, or
+            empty.
 
     Yields:
         ``host:port``.

@@ -27,7 +27,7 @@ class SchemaVersion(NamedTuple):
     """One version of a subject.
 
     Attributes:
-        subject: Its name.
+        subject: The subject name.
         version: Its number within the subject.
         id: The schema id in records; equal schemas share it across subjects.
         kind: ``AVRO``, ``PROTOBUF`` or ``JSON``.
@@ -139,7 +139,7 @@ def copy_schemas(source: Registry, target: Registry) -> tuple[int, int]:
         How many versions were copied, and how many there are.
 
     Raises:
-        RegistryError: One of them refuses, or the target has something else.
+        RegistryError: A registry rejects a request, or the target has conflicting schemas.
     """
     theirs = read_versions(source)
     ours = read_versions(target)

@@ -27,7 +27,7 @@ class Registry:
         url: ``http://HOST:PORT`` or ``https://…``; ``USER:PASSWORD@`` before the host logs in.
 
     Raises:
-        RegistryError: It is no such address.
+        RegistryError: The URL is invalid.
     """
 
     def __init__(self, url: str) -> None:
@@ -52,7 +52,7 @@ class Registry:
         """Fetch a resource; None if it does not exist.
 
         Raises:
-            RegistryError: The registry does not answer, or refuses.
+            RegistryError: The registry does not respond, or rejects the request.
         """
         return self._ask("GET", path, query, None, tolerated=(http.client.NOT_FOUND,))
 
@@ -84,7 +84,7 @@ class Registry:
         """Remove a subject's own mode, so that the registry's mode applies to it.
 
         Raises:
-            RegistryError: The registry does not respond, or refuses.
+            RegistryError: The registry does not respond, or rejects the request.
         """
         tolerated = (http.client.NOT_FOUND, http.client.METHOD_NOT_ALLOWED)
         deleted = self._ask("DELETE", ("mode", subject), {}, None, tolerated=tolerated)
@@ -96,7 +96,7 @@ class Registry:
         """Send a request that modifies the registry.
 
         Raises:
-            RegistryError: The registry does not answer, or refuses.
+            RegistryError: The registry does not respond, or rejects the request.
         """
         return self._ask(method, path, query, body)
 

@@ -28,7 +28,7 @@ class Access:
 
     Attributes:
         tls: Whether connections are encrypted.
-        authority: PEM file of whom to trust; empty for the system's.
+        authority: PEM file of trusted CA certificates; empty for the system's.
         certificate: PEM file of the client's own certificate and key; empty for none.
         key_password: The password of the key.
         checks_name: Whether the broker's name has to be in its certificate.
@@ -76,7 +76,7 @@ def read_access(path: str) -> Access:
     """Read a client's properties, as ``--command-config`` of Kafka's tools takes them.
 
     Raises:
-        AccessError: They ask for something that this version cannot do.
+        AccessError: The properties require an unsupported feature.
         UnreadableFileError, NotPropertiesError: The file cannot be read.
     """
     if not path:
@@ -91,7 +91,7 @@ def access_of(given: Mapping[str, str]) -> Access:
     """Extract the security settings from a client's properties.
 
     Raises:
-        AccessError: They ask for something that this version cannot do.
+        AccessError: The properties require an unsupported feature.
     """
     protocol = given.get("security.protocol", "PLAINTEXT").upper()
     if protocol not in _PROTOCOLS:

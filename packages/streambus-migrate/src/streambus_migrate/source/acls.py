@@ -1,4 +1,4 @@
-"""Access rules, users and quotas of a Kafka cluster."""
+"""ACLs, users and quotas of a Kafka cluster."""
 
 from __future__ import annotations
 
@@ -28,10 +28,10 @@ _MECHANISMS = {1: "SCRAM-SHA-256", 2: "SCRAM-SHA-512"}
 
 
 async def read_rules(source: KafkaCluster) -> list[Rule]:
-    """Give all access rules; none where the cluster has no authorizer.
+    """Return all ACLs; none if the cluster has no authorizer.
 
     Raises:
-        SourceError: The cluster does not answer, or the caller may not see them.
+        SourceError: The cluster does not respond, or the caller lacks permission.
     """
     answer = await source.ask(DescribeAclsRequest(_ANY, None, _ANY, None, None, _ANY, _ANY))
     if answer.error_code == KafkaErrorCode.SECURITY_DISABLED:
@@ -52,7 +52,7 @@ async def read_users(source: KafkaCluster) -> dict[str, str]:
     """Return the SCRAM users and their mechanisms. Kafka does not export credentials.
 
     Raises:
-        SourceError: The cluster does not answer, or the caller may not see them.
+        SourceError: The cluster does not respond, or the caller lacks permission.
     """
     answer = await source.ask(DescribeUserScramCredentialsRequest(None))
     if answer.error_code:
@@ -67,7 +67,7 @@ async def read_quotas(source: KafkaCluster) -> list[str]:
     """List the users' quotas, one line each, with the equivalent StreamBus command.
 
     Raises:
-        SourceError: The cluster does not answer, or the caller may not see them.
+        SourceError: The cluster does not respond, or the caller lacks permission.
     """
     answer = await source.ask(DescribeClientQuotasRequest())
     if answer.error_code:

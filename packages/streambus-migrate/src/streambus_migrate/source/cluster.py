@@ -33,14 +33,14 @@ class KafkaCluster:
     """A client of a Kafka cluster; use it in an ``async with`` block.
 
     Args:
-        brokers: ``host:port,host:port``: any of the cluster.
-        access: How they are reached.
+        brokers: ``host:port,host:port``: the bootstrap brokers.
+        access: The TLS and SASL settings.
 
     Attributes:
         brokers: The known brokers, by node id.
         cluster_id: The id that the cluster reports.
         topic_ids: The ids of the topics requested so far, by name.
-        leaders: ``(topic, partition)`` → node id and leader epoch, as far as anybody asked.
+        leaders: ``(topic, partition)`` → node id and leader epoch, for the topics requested so far.
     """
 
     def __init__(self, brokers: str, access: Access) -> None:
@@ -74,7 +74,7 @@ class KafkaCluster:
             The topics that exist, and that the caller may see.
 
         Raises:
-            SourceError: No broker answers, or a name is invalid.
+            SourceError: No broker responds, or a name is invalid.
         """
         asked = None if names is None else tuple(MetadataRequestTopic(name=name) for name in names)
         answer: MetadataResponse = await self.ask(
@@ -100,7 +100,7 @@ class KafkaCluster:
         """Send a request to any reachable broker.
 
         Raises:
-            SourceLostError: None does.
+            SourceLostError: No broker responds.
         """
         last: SourceLostError | None = None
         for attempt in range(_ATTEMPTS):
@@ -118,7 +118,7 @@ class KafkaCluster:
         """Return a connection to a broker; each ``lane`` has a separate connection.
 
         Raises:
-            SourceError: The broker is unknown or does not answer, or refuses the login.
+            SourceError: The broker is unknown or does not respond, or refuses the login.
         """
         if node_id not in self.brokers:
             await self.topics(())

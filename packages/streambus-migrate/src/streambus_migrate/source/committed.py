@@ -49,7 +49,7 @@ def committed(
         end: The last stable offset; records from there on do not count yet.
 
     Raises:
-        BatchError: The bytes are no batches.
+        BatchError: The bytes are not valid batches.
     """
     open_aborts = sorted(aborted, key=lambda each: each[1], reverse=True)
     aborting: set[int] = set()
@@ -96,7 +96,7 @@ def _whole(records: bytes | bytearray | memoryview) -> Iterator[memoryview]:
 
 
 def _reencoded(batch: bytes | memoryview, offset: int) -> bytes:
-    """Encode the records from an offset on as a batch of magic 2; nothing where there are none."""
+    """Encode the records from an offset on as a batch of magic 2; nothing if there are none."""
     [columns] = kafka.iterate_records(batch)
     header = columns.header
     rows = [place for place, each in enumerate(columns.offsets) if each >= offset]

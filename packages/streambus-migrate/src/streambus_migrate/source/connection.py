@@ -94,7 +94,7 @@ class KafkaConnection:
         """Connect, negotiate API versions, and authenticate if SASL is configured.
 
         Raises:
-            SourceLostError: No Kafka broker answers there.
+            SourceLostError: No Kafka broker responds there.
             SourceLoginError: The broker refuses the login.
         """
         address = f"{host}:{port}"
@@ -133,7 +133,7 @@ class KafkaConnection:
         """Send a request and return its response.
 
         Raises:
-            SourceLostError: The connection ended, or no answer came in time.
+            SourceLostError: The connection ended, or no response came in time.
             SourceTooOldError: The broker does not know the request.
         """
         api = _APIS[type(request)]
@@ -153,7 +153,7 @@ class KafkaConnection:
             async with asyncio.timeout(answer_s):
                 frame = await future
         except (ConnectionError, TimeoutError) as error:
-            self.close()  # a late answer would be matched to the next request
+            self.close()  # a late response would be matched to the next request
             reason = str(error) or f"no answer within {answer_s:g} s"
             raise SourceLostError(self.address, reason) from error
         except asyncio.CancelledError:

@@ -36,8 +36,8 @@ async def fetch_committed(
     Reads in the same lane share a connection to each broker.
 
     Raises:
-        SourceError: The leader cannot be asked, or has nothing there.
-        BatchError: It sent damaged batches.
+        SourceError: The leader is unreachable, or has nothing there.
+        BatchError: It sent corrupt batches.
     """
     topic, number = where
     bytes_max = min(_BYTES, (stop - offset) * _OFFSET_BYTES)

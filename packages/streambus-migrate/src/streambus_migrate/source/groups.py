@@ -70,10 +70,10 @@ def _retried(
 
 @_retried
 async def list_groups(source: KafkaCluster) -> dict[str, str]:
-    """Give the consumer groups with their states.
+    """Return the consumer groups with their states.
 
     Raises:
-        SourceError: A broker does not answer.
+        SourceError: A broker does not respond.
     """
     found = {}
     for node_id in source.brokers:
@@ -92,7 +92,7 @@ async def committed_offsets(source: KafkaCluster, group: str) -> dict[tuple[str,
     """Return a group's committed offsets.
 
     Raises:
-        SourceError: Its coordinator cannot be asked.
+        SourceError: Its coordinator is unreachable.
     """
     for _ in range(_ATTEMPTS):
         node_id, code = await _coordinator(source, group)
@@ -122,7 +122,7 @@ async def committed_offsets(source: KafkaCluster, group: str) -> dict[tuple[str,
 
 
 def _name_of(topic: Any, names: Mapping[bytes, str]) -> str:
-    """The name of an answer's topic; the newest versions only tell its id."""
+    """The name of a response's topic; the newest versions only tell its id."""
     return topic.name or names.get(getattr(topic, "topic_id", NO_ID), "")
 
 
@@ -133,7 +133,7 @@ async def commit_offsets(
     """Commit offsets for an empty group; return False if the group has members.
 
     Raises:
-        SourceError: Its coordinator cannot be asked, or refuses.
+        SourceError: Its coordinator is unreachable, or rejects the request.
     """
     topics: dict[str, list[OffsetCommitRequestPartition]] = {}
     for (topic, partition), offset in offsets.items():
@@ -161,7 +161,7 @@ async def commit_offsets(
 
 
 async def _coordinator(source: KafkaCluster, group: str) -> tuple[int, int]:
-    """Find the broker that coordinates a group; give its node id and an error code."""
+    """Find the broker that coordinates a group; return its node id and an error code."""
     connection = await source.connect(min(source.brokers), "ask")
     request = FindCoordinatorRequest(group)
     if connection.version_of(FindCoordinatorRequest) >= _BY_KEYS:

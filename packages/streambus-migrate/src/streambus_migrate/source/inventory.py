@@ -43,7 +43,7 @@ async def offsets_at(
     """Look up each partition's offset for a timestamp; LATEST gives the last stable offset.
 
     Raises:
-        SourceError: A leader cannot be asked.
+        SourceError: A leader is unreachable.
     """
     found: dict[tuple[str, int], int] = {}
     left = set(partitions)
@@ -73,7 +73,7 @@ async def high_watermarks(
     """Find where each partition ends, open transactions included.
 
     Raises:
-        SourceError: A leader cannot be asked.
+        SourceError: A leader is unreachable.
     """
     return await offsets_at(source, partitions, LATEST, _UNCOMMITTED)
 
@@ -111,7 +111,7 @@ async def settings_of(source: KafkaCluster, topics: Iterable[str]) -> dict[str, 
     Otherwise the target's defaults would apply after the cutover, and might delete records.
 
     Raises:
-        SourceError: No broker answers, or the caller may not see the settings.
+        SourceError: No broker responds, or the caller may not see the settings.
     """
     resources = tuple(DescribeConfigsResource(_TOPIC, name, None) for name in topics)
     if not resources:

@@ -34,7 +34,7 @@ async def new_producer_id(source: KafkaCluster) -> int:
     """Request a producer id from Kafka; its epoch is 0.
 
     Raises:
-        SourceError: No broker answers, or the caller may not write.
+        SourceError: No broker responds, or the caller may not write.
     """
     for _ in range(_ATTEMPTS):
         answer = await source.ask(InitProducerIdRequest(None, _TIMEOUT_MS))
@@ -47,10 +47,11 @@ async def new_producer_id(source: KafkaCluster) -> int:
 
 
 async def produce(source: KafkaCluster, where: tuple[str, int], batch: bytes) -> int:
-    """Append a batch that carries a producer id and a sequence number; give its first offset.
+    """Append a batch that carries a producer id and a sequence number; return its first offset.
 
     Raises:
-        SourceError: The leader does not answer, or refuses. The batch may have been appended.
+        SourceError: The leader does not respond, or rejects the request. The batch may have been
+            appended.
     """
     topic, number = where
     data = TopicProduceData(topic, source.topic_ids[topic], (PartitionProduceData(number, batch),))

@@ -32,13 +32,13 @@ _READING = {
 class Cutover:
     """One cutover: call `watch`, then `switch_topic` or `switch_group` for each.
 
-    Every method raises SourceError or ClientError if a cluster does not answer, and may be
+    Every method raises SourceError or ClientError if a cluster does not respond, and may be
     repeated afterwards.
 
     Args:
         clusters: Source and target.
         plan: The plan of the migration.
-        tell: Takes a sentence for each step.
+        tell: Called with a message for each step.
     """
 
     def __init__(self, clusters: Clusters, plan: Plan, tell: Callable[[str], None]) -> None:

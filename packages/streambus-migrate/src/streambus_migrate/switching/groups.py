@@ -45,13 +45,13 @@ def offsets_to_set(
 async def move_group(clusters: Clusters, group: str, topics: Collection[str]) -> dict[str, Any]:
     """Set a group's offsets on the target to those of the source.
 
-    A group that has members on the target is left alone, and none is ever set back.
+    A group that has members on the target is left alone, and offsets are never rewound.
 
     Returns:
         A row for people: the action taken, and how many partitions it concerned.
 
     Raises:
-        SourceError, ClientError: One of the clusters does not answer.
+        SourceError, ClientError: One of the clusters does not respond.
     """
     committed = await committed_offsets(clusters.source, group)
     theirs = {where: offset for where, offset in committed.items() if where[0] in topics}

@@ -49,7 +49,7 @@ class ReverseCopy:
 
     Attributes:
         where: The partition, on both sides.
-        checkpoint: How much of it is in Kafka.
+        checkpoint: The progress of the reverse copy.
         log: The ends of the target's log when it was last asked.
     """
 
@@ -73,7 +73,7 @@ class ReverseCopy:
 
         Raises:
             StoppedError: Kafka has lost records, or holds records of another producer.
-            SourceError, ClientError: One of the clusters does not answer.
+            SourceError, ClientError: One of the clusters does not respond.
         """
         log = await clusters.importer.position(where)
         found = await clusters.checkpoints.load(log.topic_id, where.partition)
@@ -93,14 +93,14 @@ class ReverseCopy:
 
     @property
     def expired(self) -> range:
-        """The offsets that the target has deleted before they were brought back."""
+        """The offsets that the target has deleted before they were copied back."""
         return range(self.checkpoint.position, self.log.log_start_offset)
 
     def check_complete(self) -> None:
         """Check that the target still has every record that Kafka lacks.
 
         Raises:
-            StoppedError: The target has deleted some.
+            StoppedError: The target has deleted such records.
         """
         if lost := self.expired:
             raise StoppedError(
@@ -117,7 +117,7 @@ class ReverseCopy:
 
         Raises:
             StoppedError: Deleted keys would come back.
-            SourceError, ClientError: One of the clusters does not answer.
+            SourceError, ClientError: One of the clusters does not respond.
         """
         if self.log.next_offset == self.checkpoint.cut:  # a compaction would have left its mark
             return
@@ -150,14 +150,14 @@ class ReverseCopy:
         return sum([len(found) async for found, _, _ in self._read(self.checkpoint.position)])
 
     async def bring_back(self, *, accept_loss: bool = False) -> int:
-        """Append the committed records that only the target has; give their number.
+        """Append the committed records that only the target has; return their number.
 
         Args:
             accept_loss: Skip offsets that the target has deleted, instead of stopping.
 
         Raises:
             StoppedError: Another producer writes to Kafka, or a record is deleted or refused.
-            SourceError, ClientError: One of the clusters does not answer; `open` finds the place.
+            SourceError, ClientError: One of the clusters does not respond; `open` finds the place.
         """
         self.log = await self._clusters.importer.position(self.where)
         if self.expired and accept_loss:
@@ -176,7 +176,7 @@ class ReverseCopy:
     async def translate(self, offsets: Collection[int]) -> dict[int, int]:
         """Translate target offsets to Kafka offsets; call after `bring_back`.
 
-        Where the target has deleted records since they were brought back, a result may be too
+        If the target has deleted records since they were copied back, a result may be too
         small. It is never too large: a group may read a record again, but skips none.
         """
         cut, shift = self.checkpoint.cut, self.checkpoint.shift

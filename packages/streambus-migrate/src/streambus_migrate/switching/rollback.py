@@ -33,7 +33,7 @@ async def open_ways(clusters: Clusters, topic: PlannedTopic) -> list[ReverseCopy
 
     Raises:
         StoppedError: Kafka's topic is not as the cutover left it, or has too few partitions.
-        SourceError, ClientError: One of the clusters does not answer.
+        SourceError, ClientError: One of the clusters does not respond.
     """
     count = len((await clusters.admin.describe_topic(topic.name)).partitions)
     there = (await clusters.source.topics([topic.name])).get(topic.name)
@@ -49,14 +49,14 @@ async def open_ways(clusters: Clusters, topic: PlannedTopic) -> list[ReverseCopy
 class Rollback:
     """One rollback: call `read_groups`, then `take_back` for each topic, then `move_groups`.
 
-    Every method raises SourceError or ClientError if a cluster does not answer. A new rollback
+    Every method raises SourceError or ClientError if a cluster does not respond. A new rollback
     continues where a failed or killed one ended.
 
     Args:
         clusters: Source and target.
         plan: The plan of the migration.
         dry_run: Only count the records; change nothing.
-        accept_loss: Continue where the target has deleted records that Kafka lacks.
+        accept_loss: Continue even if the target has deleted records that Kafka lacks.
     """
 
     def __init__(self, clusters: Clusters, plan: Plan, *, dry_run: bool, accept_loss: bool) -> None:

@@ -25,7 +25,7 @@ async def topic_rows(clusters: Clusters, plan: Plan) -> list[dict[str, Any]]:
     The source's end and the lag are None for a topic that is no longer the planned one.
 
     Raises:
-        SourceError, ClientError: One of the clusters does not answer.
+        SourceError, ClientError: One of the clusters does not respond.
     """
     source, rows = clusters.source, []
     found = await source.topics(topic.name for topic in plan.moving)
@@ -58,7 +58,7 @@ async def group_rows(clusters: Clusters, plan: Plan) -> list[dict[str, Any]]:
     """Return each group's state on both clusters, and its offset lag on the target.
 
     Raises:
-        SourceError, ClientError: One of the clusters does not answer.
+        SourceError, ClientError: One of the clusters does not respond.
     """
     names, rows = {topic.name for topic in plan.moving}, []
     there = await list_groups(clusters.source)

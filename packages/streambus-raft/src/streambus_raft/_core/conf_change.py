@@ -8,7 +8,7 @@ Rules:
 - Exactly one more entry ends a joint configuration. The leader appends it once the joint
   configuration is committed; a new leader that finds it committed does so, too.
 - A leader that the new configuration leaves out stays until it is committed. It does not count for
-  the majority meanwhile, and then hands over.
+  the majority meanwhile, and then transfers leadership.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ def propose_changes(node: Node, changes: Iterable[Change]) -> Index:
 
     Raises:
         MembershipPendingError: a change is in progress, or nothing of this term is committed yet.
-        MembershipError, InvalidTypeError: the changes make no sense.
+        MembershipError, InvalidTypeError: the changes are invalid.
     """
     if not node.committed_in_term():
         raise MembershipPendingError("this leader has not committed an entry of its term yet")
@@ -48,7 +48,7 @@ def propose_changes(node: Node, changes: Iterable[Change]) -> Index:
     changes = take_changes(changes)
     after = change_membership(node.track.current, changes)
     renewed = {change.node for change in changes}
-    # Forget the storage of a new learner: it may come with another one from now on.
+    # Forget the storage id of a new learner: the node may now use a new disk.
     storages = tuple(
         (member, storage_id)
         for member, storage_id in after.storages
@@ -67,7 +67,7 @@ def _append(node: Node, membership: Membership) -> Index:
 
 
 def after_commit(node: Node) -> None:
-    """After a commit, end a joint configuration, or step down if this leader is no voter."""
+    """After a commit, end a joint configuration, or step down if this leader is not a voter."""
     if not node.committed_in_term() or node.track.index > node.commit:
         return
     current = node.track.current

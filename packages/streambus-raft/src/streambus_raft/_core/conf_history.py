@@ -12,8 +12,8 @@ if TYPE_CHECKING:
 class MembershipHistory:
     """The configuration of the snapshot and each later one in the log, in ascending order.
 
-    The last one is in force, committed or not. When its entry is truncated, the one before it is in
-    force again (paper, section 6).
+    The last one is active, committed or not. When its entry is truncated, the one before it is
+    active again (paper, section 6).
     """
 
     def __init__(self, index: Index, membership: Membership) -> None:
@@ -21,7 +21,7 @@ class MembershipHistory:
 
     @property
     def current(self) -> Membership:
-        """The configuration in force."""
+        """The active configuration."""
         return self._history[-1][1]
 
     @property
@@ -45,14 +45,14 @@ class MembershipHistory:
         self._history = [(index, membership)]
 
     def at(self, index: Index) -> Membership:
-        """The configuration in force at ``index``, which is not compacted."""
+        """The active configuration at ``index``, which is not compacted."""
         for start, membership in reversed(self._history):
             if start <= index:
                 return membership
         return self._history[0][1]
 
     def compact(self, index: Index) -> None:
-        """Drop the configurations that were in force only before ``index``."""
+        """Drop the configurations that were active only before ``index``."""
         while len(self._history) > 1 and self._history[1][0] <= index:
             self._history.pop(0)
 

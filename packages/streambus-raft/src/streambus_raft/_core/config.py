@@ -33,7 +33,7 @@ class Config:
     ``election_ticks`` more. 0 never campaigns. This is a preference, not a veto: such a node can
     still win, and its later campaigns wait no longer than others'."""
     pre_vote: bool = True
-    """Ask the voters before a campaign whether it could win. So a node that was cut off does not
+    """Ask the voters before a campaign whether it could win. So a partitioned node does not
     depose the leader when it returns (thesis, section 9.6)."""
     check_quorum: bool = True
     """A leader steps down after ``election_ticks`` without contact to a quorum. Followers of a live
@@ -67,7 +67,7 @@ class Config:
     apply_bytes_max: int = 16 << 20
     """Maximum bytes of entries returned for applying and not yet reported as applied."""
     snapshot_chunk_bytes: int = 1 << 20
-    """Bytes of one piece of a snapshot."""
+    """Bytes of one chunk of a snapshot."""
     pending_reads_max: int = 100_000
     """Reads that wait for a quorum or for the first commit of a term. Above it, reads raise
     ``BusyError``."""

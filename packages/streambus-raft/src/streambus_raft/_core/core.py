@@ -80,8 +80,8 @@ class RaftCore:
         applied: the last entry that the state machine has applied already. With None the
             storage's snapshot is handed out first.
 
-    If the storage has lost entries, the node starts in quarantine. It takes no part, and tells
-    the reason in ``status()`` and to its peers.
+    If the storage has lost entries, the node starts in quarantine. It does not participate, and
+    reports the reason in ``status()`` and to its peers.
     """
 
     def __init__(
@@ -97,7 +97,7 @@ class RaftCore:
         """Tell the core that ``tick_seconds`` have passed.
 
         Args:
-            now_seconds: the time by a clock that never goes back; for leases alone.
+            now_seconds: the time by a clock that never goes back; for leases only.
         """
         node = self._node
         node.ticks += 1
@@ -161,7 +161,8 @@ class RaftCore:
         """Process a message; an outdated message, or one from an unknown node, has no effect.
 
         Raises:
-            MessageMisdirectedError: it is for another node, or claims to come from this one.
+            MessageMisdirectedError: the message is for another node, or claims to come from this
+                one.
         """
         node = self._node
         if message.to != node.id or message.sender == node.id:
@@ -192,12 +193,12 @@ class RaftCore:
             payloads: one or more, each up to ``command_bytes_max``.
 
         Raises:
-            InvalidTypeError: one of them is not bytes-like.
-            InvalidArgumentError: there is none.
-            NotLeaderError: this node does not lead, or is handing over.
+            InvalidTypeError: a payload is not bytes-like.
+            InvalidArgumentError: ``payloads`` is empty.
+            NotLeaderError: this node is not the leader, or is transferring leadership.
             BusyError: too many proposed bytes are not yet committed.
-            ProposalTooLargeError: one of them exceeds the limit.
-            QuarantinedError: this node takes no part.
+            ProposalTooLargeError: a payload exceeds the limit.
+            QuarantinedError: this node is quarantined.
         """
         node, config = self._node, self._node.config
         self._check_can_propose()
@@ -217,7 +218,7 @@ class RaftCore:
         return Proposal(first, node.term)
 
     def propose_membership(self, changes: Iterable[Change]) -> Proposal:
-        """Append the configuration that follows from ``changes``; it is in force at once.
+        """Append the configuration that follows from ``changes``; it is active at once.
 
         If more than one voter changes, this is a joint configuration. The leader ends it by
         itself.
@@ -225,8 +226,8 @@ class RaftCore:
         Raises:
             NotLeaderError, QuarantinedError: as for ``propose_many``.
             MembershipPendingError: a change is in progress, or the leader is too new.
-            TransferPendingError: leadership is being handed over.
-            MembershipError, InvalidTypeError: the changes make no sense.
+            TransferPendingError: leadership is being transferred.
+            MembershipError, InvalidTypeError: the changes are invalid.
         """
         if self._node.transfer.target != NO_NODE:
             raise TransferPendingError(self._node.transfer.target)
@@ -256,8 +257,8 @@ class RaftCore:
             A ticket. It comes back once, in ``Ready.reads`` or ``Ready.reads_failed``.
 
         Raises:
-            BusyError: ``pending_reads_max`` reads wait already.
-            QuarantinedError: this node takes no part.
+            BusyError: ``pending_reads_max`` reads are already pending.
+            QuarantinedError: this node is quarantined.
         """
         node = self._node
         self._check_not_quarantined()
@@ -273,26 +274,26 @@ class RaftCore:
             now_seconds: the clock of ``tick``, now; not the last tick's.
 
         Returns:
-            An index: answer the read once it is applied. None if no lease holds, because this
-            node does not lead, is out of touch, tried a transfer, or its clock jumped. Use
-            ``read_index`` then.
+            An index: serve the read once it is applied. None if no lease holds, because this
+            node is not the leader, has lost contact with a quorum, tried a transfer, or its clock
+            jumped. Use ``read_index`` then.
         """
         if self._node.quarantine is not None:
             return None
         return _reads.lease_index(self._node, now_seconds)
 
     def confirmed_at(self, term: int, now_seconds: float | None = None) -> float | None:
-        """Return the last time at which this node certainly led in ``term``.
+        """Return the last time at which this node was confirmed as leader in ``term``.
 
-        A quorum has answered the heartbeats that the leader sent at that time, so no other node was
-        elected before it. For the only voter it is ``now_seconds``.
+        A quorum has acknowledged the heartbeats that the leader sent at that time, so no other node
+        was elected before it. For the only voter it is ``now_seconds``.
 
         Args:
             term: The term in question.
             now_seconds: the clock of ``tick``, now. None stands for the last tick's time.
 
         Returns:
-            A time by the clock of ``tick``. None where this node does not lead in ``term``, or has
+            A time by the clock of ``tick``. None if this node is not the leader in ``term``, or has
             not committed an entry of it yet.
         """
         node = self._node
@@ -308,8 +309,9 @@ class RaftCore:
 
         Raises:
             NotLeaderError, QuarantinedError: as for ``propose_many``.
-            TransferError: it is no voter, or takes no part; an earlier transfer continues.
-            InvalidTypeError, InvalidArgumentError: it is no node id.
+            TransferError: the target is not a voter, or is quarantined; an earlier transfer
+                continues.
+            InvalidTypeError, InvalidArgumentError: the target is not a node id.
         """
         node, target = self._node, take_node(target)
         self._check_not_quarantined()
@@ -318,7 +320,7 @@ class RaftCore:
         leader_transfer.start_transfer(node, target)
 
     def campaign(self) -> None:
-        """Try to become leader now; without effect if this node leads or may not campaign."""
+        """Try to become leader now; a no-op if this node leads or may not campaign."""
         if self._node.quarantine is None:
             election.campaign(self._node)
             self._settle()
@@ -542,7 +544,7 @@ class RaftCore:
         return self._node.track.current
 
     def membership_at(self, index: Index) -> Membership:
-        """Return the configuration in force at ``index``; a snapshot there has to hold it.
+        """Return the active configuration at ``index``; a snapshot there has to hold it.
 
         Raises:
             MembershipError: this node joined later, and does not know it. No snapshot is

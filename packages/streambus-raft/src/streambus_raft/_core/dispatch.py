@@ -32,7 +32,7 @@ _TO_LEADER = (AppendReply, HeartbeatReply, SnapshotReply)
 
 
 def step_message(node: Node, message: Message) -> None:
-    """Take in one message."""
+    """Handle one message."""
     if node.quarantine is not None:
         refuse(node, message)
         return

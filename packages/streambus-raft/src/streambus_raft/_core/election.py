@@ -51,7 +51,7 @@ def may_campaign(node: Node) -> bool:
 def is_time_out(node: Node) -> bool:
     """Whether this follower or candidate has waited long enough for a leader.
 
-    An only voter waits for nobody. As a candidate it waits for its own vote to become durable.
+    A sole voter campaigns immediately. As a candidate it waits for its own vote to become durable.
     """
     if node.leader == NO_NODE and node.is_only_voter():
         return node.role == Role.FOLLOWER

@@ -59,7 +59,7 @@ def renew_sessions(node: Node, before: Membership) -> None:
 def admit_reply(node: Node, member: NodeId, progress: Progress, storage_id: int) -> bool:
     """Whether a reply comes from the storage that this session began with.
 
-    If another storage answers, a new session begins. So a late answer of the old storage cannot
+    If another storage responds, a new session begins. So a late response of the old storage cannot
     count for the new one.
     """
     if progress.storage_id == storage_id:

@@ -21,7 +21,7 @@ def start_transfer(node: Node, target: NodeId) -> None:
     that names the same target again changes nothing, so its time is not extended.
 
     Raises:
-        TransferError: the target is no voter, or takes no part. An earlier transfer continues.
+        TransferError: the target is not a voter, or is quarantined. An earlier transfer continues.
     """
     if target == node.id:
         node.transfer.target = NO_NODE

@@ -9,8 +9,8 @@ Invariants::
     ``handed``                      the last index that was put into a ``Write``
     offset - 1 <= stable <= handed <= last
 
-While a received snapshot is being installed, ``base`` has its facts. Nothing before it is read,
-and ``stable`` is 0: nothing is durable before the snapshot is.
+While a received snapshot is being installed, ``base`` holds its metadata. Nothing before it is
+read, and ``stable`` is 0: nothing is durable before the snapshot is.
 """
 
 from __future__ import annotations
@@ -141,7 +141,7 @@ class Log:
         return taken
 
     def persisted(self, sequence: int) -> None:
-        """Note that all writes up to ``sequence`` are durable: the storage has their entries."""
+        """Record that all writes up to ``sequence`` are durable: the storage has their entries."""
         while self._writes and self._writes[0][0] <= sequence:
             last = self._writes.popleft()[1]
             if self.base is not None and last >= self.base.index:

@@ -8,9 +8,9 @@
         │  └───────────────────────────┘                      SNAPSHOT
         └──────────────── installed, or caught up otherwise ─────┘
 
-PROBE: one append travels at a time, until the leader knows where the logs meet. REPLICATE: appends
-follow each other without waiting, within a window. SNAPSHOT: one piece of a snapshot travels at a
-time, and no entries.
+PROBE: one append is in flight at a time, until the leader knows where the logs match. REPLICATE:
+appends follow each other without waiting, within a window. SNAPSHOT: one chunk of a snapshot is in
+flight at a time, and no entries.
 
 Invariants: ``match < next``; ``match`` only grows within a session; in REPLICATE every entry from
 ``match + 1`` to ``next - 1`` was sent in this session.
@@ -55,15 +55,15 @@ class Window:
 
     @property
     def is_full(self) -> bool:
-        """Whether the next append has to wait for an answer."""
+        """Whether the next append has to wait for a response."""
         return len(self.sent.groups) >= self.limit or self.sent.bytes >= self.bytes_max
 
     def grow(self) -> None:
-        """Note that a member accepted something new."""
+        """Record that a member accepted something new."""
         self.limit = min(self.limit + 1, self.appends_max)
 
     def shrink(self) -> None:
-        """Note that a member rejected an append."""
+        """Record that a member rejected an append."""
         self.limit = max(self.limit // 2, 1)
 
 
@@ -96,7 +96,7 @@ class Progress:
         self.session = session
         self.window = window
         self.probe_sent = False
-        """In PROBE: an append is in flight. Its answer, or a heartbeat's, allows the next one."""
+        """In PROBE: an append is in flight. Its response, or a heartbeat's, allows the next one."""
         self.active = False
         """The leader has heard from this member since its last check for a quorum."""
         self.commit_sent: Index = 0
@@ -109,9 +109,9 @@ class Progress:
         """The quarantine reason that the member reported; None if not quarantined."""
         self.snapshot: SnapshotMeta | None = None
         self.snapshot_offset = 0
-        """The byte offset of the snapshot piece in flight."""
+        """The byte offset of the snapshot chunk in flight."""
         self.snapshot_idle_ticks = 0
-        """Ticks since that piece was sent."""
+        """Ticks since that chunk was sent."""
 
     def become_probe(self) -> None:
         """Probe for the last matching entry, starting from the known match."""
@@ -144,7 +144,7 @@ class Progress:
         return self.state == ProgressState.SNAPSHOT or self.probe_sent
 
     def accepted(self, index: Index) -> bool:
-        """Note that the member holds everything up to ``index``; return whether that is new."""
+        """Record that the member holds everything up to ``index``; return whether that is new."""
         self.window.sent.release(index)
         if index <= self.match:
             return False
@@ -154,7 +154,7 @@ class Progress:
         return True
 
     def rejected(self, index: Index, hint: Index) -> bool:
-        """Note that the entry at ``index`` does not match; return whether that is new.
+        """Record that the entry at ``index`` does not match; return whether that is new.
 
         The next append follows the entry at ``hint``.
         """

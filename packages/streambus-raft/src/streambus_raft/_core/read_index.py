@@ -42,7 +42,7 @@ def pending_reads(node: Node) -> int:
 
 
 def handle_read_request(node: Node, message: ReadRequest) -> None:
-    """Take in a follower's read, or refuse it."""
+    """Handle a follower's read, or refuse it."""
     known = message.sender in node.progress
     if node.role != Role.LEADER or not known or _is_full(node):
         refuse_read(node, message)
@@ -60,7 +60,7 @@ def _is_full(node: Node) -> bool:
 
 
 def handle_read_reply(node: Node, message: ReadReply) -> None:
-    """Take in the leader's answer to a forwarded read."""
+    """Handle the leader's response to a forwarded read."""
     if node.reads.forwarded.pop(message.ticket, None) is None:
         node.ignored += 1
     elif message.index:
@@ -93,7 +93,7 @@ def begin_round(node: Node) -> int:
 
 
 def acknowledge_round(node: Node, member: NodeId, number: int) -> None:
-    """Note that a member has answered a round."""
+    """Record that a member has acknowledged a round."""
     if number > node.reads.round:
         node.ignored += 1
     elif number > node.reads.rounds_acked.get(member, 0):
@@ -101,12 +101,12 @@ def acknowledge_round(node: Node, member: NodeId, number: int) -> None:
 
 
 def _confirmed_round(node: Node) -> int:
-    """The last round that a quorum has answered."""
+    """The last round that a quorum has acknowledged."""
     return quorum_value(node.track.current, {**node.reads.rounds_acked, node.id: node.reads.round})
 
 
 def release_reads(node: Node) -> None:
-    """Answer the reads whose round a quorum has answered."""
+    """Release the reads whose round a quorum has acknowledged."""
     if not node.reads.waiting and len(node.reads.round_times) < 2:
         return
     confirmed = _confirmed_round(node)

@@ -5,7 +5,7 @@
     2. send ``ready.messages``                       (at once; they need not wait for 1)
     3. restore ``ready.restore``, if there is one    (then ``core.applied(restore.index)``)
     4. apply ``ready.committed``                     (then ``core.applied(last index)``)
-    5. answer ``ready.reads`` as they become due, fail ``ready.reads_failed``
+    5. serve ``ready.reads`` as they become due, fail ``ready.reads_failed``
 
 Three jobs may run side by side, each any number of readies behind: 1, 2, and 3 to 5. Each job
 keeps the order of the readies.
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 
 class ReadState(NamedTuple):
-    """A read that this node's state machine may answer once it has applied ``index``."""
+    """A read that this node's state machine may serve once it has applied ``index``."""
 
     ticket: int
     """The ticket that ``read_index`` returned."""
@@ -57,9 +57,9 @@ class Ready(NamedTuple):
     """
     committed: list[Entry]
     """Apply each entry once, in order; only those of kind ``COMMAND`` are for the state machine.
-    Duty: call ``applied``, or no more entries will come."""
+    The owner must call ``applied``, or no more entries will come."""
     reads: list[ReadState]
-    """Answer each read when its index is applied, not earlier."""
+    """Serve each read when its index is applied, not earlier."""
     reads_failed: list[int]
     """Tickets of reads that failed after a leader change or a lost message. Retry these reads."""
     standing: Standing | None

@@ -36,7 +36,7 @@ def _memberships_in(entries: list[Entry]) -> list[tuple[Index, Membership]]:
     """Decode the configurations among new entries.
 
     Raises:
-        MessageMalformedError: one of them is none.
+        MessageMalformedError: a configuration is malformed.
     """
     if EntryKind.MEMBERSHIP not in map(_kind_of, entries):
         return []
@@ -140,7 +140,7 @@ def _commit_to(node: Node, index: Index) -> None:
 
 
 def handle_append_reply(node: Node, message: AppendReply, progress: Progress) -> None:
-    """Take in a member's answer to an append."""
+    """Handle a member's response to an append."""
     if message.rejected:
         hint, _ = node.log.meeting_point(message.hint_index, message.hint_term)
         if progress.rejected(message.index, hint):
@@ -163,7 +163,7 @@ def handle_append_reply(node: Node, message: AppendReply, progress: Progress) ->
 
 
 def _probe_if_needed(node: Node, member: NodeId, progress: Progress) -> None:
-    """Send an append even without new entries: the answer tells where the logs meet."""
+    """Send an append even without new entries: the response tells where the logs match."""
     if progress.state == ProgressState.PROBE and not progress.probe_sent:
         _send_append(node, member, progress)
 
@@ -182,7 +182,7 @@ def handle_heartbeat_reply(node: Node, message: HeartbeatReply, progress: Progre
 
 
 def send_heartbeats(node: Node, round_number: int) -> None:
-    """Send heartbeats to all members; round 0 only carries a new commit, and has no answer."""
+    """Send heartbeats to all members; round 0 only carries a new commit, and has no response."""
     for member, progress in node.progress.items():
         commit = min(node.commit, progress.match)
         if round_number == 0 and (
@@ -268,7 +268,7 @@ def _acknowledge(node: Node, message: AppendRequest, index: Index) -> None:
 
 
 def handle_heartbeat(node: Node, message: Heartbeat) -> str | None:
-    """Take in a heartbeat. Returns the reason for a quarantine if this log has lost entries."""
+    """Handle a heartbeat. Returns the reason for a quarantine if this log has lost entries."""
     if message.storage_id == node.storage_id:
         if message.commit > node.log.last:
             return (

@@ -54,7 +54,7 @@ def resend_if_idle(node: Node, member: NodeId, progress: Progress) -> None:
 
 
 def count_idle_tick(progress: Progress) -> None:
-    """Count a tick for a piece that is in flight."""
+    """Count a tick for a chunk that is in flight."""
     if progress.state == ProgressState.SNAPSHOT:
         progress.snapshot_idle_ticks += 1
 
@@ -66,7 +66,7 @@ def stop_if_caught_up(node: Node, progress: Progress) -> None:
 
 
 def handle_snapshot_reply(node: Node, message: SnapshotReply, progress: Progress) -> bool:
-    """Send the next piece; return whether the member now holds the whole snapshot."""
+    """Send the next chunk; return whether the member now holds the whole snapshot."""
     meta = progress.snapshot
     if meta is None or message.index != meta.index:
         node.ignored += 1
@@ -85,7 +85,7 @@ def handle_snapshot_reply(node: Node, message: SnapshotReply, progress: Progress
 
 
 def handle_chunk(node: Node, message: SnapshotChunk) -> bool:
-    """Take in a piece; return whether the snapshot is complete and replaces the log."""
+    """Handle a chunk; return whether the snapshot is complete and replaces the log."""
     meta = message.meta
     if meta.index <= node.commit:
         _reply(node, message, 0, done=True)
@@ -102,7 +102,7 @@ def handle_chunk(node: Node, message: SnapshotChunk) -> bool:
             return False
         node.partial, node.partial_bytes = meta, 0
     if node.partial_bytes == meta.size_bytes and meta.size_bytes:
-        # All pieces are here: power was lost between the last one and the installation.
+        # All chunks are here: power was lost between the last one and the installation.
         _install(node)
         _reply(node, message, 0, done=True)
         return True

@@ -39,13 +39,13 @@ class Reads:
         self.round_wanted = False
         """A read waits for a new round."""
         self.rounds_acked: dict[NodeId, int] = {}
-        """The latest round that each member has answered."""
+        """The latest round that each member has acknowledged."""
         self.round_times: deque[tuple[int, float]] = deque(maxlen=ROUNDS_MAX)
         """(round, clock at its start), from the last confirmed round on."""
         self.deferred: list[tuple[NodeId, int]] = []
         """(origin, ticket). They wait for the first commit of this leader's term."""
         self.waiting: deque[tuple[int, Index, NodeId, int]] = deque()
-        """(round, index, origin, ticket). They wait until a quorum has answered the round."""
+        """(round, index, origin, ticket). They wait until a quorum has acknowledged the round."""
         self.forwarded: dict[int, int] = {}
         """Maps each forwarded read's ticket to the tick at which the read was sent."""
         self.next_ticket = random.randrange(1, NUMBER_MAX // 2)
@@ -110,7 +110,7 @@ class Node:
         self.role = Role.FOLLOWER
         self.leader: NodeId = NO_NODE
         self.votes: dict[NodeId, bool] = {}
-        """Answers to this node's present campaign."""
+        """Responses to this node's current campaign."""
         self.quarantine: str | None = None
         """The quarantine reason. Never cleared."""
         self.quarantine_told = False
@@ -130,7 +130,7 @@ class Node:
         # Time, in ticks.
         self.ticks = 0
         self.now = 0.0
-        """The clock at the last tick; for leases alone."""
+        """The clock at the last tick; for leases only."""
         self.elapsed_ticks = 0
         """Ticks since the last leader contact or vote (follower), or quorum check (leader)."""
         self.unheard_ticks = 0
@@ -142,7 +142,7 @@ class Node:
         self.grace = state.hard_state.term > 0
         """Set after a restart: a leader's lease may still rely on this node refusing votes."""
 
-        # Leadership. All of it is empty while this node does not lead.
+        # Leadership. All of it is empty while this node is not the leader.
         self.progress: dict[NodeId, Progress] = {}
         self.sessions = 0
         """Sessions with members begun in this term."""
@@ -151,7 +151,7 @@ class Node:
         self.proposed = Backlog()
         """Proposed in this term and not yet committed."""
         self.is_leaving = False
-        """The configuration in force leaves this leader out."""
+        """The active configuration leaves this leader out."""
         self.transfer = Transfer()
         self.lease_forfeited = False
         """A member was told to campaign at once, so no lease protects this term any more."""
@@ -164,12 +164,12 @@ class Node:
         """The snapshot that is being received."""
         self.partial_bytes = state.partial_bytes
         self.ignored = 0
-        """Messages without effect: out of date, or from a stranger."""
+        """The number of ignored messages: stale, or from an unknown node."""
 
     # Configuration
 
     def is_voter(self) -> bool:
-        """Whether this node counts in the configuration in force."""
+        """Whether this node counts in the active configuration."""
         return self.track.current.is_voter(self.id)
 
     def is_only_voter(self) -> bool:
@@ -258,7 +258,7 @@ class Node:
 
 
 def become_follower(node: Node, term: Term, leader: NodeId) -> None:
-    """Follow ``leader``, or no leader yet, in ``term``, which is never below the present one."""
+    """Follow ``leader``, or no leader yet, in ``term``, which is never below the current one."""
     assert term >= node.term
     if term > node.term:
         _enter_term(node, term)

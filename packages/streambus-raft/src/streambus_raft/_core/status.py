@@ -54,7 +54,7 @@ class Status(NamedTuple):
     commit: Index
     applied: Index
     membership: Membership
-    """The configuration in force, committed or not."""
+    """The active configuration, committed or not."""
     membership_index: Index
     membership_pending: bool
     """The configuration is not committed, or joint."""
@@ -64,7 +64,7 @@ class Status(NamedTuple):
     pending_reads: int
     transfer_target: NodeId
     ignored: int
-    """Messages without effect: out of date, or from a stranger."""
+    """The number of ignored messages: stale, or from an unknown node."""
     members: dict[NodeId, MemberStatus]
     """All other members, at the leader; empty at a follower."""
 

@@ -170,7 +170,7 @@ class Codec:
             MessageTooLargeError: it is longer than ``message_bytes_max``, and was not decoded.
             MessageVersionError: the sender uses another format version.
             ForeignClusterError: the message belongs to another cluster.
-            MessageMalformedError: it is no valid message.
+            MessageMalformedError: the data is not a valid message.
         """
         if len(data) > self.message_bytes_max:
             raise MessageTooLargeError(len(data), self.message_bytes_max)

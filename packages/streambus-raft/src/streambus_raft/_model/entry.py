@@ -25,7 +25,7 @@ class EntryKind(IntEnum):
     NOOP = 1
     """An empty entry that a leader appends at the start of its term (paper, section 8)."""
     MEMBERSHIP = 2
-    """An encoded ``Membership``. It is in force as soon as it is in the log (thesis, section
+    """An encoded ``Membership``. It is active as soon as it is in the log (thesis, section
     4.1)."""
 
 

@@ -35,7 +35,7 @@ class SessionRequest(NamedTuple):
     Attributes:
         session: The number that opening the session returned, from 1.
         sequence: The number of the request within its session, from 1. A retry repeats it.
-        acknowledged_below: The client has the answers of all requests below this number, so no
+        acknowledged_below: The client has the results of all requests below this number, so no
             node needs to keep them. At most ``sequence``.
     """
 
@@ -48,7 +48,7 @@ def take_request(request: object) -> SessionRequest:
     """Return a caller's session request, checked.
 
     Raises:
-        InvalidTypeError: it is no triple of whole numbers.
+        InvalidTypeError: the request is not three integers.
         InvalidArgumentError: a number is out of range.
     """
     if not isinstance(request, tuple) or len(request) != 3:
@@ -66,7 +66,7 @@ class Envelope(NamedTuple):
     """The proposals of one entry.
 
     Attributes:
-        node: The node whose callers wait for the answers.
+        node: The node whose callers wait for the results.
         ticket: That node's number for this group of proposals; 0 if no caller waits.
         commands: The commands, in the order in which they are applied.
         requests: For each command its session request or None; None if no command has one.
@@ -94,7 +94,7 @@ def decode_envelope(data: bytes) -> Envelope:
 
     Raises:
         EnvelopeVersionError: a newer version of this library wrote it.
-        EnvelopeError: it is no envelope.
+        EnvelopeError: the data is not an envelope.
     """
     try:
         fields = msgpack.unpackb(data, raw=False, use_list=True)

@@ -74,7 +74,7 @@ def decode_forward(data: bytes | memoryview) -> ForwardMessage:
     """Decode a message from the wire.
 
     Raises:
-        MessageMalformedError: it is no such message, or its envelope is malformed.
+        MessageMalformedError: the data is not a forwarding message, or its envelope is malformed.
     """
     try:
         fields = msgpack.unpackb(data, use_list=False)

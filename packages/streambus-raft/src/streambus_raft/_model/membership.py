@@ -1,7 +1,7 @@
 """The members of a cluster: its configuration, simple or joint, and the changes to it.
 
-A configuration is in force at a node as soon as it is in the node's log, committed or not. When
-its entry is truncated, the previous one is in force again (paper, section 6). While ``outgoing``
+A configuration is active at a node as soon as it is in the node's log, committed or not. When
+its entry is truncated, the previous one is active again (paper, section 6). While ``outgoing``
 is not empty, the configuration is *joint*: each decision needs a majority of ``voters`` and one
 of ``outgoing``.
 
@@ -104,7 +104,7 @@ def take_changes(changes: Iterable[object]) -> list[Change]:
     """Return a caller's changes, checked one by one; whether they fit together is not checked.
 
     Raises:
-        InvalidTypeError: a change is no pair of kind and node id.
+        InvalidTypeError: a change is not a pair of kind and node id.
         MembershipError: a kind or a node id does not exist.
     """
     taken = []
@@ -122,7 +122,7 @@ def new_membership(voters: Iterable[int], learners: Iterable[int] = ()) -> Membe
     """Make the first configuration of a new cluster.
 
     Raises:
-        InvalidTypeError: an id is no whole number.
+        InvalidTypeError: an id is not an integer.
         MembershipError: no voter, a duplicate, a node that is both, or an id out of range.
     """
     try:
@@ -143,7 +143,7 @@ def decode_membership(data: bytes) -> Membership:
     """Decode the output of ``Membership.encode``.
 
     Raises:
-        MessageMalformedError: it is anything else.
+        MessageMalformedError: the data is not an encoded membership.
     """
     try:
         fields = msgpack.unpackb(data, use_list=False, max_array_len=MEMBERS_MAX)
@@ -239,7 +239,7 @@ def leave_joint(current: Membership) -> Membership:
     after = Membership(
         voters=current.voters,
         learners=tuple(sorted({*current.learners, *current.learners_next})),
-        # Forget the storage of a demoted voter: it may come with another one from now on.
+        # Forget the storage id of a demoted voter: the node may now use a new disk.
         storages=tuple(pair for pair in current.storages if pair[0] not in current.learners_next),
     )
     return after.with_storages({})

@@ -2,7 +2,7 @@
 
 Every message begins with ``sender``, ``to`` and ``term``. The term is the sender's; in a
 pre-vote it is the term that the candidate would enter. A network may lose, repeat, delay and
-reorder messages, so each one can be judged alone.
+reorder messages, so each one is self-contained.
 
 A leader numbers its *sessions* with members, and replies repeat the number. A new session begins
 when a node was removed and added again. Replies of an earlier session do not count.
@@ -32,7 +32,7 @@ class VoteRequest(NamedTuple):
 
 
 class VoteReply(NamedTuple):
-    """A voter's answer. A granted vote was durable before this message left.
+    """A voter's response. A granted vote was durable before this message left.
 
     ``term`` is the request's if the vote is granted, else the voter's own.
     """
@@ -59,7 +59,7 @@ class AppendRequest(NamedTuple):
 
 
 class AppendReply(NamedTuple):
-    """A follower's answer to an append.
+    """A follower's response to an append.
 
     Accepted: everything up to ``index`` matches the leader's log and is durable. ``rejected``:
     the follower appended nothing. Its entry at ``index``, the request's ``prev_index``, is
@@ -91,14 +91,14 @@ class Heartbeat(NamedTuple):
     session: int
     commit: Index
     round: int
-    """The number of the leader's round. An answer proves that it led when the round began. 0
-    only carries ``commit``, and has no answer."""
+    """The number of the leader's round. A response proves that it led when the round began. 0
+    only carries ``commit``, and has no response."""
     storage_id: int
     """The follower's storage id; 0 if unknown."""
 
 
 class HeartbeatReply(NamedTuple):
-    """A member's answer to a heartbeat."""
+    """A member's response to a heartbeat."""
 
     sender: NodeId
     to: NodeId
@@ -109,7 +109,7 @@ class HeartbeatReply(NamedTuple):
 
 
 class SnapshotChunk(NamedTuple):
-    """A piece of a snapshot; only one is in flight at a time."""
+    """A chunk of a snapshot; only one is in flight at a time."""
 
     sender: NodeId
     to: NodeId

@@ -38,7 +38,7 @@ class SnapshotMeta(NamedTuple):
     term: Term
     """That entry's term."""
     membership: Membership
-    """The configuration in force at ``index``."""
+    """The active configuration at ``index``."""
     size_bytes: int
     checksum: int
     """xxh3-64 over the bytes, modulo 2**63."""
@@ -48,11 +48,11 @@ EMPTY_SNAPSHOT = SnapshotMeta(0, Term(0), Membership(), 0, 0)
 
 
 class SnapshotPiece(NamedTuple):
-    """A piece of a snapshot that arrives from a leader."""
+    """A chunk of a snapshot that arrives from a leader."""
 
     meta: SnapshotMeta
     offset: int
-    """Where the piece begins, in bytes. 0 begins a new transfer, and drops pieces of another
+    """Where the chunk begins, in bytes. 0 begins a new transfer, and drops chunks of another
     snapshot."""
     data: bytes
 
@@ -168,14 +168,14 @@ class LogStorage(LogReader, Protocol):
     def save_snapshot(
         self, index: Index, membership: Membership, chunks: Iterable[bytes]
     ) -> SnapshotMeta:
-        """Write a snapshot of this node's own state machine, durably, and return its facts.
+        """Write a snapshot of this node's own state machine, durably, and return its metadata.
 
         It may run in another thread than the other methods.
 
         Args:
             index: the last applied entry; from ``snapshot().index`` to the commit.
             membership: ``RaftCore.membership_at(index)``.
-            chunks: the bytes, in pieces of any size.
+            chunks: the bytes, in chunks of any size.
         """
         ...
 
@@ -201,7 +201,7 @@ def bootstrap_snapshot(membership: Membership) -> SnapshotMeta:
 
 
 def snapshot_chunks(log: LogReader, meta: SnapshotMeta) -> Iterator[bytes]:
-    """Read a whole snapshot in pieces; raises ``StorageError`` if it is cut off."""
+    """Read a whole snapshot in chunks; raises ``StorageError`` if it is truncated."""
     offset = 0
     while offset < meta.size_bytes:
         piece = log.read_snapshot(meta, offset, READ_BYTES)

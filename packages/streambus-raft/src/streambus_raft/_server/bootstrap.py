@@ -28,11 +28,11 @@ def begin_log(
         storage: Open, and not in use yet.
         node_id: The node that owns it.
         founders: The first configuration.
-        bootstrap: Found the cluster.
+        bootstrap: Bootstrap the cluster.
         join: Leave the log without a configuration.
 
     Raises:
-        StorageEmptyError: it is empty, and neither ``bootstrap`` nor ``join`` is True.
+        StorageEmptyError: the storage is empty, and neither ``bootstrap`` nor ``join`` is True.
         StorageError: the storage failed.
     """
     if not is_empty(storage) or join:

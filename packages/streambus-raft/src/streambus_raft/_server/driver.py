@@ -66,14 +66,14 @@ class Driver:
     """Connects one node's core to its storage, transport and state machine.
 
     Args:
-        core: The decisions.
+        core: The Raft algorithm.
         storage: The log.
         transport: The network.
-        replica: The state.
+        replica: The state machine and client sessions.
         proposals: The callers that wait.
         signal: Set when :meth:`turn` has something to do.
         forward: Whether proposals are forwarded to the leader.
-        patience_ticks: How long a forwarded proposal waits, and a read without a leader.
+        patience_ticks: The timeout for forwarded proposals, and for reads without a leader.
         sent_on_bytes_max: How many bytes of proposals may wait for a leader.
         on_standing: Called when role, term or leader changed.
         on_restore: Called when a snapshot must be restored; calls :meth:`restored` at the end.
@@ -102,7 +102,7 @@ class Driver:
         self.persister: Persister | None = None
         self.failure: RaftError | None = None
         self.full: StorageFullError | None = None
-        """Why this node stands still; None while it runs."""
+        """Why this node is paused; None while it runs."""
         self.standing: Standing | None = None
         self.applied_index = 0
         self.applied_bytes = 0
@@ -243,7 +243,7 @@ class Driver:
         """Append a command as the leader of ``term``, now; another leader never gets it.
 
         Raises:
-            RaftError: this node does not lead in that term, or cannot append it. Not proposed.
+            RaftError: this node is not the leader in that term, or cannot append it. Not proposed.
         """
         status = self.core.status()
         if status.role != Role.LEADER or status.term != term:
@@ -376,7 +376,7 @@ class Driver:
             self.answer_now(read)
 
     def answer_now(self, read: PendingRead) -> None:
-        """Answer a read from the present state."""
+        """Serve a read from the current state."""
         if read.waiter.done():
             return
         try:
@@ -501,8 +501,8 @@ class Driver:
         """Report the outcome of a membership change to the callers that wait for it.
 
         Args:
-            index: The applied entry's.
-            term: The entry's.
+            index: The applied entry's index.
+            term: The entry's term.
             membership: The entry's configuration, if it is of that kind.
         """
         waiting, self._membership_waiters = self._membership_waiters, []

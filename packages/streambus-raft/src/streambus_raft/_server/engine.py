@@ -1,6 +1,6 @@
 """The tasks and threads of a running server.
 
-Callers leave their proposals and reads in the bookkeeping, and wait. One task runs
+Callers queue their proposals and reads, and wait. One task runs
 ``Driver.turn``, at most once for each turn of the event loop; it does everything that does not
 block. Beside it there are the task that ticks, the transport's tasks, and perhaps a thread that
 syncs the storage. Now and then a thread writes or restores a snapshot. All the rest runs on the
@@ -45,7 +45,7 @@ class Engine:
     Args:
         config: The core's settings.
         state_machine: The replicated state machine.
-        storage: The log; it has a beginning.
+        storage: The initialized log.
         transport: The network.
         watch: The tasks that watch this node.
         random: Seeds the randomness of this run.
@@ -53,16 +53,16 @@ class Engine:
         snapshot_log_bytes: Bytes of applied entries after which a snapshot is taken; 0 for
             never.
         keep_entries: Entries before a snapshot that stay in the log.
-        patience_ticks: How long a forwarded proposal waits, and a read without a leader.
+        patience_ticks: The timeout for forwarded proposals, and for reads without a leader.
         clock: The clock of leases; None for the event loop's.
 
     Attributes:
         loop: The event loop.
         clock: The clock of leases, in seconds.
         signal: Set it when the driver has something to do.
-        driver: The core, and what surrounds it.
+        driver: Drives the core.
         proposals: The callers that wait.
-        replica: The state.
+        replica: The state machine and client sessions.
         snapshotting: The snapshots.
     """
 

@@ -33,17 +33,17 @@ class ServerMetrics(NamedTuple):
         status: The core's state: role, term, indexes, membership, and at the leader its members.
         applied_index: The last entry that the state machine has applied.
         commands_applied: Commands applied since the start of the server.
-        proposals_pending: Groups of proposals without an answer.
-        reads_pending: Reads without an answer.
+        proposals_pending: Groups of proposals without a result.
+        reads_pending: Reads without a result.
         sessions: Open client sessions.
         snapshots_saved: Snapshots written since the start.
         snapshots_failed: Snapshots that this node failed to write.
         snapshots_restored: Snapshots that the state machine restored since the start.
         messages_rejected: Invalid messages, which had no effect.
-        entries_unreadable: Committed entries that were passed over (``EnvelopeError``).
-        failure: Why the node takes no part any more; None while it does.
-        full: Why the node stands still; None while its storage has room.
-        transport: The transport's numbers, if it counts.
+        entries_unreadable: Committed entries that were skipped (``EnvelopeError``).
+        failure: Why the node is quarantined, or None.
+        full: Why the node is paused; None while its storage has room.
+        transport: The transport's metrics, if available.
     """
 
     status: Status

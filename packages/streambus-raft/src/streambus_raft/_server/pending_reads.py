@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class PendingRead(NamedTuple):
-    """A read and its waiter, which gets an answer before ``deadline_tick``."""
+    """A read and its waiter, which gets a result before ``deadline_tick``."""
 
     query: Any
     waiter: Waiter[Any]
@@ -32,7 +32,7 @@ class Reading:
 
     @property
     def pending_count(self) -> int:
-        """Reads that are not answered yet."""
+        """Reads that are still pending."""
         groups = [*self._asked.values(), *(reads for _, reads in self._confirmed)]
         return len(self._fresh) + len(self._retry) + sum(map(len, groups))
 
@@ -55,7 +55,7 @@ class Reading:
         self._asked[ticket] = reads
 
     def confirmed(self, ticket: int, index: int) -> None:
-        """The reads of ``ticket`` may be answered once ``index`` is applied."""
+        """The reads of ``ticket`` may be served once ``index`` is applied."""
         reads = self._asked.pop(ticket, None)
         if reads is not None:
             self._confirmed.append((index, reads))
@@ -70,7 +70,7 @@ class Reading:
         return bool(self._fresh)
 
     def due(self, applied: int) -> list[PendingRead]:
-        """Take the reads that may be answered now."""
+        """Take the reads that may be served now."""
         if not self._confirmed:
             return []
         due: list[PendingRead] = []
@@ -92,7 +92,7 @@ class Reading:
         return [read for read in retry if read.deadline_tick <= tick]
 
     def take_all(self) -> list[PendingRead]:
-        """Take all reads, because no answer will come."""
+        """Take all reads, because no result will come."""
         reads = [*self._fresh, *self._retry]
         for group in self._asked.values():
             reads += group

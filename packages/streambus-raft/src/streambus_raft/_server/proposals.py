@@ -6,11 +6,11 @@ finds the group again.
 
 How a group ends:
 
-- Its own entry is applied. Each waiter gets its answer.
+- Its own entry is applied. Each waiter gets its result.
 - An entry of a later term is applied first. The group is certainly *dropped*. The leader of that
   term had another log there, and no later leader can commit an older term's entry after it.
 - A leader refuses a forwarded group. This node sends it again, there or to another leader.
-- None of that happens in time, or a snapshot replaces its place in the log. Its end is
+- None of that happens in time, or a snapshot replaces its place in the log. Its outcome is
   *unknown*.
 """
 
@@ -47,11 +47,11 @@ class Group:
     Attributes:
         ticket: The group's number in its entry.
         data: The encoded envelope.
-        waiters: Get the answers; one for each command.
+        waiters: Get the results; one for each command.
         term: The term in which it was appended; 0 while that is unknown, because it was
             forwarded.
         index: The entry's index; 0 while that is unknown.
-        deadline_tick: The tick at which this node gives a forwarded group up.
+        deadline_tick: The tick at which a forwarded group times out.
         pause_until_tick: This node does not send it again before this tick.
         unanswered: Leaders that were asked to append it and have not refused.
         repeatable: All its commands belong to client sessions, so two entries with them do no
@@ -74,8 +74,7 @@ class Proposals:
 
     Args:
         node_id: This node; the origin of its groups.
-        first_ticket: Draw it at random, so that no ticket of an earlier life of this node
-            returns.
+        first_ticket: A random number, so that tickets from before a restart are not reused.
         entry_bytes_max: The longest entry that the core accepts.
     """
 
@@ -156,7 +155,7 @@ class Proposals:
         return Group(ticket, data, waiters)
 
     def appended(self, group: Group, index: int, term: int) -> None:
-        """Note that this node appended the group as leader of ``term``; in the order of the log."""
+        """Record that this node appended the group as leader of ``term``; in the order of the log."""
         group.index, group.term = index, term
         self._appended.append(group)
 
@@ -164,9 +163,9 @@ class Proposals:
         """Return the group of an entry that is applied, if this node knows it.
 
         Args:
-            ticket: The ticket in the entry; None where it cannot be read.
-            index: The entry's.
-            term: The entry's.
+            ticket: The ticket in the entry; None if it cannot be read.
+            index: The entry's index.
+            term: The entry's term.
         """
         for group in self._appended:
             if ticket in (group.ticket, None) and (group.index, group.term) == (index, term):
@@ -185,8 +184,8 @@ class Proposals:
     def jumped_over(self, index: int, term: int) -> list[Group]:
         """Return the groups that this node will not apply, because it restored a snapshot.
 
-        A group of an older term after the snapshot is certainly lost. One before it may be in
-        it.
+        A group of an older term after the snapshot is certainly lost. A group before the snapshot's
+        index may be included in the snapshot.
         """
         jumped = [group for group in self._appended if group.index <= index or group.term < term]
         self._appended = deque(group for group in self._appended if group not in jumped)
@@ -200,17 +199,17 @@ class Proposals:
         return late
 
     def take_repeatable(self) -> list[Group]:
-        """Take out the forwarded groups that may be sent to another leader as well."""
+        """Remove and return the forwarded groups that may be sent to another leader as well."""
         again = [group for group in self.forwarded.values() if group.repeatable]
         for group in again:
             del self.forwarded[group.ticket]
         return again
 
     def take_all(self) -> tuple[list[Group], list[Waiter[Any]]]:
-        """Take out everything, because no answer will come.
+        """Remove and return everything, because no result will come.
 
         Returns:
-            The groups whose end is unknown, and the waiters whose proposals are in no group.
+            The groups whose outcome is unknown, and the waiters whose proposals are in no group.
         """
         groups = [*self._appended, *self.forwarded.values()]
         waiters, self._waiters = self._waiters, []
@@ -256,7 +255,7 @@ class Collector:
     """Collects many results for one waiter; a future per result would cost more than a proposal.
 
     Args:
-        waiter: Gets the list of answers, or the error of the first slot that failed, in the end.
+        waiter: Gets the list of results, or the error of the first slot that failed, in the end.
         count: How many slots, 1 or more.
     """
 
@@ -288,7 +287,7 @@ class Collector:
 
 
 class Slot:
-    """One answer of a :class:`Collector`."""
+    """One result of a :class:`Collector`."""
 
     __slots__ = ("_collector", "_done", "_position")
 

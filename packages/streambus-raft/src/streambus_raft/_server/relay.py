@@ -43,7 +43,7 @@ class Relay:
         transport: Carries them to another leader.
         proposals: The groups and their waiters.
         forward: Whether groups are forwarded.
-        patience_ticks: How long a group may wait for a leader and its answer.
+        patience_ticks: How long a group may wait for a leader and its response.
         bytes_max: How many bytes may wait for a leader. Above it, proposals get ``BusyError``.
     """
 
@@ -66,7 +66,7 @@ class Relay:
         self._node_id = NodeId(core.status().node_id)
         self._tick = 0
         self._waiting_bytes = 0
-        """Bytes that wait for a leader or for its answer; counted again at each tick."""
+        """Bytes that wait for a leader or for its response; counted again at each tick."""
         self._held: list[Group] = []
         """Groups that wait for a leader to be known."""
         self._seen: dict[int, dict[int, None]] = {}
@@ -140,7 +140,7 @@ class Relay:
         self._waiting_bytes = sum(len(group.data) for group in waiting)
 
     def take_refusal(self, message: ForwardRefused) -> None:
-        """Take in a refusal: the leader has certainly not appended the group."""
+        """Handle a refusal: the leader has certainly not appended the group."""
         group = self._proposals.forwarded.pop(message.ticket, None)
         if group is None:
             return

@@ -26,7 +26,7 @@ class Replica:
     """Applies envelopes, and captures and restores the state that they change.
 
     Args:
-        state_machine: The program's.
+        state_machine: The application's state machine.
     """
 
     def __init__(self, state_machine: StateMachine) -> None:
@@ -36,9 +36,9 @@ class Replica:
         """The last entry whose effects are in the state."""
 
     def apply(self, index: int, envelope: Envelope) -> Sequence[Any]:
-        """Apply the commands of the entry at ``index``; return an answer to each.
+        """Apply the commands of the entry at ``index``; return an result for each.
 
-        A refused session request is answered by a ``SessionError``.
+        A refused session request gets a ``SessionError``.
 
         Raises:
             StateMachineError: the state machine raised. Its state is unknown now.
@@ -48,11 +48,11 @@ class Replica:
             return self._apply_plain(index, envelope.commands)
         answers: list[Any] = [None] * len(envelope.commands)
         fresh: list[bytes] = []
-        places: list[int] = []  # for each new command: the place of its answer
-        first: dict[tuple[int, int], int] = {}  # for each new request: the place of its answer
+        places: list[int] = []  # for each new command: the place of its result
+        first: dict[tuple[int, int], int] = {}  # for each new request: the place of its result
         repeated: list[
             tuple[int, int]
-        ] = []  # (place of the answer, place of the first request's answer)
+        ] = []  # (place of the result, place of the first request's result)
         for place, (command, request) in enumerate(
             zip(envelope.commands, envelope.requests, strict=True)
         ):
@@ -102,7 +102,7 @@ class Replica:
             raise StateMachineError(index, "apply", problem) from exc
 
     def query(self, query: Any) -> Any:
-        """Answer a read. Raises whatever the state machine raises."""
+        """Serve a read. Raises whatever the state machine raises."""
         try:
             return self._state_machine.query(query)
         except StopIteration as exc:  # asyncio refuses to put it into a future
@@ -122,7 +122,7 @@ class Replica:
         """Replace the state by the snapshot at ``index``; blocks while it reads.
 
         Raises:
-            StateMachineError: the state machine raised, or the bytes are no snapshot of this
+            StateMachineError: the state machine raised, or the bytes are not a snapshot of this
                 library.
             StorageError: the snapshot cannot be read.
         """

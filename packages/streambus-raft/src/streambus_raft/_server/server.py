@@ -2,7 +2,7 @@
 
     arguments = (1, (1, 2, 3), state_machine, storage, transport)
     async with RaftServer(*arguments, bootstrap=True) as server:  # the first time; then without
-        answer = await server.propose(b"command")
+        result = await server.propose(b"command")
         value = await server.read("query")
 
 ``engine`` has the tasks behind it.
@@ -82,22 +82,22 @@ class RaftServer:
 
     Args:
         node_id: This node's number, from 1.
-        peers: The voters that found the cluster, including this node; equal at all of them.
-            Without effect once the storage has a log. Empty with ``join``.
+        peers: The initial voters, including this node; must be identical on all of them.
+            Has no effect once the storage has a log. Empty with ``join``.
         state_machine: The state to replicate. Pass an empty one: the log restores it.
         storage: The log of this node, new or from an earlier run.
         transport: The network to the other nodes.
         config: The core's settings; by default ``Config(node_id=node_id)``.
-        bootstrap: Found a cluster of ``peers`` if the storage is empty. Pass True at the first
-            start alone. Otherwise a node that has lost its disk may found a second cluster; a
-            single founder certainly will.
+        bootstrap: Bootstrap a cluster of ``peers`` if the storage is empty. Pass True only at the
+            first start. Otherwise a node that has lost its disk may bootstrap a second cluster, and
+            a sole initial voter always will.
         join: If the storage is empty, wait until a leader adds this node. Use it for a new node, or
             for a node that has lost its disk.
-        forward: Whether this node forwards proposals to the leader while it is none itself.
+        forward: Whether this node forwards proposals to the leader when it is not the leader.
         snapshot_log_bytes: Bytes of applied entries after which the server takes a snapshot; 0
             for never.
         keep_entries: Entries before a snapshot that stay in the log, for slow followers.
-        patience_ticks: How long a forwarded proposal may wait, and a read without a leader. Four
+        patience_ticks: The timeout for forwarded proposals, and for reads without a leader. Four
             times ``config.election_ticks`` by default.
         clock: The clock of leases, in seconds. It must never go back, and should continue while the
             machine sleeps. The event loop's by default.
@@ -231,14 +231,14 @@ class RaftServer:
         Raises:
             InvalidTypeError, InvalidArgumentError: the command is not bytes-like, or the request
                 is malformed. Not proposed.
-            NotLeaderError: this node does not lead, and either does not forward or found no
+            NotLeaderError: this node is not the leader, and either does not forward or found no
                 leader in time. Not proposed.
-            BusyError: too many proposed bytes wait already. Not proposed.
+            BusyError: too many proposed bytes are already pending. Not proposed.
             ProposalTooLargeError: the command exceeds the limit. Not proposed.
             ProposalDroppedError: the leader changed. Certainly not applied.
             ProposalUnknownError: the command may or may not be applied.
             SessionError: the session has expired, or has forgotten the request.
-            StoppedError: the server does not run, or takes no part any more. Not proposed.
+            StoppedError: the server is not running, or has failed. Not proposed.
         """
         if self._stopped is not None or self._engine.driver.failure is not None:
             self._check_running()
@@ -257,7 +257,7 @@ class RaftServer:
         """Propose a command only as the leader of ``term``; another leader never gets it.
 
         Use it for a decision that may be wrong under the next leader. Once appended, the command
-        may still be applied under a later leader, but before that leader answers its first read.
+        may still be applied under a later leader, but before that leader serves its first read.
 
         Raises:
             RaftError: as :meth:`propose`; NotLeaderError if the term is over. Not proposed.
@@ -271,9 +271,9 @@ class RaftServer:
         return await waiter
 
     async def propose_many(self, commands: Iterable[BytesLike]) -> list[Any]:
-        """Propose several commands in order, and return their answers.
+        """Propose several commands in order, and return their results.
 
-        They are no transaction: other commands may come between them. After an error, some of
+        The commands are not atomic: other commands may come between them. After an error, some of
         them may have been applied.
 
         Raises:
@@ -300,11 +300,11 @@ class RaftServer:
         This keeps trying while there is no leader. Limit it by a cancel scope.
 
         Args:
-            expire_after_entries: The session ends after this many log entries without a request.
+            expire_after_entries: The session expires after this many log entries without a request.
 
         Raises:
             InvalidTypeError, InvalidArgumentError: ``expire_after_entries`` is not 1 or more.
-            StoppedError: the server does not run, or takes no part any more.
+            StoppedError: the server is not running, or has failed.
         """
         entries = take_number("expire_after_entries", expire_after_entries, 1)
         request = SessionRequest(OPEN_SESSION, entries, 0)
@@ -314,20 +314,20 @@ class RaftServer:
     # --- reads ---
 
     async def read(self, query: Any, *, lease: bool = False) -> Any:
-        """Answer a query from a state that includes everything acknowledged before the call.
+        """Serve a query from a state that includes everything acknowledged before the call.
 
         It works at every node, and writes nothing. The leader asks a majority once for all reads
         of a turn of the event loop. A follower first asks the leader.
 
         Args:
             query: The argument for ``StateMachine.query``.
-            lease: Save the question to the majority while the leader's lease lasts. This relies
+            lease: Skip the quorum round trip while the leader's lease is valid. This relies
                 on clocks that run at about the same speed (``config.clock_drift_max``).
 
         Raises:
             NotLeaderError: no leader confirmed the read in time.
-            BusyError: too many reads wait already.
-            StoppedError: the server does not run, or takes no part any more.
+            BusyError: too many reads are already pending.
+            StoppedError: the server is not running, or has failed.
             Exception: whatever ``StateMachine.query`` raises.
         """
         self._check_running()
@@ -343,11 +343,11 @@ class RaftServer:
         return await waiter
 
     def read_local(self, query: Any) -> Any:
-        """Answer a query from this node's present state, which may be behind the leader's.
+        """Serve a query from this node's current state, which may be behind the leader's.
 
         Raises:
             RestoringError: the state machine is restoring a snapshot.
-            StoppedError: the server does not run, or takes no part any more.
+            StoppedError: the server is not running, or has failed.
         """
         self._check_running()
         if self._engine.driver.is_restoring:
@@ -355,18 +355,18 @@ class RaftServer:
         return self._engine.replica.query(query)
 
     def confirmed_at(self, term: int) -> float | None:
-        """Return the last time at which this node certainly led in ``term``.
+        """Return the last time at which this node was confirmed as leader in ``term``.
 
-        Count a lease of your own from it. A majority has answered the heartbeats that this node
-        sent at that time, so no other node was elected before it. Costs no message. The only voter
-        of a group is always certain: for it, this is the present time.
+        Use this time as the start of an application-level lease. A majority has acknowledged the
+        heartbeats that this node sent at that time, so no other node was elected before it. Costs
+        no message. The only voter of a group is always certain: for it, this is the current time.
 
         Returns:
-            Seconds by ``clock``. None where this node does not lead in ``term``, or has not
+            Seconds by ``clock``. None if this node is not the leader in ``term``, or has not
             committed an entry of it yet.
 
         Raises:
-            StoppedError: the server does not run, or takes no part any more.
+            StoppedError: the server is not running, or has failed.
         """
         self._check_running()
         term = take_number("term", term, 0)
@@ -382,12 +382,12 @@ class RaftServer:
         turn. Call it at the leader.
 
         Raises:
-            NotLeaderError: this node does not lead.
+            NotLeaderError: this node is not the leader.
             MembershipPendingError: its turn did not come within ``patience_ticks``.
-            MembershipError, InvalidTypeError: the changes make no sense.
+            MembershipError, InvalidTypeError: the changes are invalid.
             ProposalDroppedError: the leader changed. The change was certainly not made.
             ProposalUnknownError: the server stopped. The change may or may not have been made.
-            StoppedError: the server does not run, or takes no part any more.
+            StoppedError: the server is not running, or has failed.
         """
         changes = take_changes(changes)
         self._check_running()
@@ -413,7 +413,7 @@ class RaftServer:
     async def promote(self, node: int) -> Membership:
         """Give a learner a vote; raises as :meth:`change_membership`.
 
-        A node that is no member is refused: a voter that does not exist, because of a mistyped
+        A node that is not a member is refused: a voter that does not exist, because of a mistyped
         number, would stop a small cluster.
         """
         changes = take_changes([Change(ChangeKind.VOTER, NodeId(node))])
@@ -430,15 +430,16 @@ class RaftServer:
     async def transfer_leadership(self, target: int) -> None:
         """Transfer leadership to another voter, and wait for the transfer to complete.
 
-        Proposals and membership changes are refused meanwhile; reads continue. Given up after
-        ``config.election_ticks``. A call with another target redirects the transfer. A call with
-        this node's own id takes it back. The earlier caller gets ``TransferError`` then.
+        Proposals and membership changes are refused meanwhile; reads continue. The transfer times
+        out after ``config.election_ticks``. A call with another target redirects the transfer. A
+        call with this node's own id cancels the transfer. The earlier caller gets ``TransferError``
+        then.
 
         Raises:
-            NotLeaderError: this node does not lead.
-            TransferError: the target is no voter, takes no part, or did not take over.
-            InvalidTypeError, InvalidArgumentError: it is no node id.
-            StoppedError: the server does not run, or takes no part any more.
+            NotLeaderError: this node is not the leader.
+            TransferError: the target is not a voter, is quarantined, or did not take over.
+            InvalidTypeError, InvalidArgumentError: the target is not a node id.
+            StoppedError: the server is not running, or has failed.
         """
         self._check_running()
         await self._engine.transfer_leadership(take_node(target))
@@ -447,8 +448,8 @@ class RaftServer:
         """Report that a node's process has ended: if it led, the other nodes elect at once.
 
         Call it at every node whose operating system reports the end, for example by a refused
-        connection. Without effect if that node is not the leader, or this server does not run. A
-        leader that still lives is deposed; its lease reads (:meth:`read`) may be outdated for a
+        connection. Has no effect if that node is not the leader, or this server does not run. A
+        leader that is still alive is deposed; its lease reads (:meth:`read`) may be outdated for a
         while.
         """
         leader = take_node(leader)
@@ -471,7 +472,7 @@ class RaftServer:
         If you leave the loop early, close the generator (``contextlib.aclosing``).
 
         Raises:
-            StoppedError: the server does not run, or takes no part any more.
+            StoppedError: the server is not running, or has failed.
         """
         self._check_running()
         with self._watch.watcher(self._engine.loop) as watcher:
@@ -488,7 +489,7 @@ class RaftServer:
         """Wait until this node knows a leader, and return the leader's node id.
 
         Raises:
-            StoppedError: the server does not run, or takes no part any more.
+            StoppedError: the server is not running, or has failed.
         """
         async with aclosing(self.watch_leadership()) as watch:
             async for leadership in watch:
@@ -499,13 +500,13 @@ class RaftServer:
     # --- snapshots and monitoring ---
 
     async def take_snapshot(self) -> SnapshotMeta:
-        """Write a snapshot of the present state, and drop the log that it replaces.
+        """Write a snapshot of the current state, and drop the log that it replaces.
 
         Raises:
             StorageError: the disk failed. The node continues without the snapshot.
             RestoringError: the state machine is restoring a leader's snapshot.
-            StateMachineError: the state machine raised. The node takes no part any more.
-            StoppedError: the server does not run, or takes no part any more.
+            StateMachineError: the state machine raised. The node is quarantined.
+            StoppedError: the server is not running, or has failed.
         """
         self._check_running()
         return await self._engine.snapshotting.save()
@@ -576,7 +577,7 @@ class ClientSession:
             SessionExpiredError: the session was idle for too long. Whether the command was
                 applied is unknown.
             StoppedError: the server has stopped. Whether the command was applied is unknown.
-            RaftError: any other error that a retry cannot mend.
+            RaftError: any other error that a retry cannot fix.
         """
         command = take_command(command)
         self._sequence += 1
@@ -590,13 +591,13 @@ class ClientSession:
 
 
 async def propose_with_retries(server: RaftServer, command: bytes, request: SessionRequest) -> Any:
-    """Propose a session's request until it has an answer."""
+    """Propose a session's request until it has a result."""
     pause = _PAUSE_SECONDS_MIN
     while True:
         try:
             return await server.propose(command, request=request)
         except ProposalUnknownError:
-            pass  # if it was applied, the next attempt gets its answer
+            pass  # if it was applied, the next attempt gets its result
         except RaftError as exc:
             if not exc.retriable:
                 raise

@@ -3,12 +3,12 @@
 Rules, equal on every node because they use the log alone:
 
 - A command opens a session. The session's number follows from the position of that command.
-- Each node keeps an answer until the client says that it has it, and ``ANSWERS_MAX`` answers at
-  most. A retry gets the kept answer and changes nothing.
+- Each node keeps a result until the client says that it has it, and ``ANSWERS_MAX`` results at
+  most. A retry gets the kept result and changes nothing.
 - A session expires when it is not used for ``expire_after_entries`` log positions. The least
   recently used one also expires when there are ``SESSIONS_MAX``. A request of an expired session
   is *refused*, never applied: no node could tell whether it is a retry.
-- A retry whose answer is no longer kept is refused, too.
+- A retry whose result is no longer kept is refused, too.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class _Session:
         self.floor = floor
         """Requests below this number are refused."""
         self.answers: dict[int, bytes] = {}
-        """Sequence to packed answer, in the order of application."""
+        """Sequence to packed result, in the order of application."""
 
 
 class Sessions:
@@ -64,9 +64,8 @@ class Sessions:
         """Decide about a request at this log position.
 
         Returns:
-            None: apply the request, and give its answer to :meth:`keep`. A tuple: a retry, and
-                the answer that it had. An error: the request is refused.
-            answer it was given. An error: refused.
+            None: apply the request, and give its result to :meth:`keep`. A tuple: a retry, and
+                the result that it had. An error: the request is refused.
         """
         session = self._sessions.get(request.session)
         if session is None or _expired(session, index):
@@ -83,10 +82,10 @@ class Sessions:
         return None if packed is None else (_unpack_answer(packed),)
 
     def keep(self, request: SessionRequest, answer: Any) -> None:
-        """Keep the answer to a request that was just applied.
+        """Keep the result of a request that was just applied.
 
         Raises:
-            TypeError: msgpack cannot hold the answer.
+            TypeError: msgpack cannot hold the result.
         """
         packed = msgpack.packb(answer)
         session = self._sessions.get(request.session)

@@ -32,7 +32,7 @@ class Snapshotting:
 
     Args:
         driver: Knows the last applied entry, and gets the results.
-        replica: The state.
+        replica: The state machine and client sessions.
         storage: Keeps the snapshots.
         keep_entries: Entries before a snapshot that stay in the log.
     """
@@ -54,11 +54,11 @@ class Snapshotting:
         return anyio.Lock()  # not at the start: it loads the rest of anyio
 
     async def save(self) -> SnapshotMeta:
-        """Write a snapshot of the present state, and drop the log that it replaces.
+        """Write a snapshot of the current state, and drop the log that it replaces.
 
         Raises:
             StorageError, MembershipError: no snapshot was written. The node continues.
-            StateMachineError: the state machine raised. The node takes no part any more.
+            StateMachineError: the state machine raised. The node is quarantined.
         """
         async with self._lock:
             self.is_busy = True

@@ -12,8 +12,8 @@ class StateMachine(Protocol):
     """State that changes by commands alone, so that all nodes have equal states.
 
     ``apply`` must be deterministic. It uses the state and the command alone: no clock, no random
-    number, no file. Refuse a wrong command by an *answer*, not by an exception. After an
-    exception the state is unknown, so the node stops taking part (``StateMachineError``). The
+    number, no file. Reject an invalid command through its *result*, not by raising. After an
+    exception the state is unknown, so the node stops participating (``StateMachineError``). The
     same exception would stop every node. ``streambus_raft.testing.check_state_machine`` finds
     such mistakes.
 
@@ -23,32 +23,33 @@ class StateMachine(Protocol):
     """
 
     def apply(self, index: int, commands: Sequence[bytes]) -> Sequence[Any]:
-        """Apply committed commands in order, and return an answer to each.
+        """Apply committed commands in order, and return an result for each.
 
         Args:
             index: The log position that the commands share. It rises with each call.
             commands: One or more.
 
         Returns:
-            As many answers as commands. An answer that is an exception is raised to the
-            proposer. An answer to a command of a client session must be a value that msgpack can
+            As many results as commands. A result that is an exception is raised to the
+            proposer. A result of a command of a client session must be a value that msgpack can
             hold, so no exception: otherwise every node stops. A retry gets that value back from
             msgpack, which does not tell tuples from lists.
         """
 
     def query(self, query: Any) -> Any:
-        """Answer a read without changing anything. An exception goes to the reader alone."""
+        """Serve a read without changing anything. An exception goes to the reader alone."""
 
     def snapshot(self) -> Iterable[bytes]:
         """Capture the whole state as it is now, as one stream of bytes.
 
-        Another thread reads the iterable later, while commands are applied. So it must stand on
-        a copy, or on values that never change. Pieces of up to about a megabyte are best.
+        Another thread reads the iterable later, while commands are applied. The iterable must
+        therefore use a copy, or on values that never change. Chunks of up to about a megabyte are
+        best.
         """
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Replace the whole state by a snapshot's.
 
-        The pieces have other boundaries than those of ``snapshot``. No other method is called
+        The chunks have other boundaries than those of ``snapshot``. No other method is called
         meanwhile.
         """

@@ -59,7 +59,7 @@ class Ticker:
     def catch_up(self) -> bool:
         """Skip the quiet ticks that have ended; return whether a tick with work has ended.
 
-        Call it before a message is taken in: what the message changes begins now.
+        Call before handling a message, so that the message takes effect at the current tick.
         """
         ended = floor((self._loop.time() - self._due) / self._length + _EARLY) + 1
         if ended <= 0:

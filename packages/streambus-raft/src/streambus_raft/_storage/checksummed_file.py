@@ -30,7 +30,7 @@ def decode_checked(magic: bytes, version: int, data: bytes) -> tuple[Any, ...]:
     """Decode the content of a file; arrays come as tuples.
 
     Raises:
-        CheckedFileError: the file is cut off, damaged, of another kind, or of an unknown
+        CheckedFileError: the file is truncated, corrupt, of another kind, or of an unknown
             version.
     """
     if len(data) < _HEAD.size:

@@ -80,14 +80,13 @@ class FileLogStorage:
         files: The file system; the operating system's by default.
 
     Attributes:
-        torn: The unfinished bytes of a crash, which opening has cut off; None if there were
-            none.
+        torn: The torn tail that recovery truncated, or None.
 
     Raises:
         StorageLockedError: another process, or another object, has the directory open.
         StorageMissingError: there is no log and ``create`` is False.
         ForeignStorageError: the log belongs to another node or cluster.
-        LogDamagedError: durable bytes have changed. Opening has changed nothing.
+        LogDamagedError: durable data is corrupt. Opening has changed nothing.
         StorageFailedError: the disk failed.
         ConfigError: an argument is out of range.
     """
@@ -310,7 +309,7 @@ class FileLogStorage:
         self._index.evict(self._cache_bytes, self._writer.synced)
 
     def sync(self) -> None:
-        """See ``LogStorage``. Blocks for the disk.
+        """See ``LogStorage``. Blocks on disk I/O.
 
         Raises:
             StorageFailedError: this sync or an earlier one failed. This is final.
@@ -329,7 +328,7 @@ class FileLogStorage:
     def save_snapshot(
         self, index: Index, membership: Membership, chunks: Iterable[bytes]
     ) -> SnapshotMeta:
-        """See ``LogStorage``. Blocks for the disk; call it in another thread.
+        """See ``LogStorage``. Blocks on disk I/O; call it in another thread.
 
         After failure: the log continues without the snapshot.
         """

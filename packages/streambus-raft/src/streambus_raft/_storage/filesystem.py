@@ -6,7 +6,7 @@ Rules:
   created, renamed or removed) by :meth:`FileSystem.sync_directory` of its directory.
 - Every failure is an :class:`OSError`. The caller must treat a failed sync as final. The kernel may
   have dropped the dirty pages, and a second sync that succeeds says nothing about them.
-- Paths are ``str``, as :mod:`os` speaks them.
+- Paths are ``str``, as in :mod:`os`.
 
 :class:`RealFileSystem` is the operating system's. ``streambus_raft.testing.SimulatedFileSystem``
 loses unsynced bytes, at any call that a test names.

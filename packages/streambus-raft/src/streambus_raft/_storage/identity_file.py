@@ -42,7 +42,7 @@ def decode_identity(data: bytes) -> Identity:
     """Decode the whole file.
 
     Raises:
-        CheckedFileError: it is cut off, damaged, or of an unknown version.
+        CheckedFileError: it is truncated, corrupt, or of an unknown version.
     """
     fields = decode_checked(MAGIC, VERSION, data)
     if [type(field) for field in fields] != [int, int, str] or not all(

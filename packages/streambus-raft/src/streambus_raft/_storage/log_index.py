@@ -99,7 +99,7 @@ class LogIndex:
                     self._runs.append((entry.index, term))
 
     def skip(self, last_index: Index, last_term: Term) -> None:
-        """Note that the segments of the entries up to ``last_index`` were dropped.
+        """Record that the segments of the entries up to ``last_index`` were dropped.
 
         Compact these entries before any of them is read.
         """

@@ -29,7 +29,7 @@ _KINDS: Final = frozenset(int(kind) for kind in EntryKind)
 
 
 class RecordError(Exception):
-    """A record has a valid checksum and senseless content."""
+    """A record has a valid checksum and invalid content."""
 
 
 class EntriesRecord(NamedTuple):

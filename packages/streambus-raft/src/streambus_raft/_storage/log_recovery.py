@@ -1,10 +1,10 @@
 """Reading a log's segments after any kind of stop, and classifying their faults.
 
-The verdicts, worst first:
+The outcomes, worst first:
 
-- *Damage*: synced bytes have changed. ``LogDamagedError`` names file and offset. Nothing is
+- *Corruption*: synced data is corrupt. ``LogDamagedError`` names file and offset. Nothing is
   changed on the disk, so a backup or an expert can still look at it.
-- *Torn tail*: a power cut has left a part of the last writes. It is cut off and reported; no
+- *Torn tail*: a power cut has left a part of the last writes. It is truncated and reported; no
   node had acknowledged it.
 """
 
@@ -51,7 +51,7 @@ class Recovered(NamedTuple):
         log: The entries.
         segments: The numbers of the valid segments, ascending; empty for a new log.
         position: The end of the last segment.
-        torn: The torn tail that was cut off, or None.
+        torn: The torn tail that was truncated, or None.
         leftovers: Segments that a compaction had removed, and that reappeared after a crash.
     """
 
@@ -75,7 +75,7 @@ def recover_log(files: FileSystem, directory: str) -> Recovered:
     record.
 
     Raises:
-        LogDamagedError: synced bytes have changed.
+        LogDamagedError: synced data is corrupt.
         OSError: the disk failed.
     """
     matches = map(_SEGMENT_NAME.fullmatch, files.list_directory(directory))

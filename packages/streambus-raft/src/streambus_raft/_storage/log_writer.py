@@ -58,7 +58,7 @@ class LogWriter:
         files: The file system.
         directory: The log's directory.
         segment_bytes: Size at which a new segment is begun.
-        snapshots: Take the pieces that arrive.
+        snapshots: Take the chunks that arrive.
         snapshot_lock: Held while snapshots are written.
         checkpoint: Returns the first record of a new segment.
 
@@ -151,7 +151,7 @@ class LogWriter:
 
         Raises:
             OSError: the disk failed. Any of the queued records may be lost.
-            StorageError: a snapshot from a leader is incomplete or damaged.
+            StorageError: a snapshot from a leader is incomplete or corrupt.
         """
         queue, parts = self._queue, []
         for _ in range(len(queue)):
@@ -164,7 +164,7 @@ class LogWriter:
             if isinstance(step, _Rotate):
                 self._rotate(step)
                 continue
-            self._sync()  # a piece must not be durable before the term it came in
+            self._sync()  # a chunk must not be durable before the term it came in
             if isinstance(step, SnapshotPiece):
                 with self._snapshot_lock:
                     self._snapshots.add_piece(step)

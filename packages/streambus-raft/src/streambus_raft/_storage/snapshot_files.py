@@ -1,11 +1,11 @@
-"""Snapshots as files: one with the state machine's bytes, one with the facts.
+"""Snapshots as files: one with the state machine's bytes, one with the metadata.
 
 ``snapshot-<index>-<term>.data`` has the bytes. ``snapshot-<index>-<term>.meta`` is written when
-they are durable; without it there is no snapshot. It has the facts, and a checksum for each
+they are durable; without it there is no snapshot. It has the metadata, and a checksum for each
 block of ``BLOCK_BYTES``. So each part can be checked alone when it is read.
 
-``incoming.data`` collects the pieces from a leader, and ``incoming.pieces`` has their checksums.
-After a crash a transfer continues after the last durable, valid piece.
+``incoming.data`` collects the chunks from a leader, and ``incoming.pieces`` has their checksums.
+After a crash a transfer continues after the last durable, valid chunk.
 
 The owner holds a lock for writing. Reading needs none.
 """
@@ -87,7 +87,7 @@ class SnapshotFiles:
         """Find the complete snapshots, and remove the remains of a crash.
 
         Raises:
-            LogDamagedError: a snapshot's facts are damaged, or its bytes are missing.
+            LogDamagedError: a snapshot's metadata is corrupt, or its bytes are missing.
             OSError: the disk failed.
         """
         names = self._files.list_directory(self._directory)
@@ -162,10 +162,10 @@ class SnapshotFiles:
                 self._files.unlink(self._path(name))
 
     def add_piece(self, piece: SnapshotPiece) -> None:
-        """Append a piece of an arriving snapshot; :meth:`sync_pieces` makes it durable.
+        """Append a chunk of an arriving snapshot; :meth:`sync_pieces` makes it durable.
 
         Raises:
-            SnapshotMismatchError: it does not follow the last piece.
+            SnapshotMismatchError: it does not follow the last chunk.
             OSError: the disk failed.
         """
         if piece.offset == 0:
@@ -195,7 +195,7 @@ class SnapshotFiles:
         self._pieces_position += len(framed)
 
     def sync_pieces(self) -> None:
-        """Make the added pieces durable."""
+        """Make the added chunks durable."""
         if self._data is not None:
             self._data.sync()
         if self._pieces is not None:
@@ -205,7 +205,7 @@ class SnapshotFiles:
         """Check the arrived snapshot, and make it the newest one.
 
         Raises:
-            SnapshotMismatchError: size or checksum is wrong. The pieces were dropped.
+            SnapshotMismatchError: size or checksum is wrong. The chunks were dropped.
             OSError: the disk failed.
         """
         if meta.size_bytes == 0 and meta.index == 0:  # the first snapshot of a new cluster
@@ -283,7 +283,7 @@ class SnapshotFiles:
 
         Raises:
             SnapshotGoneError: the snapshot was removed.
-            LogDamagedError: its bytes have changed.
+            LogDamagedError: the snapshot is corrupt.
         """
         stored = self._stored.get((meta.index, meta.term))
         if stored is None or stored.meta != meta:
@@ -343,7 +343,7 @@ def _blocks(chunks: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def meta_from_fields(fields: object) -> SnapshotMeta:
-    """Check the decoded facts of a snapshot.
+    """Check the decoded metadata of a snapshot.
 
     Raises:
         MessageMalformedError: shape, type or range is wrong.

@@ -1,6 +1,6 @@
 """Frames on a connection between two servers: length, kind, checksum, payload.
 
-Pure. ``docs/formats/raft-wire.md`` describes frames, greeting and messages. The checksum is
+Pure. ``docs/formats/raft-wire.md`` describes frames, handshake and messages. The checksum is
 xxh3-64 of the payload, seeded with the kind. The length is checked against the limit before any
 memory is taken.
 """
@@ -74,7 +74,7 @@ def decode_hello(payload: bytes | memoryview) -> Hello:
     """Decode a first frame's payload.
 
     Raises:
-        MessageMalformedError: it is no greeting of this protocol.
+        MessageMalformedError: the payload is not a valid ``Hello``.
     """
     fields = _unpack(payload)
     types = [type(field) for field in fields]
@@ -87,7 +87,7 @@ def decode_hello(payload: bytes | memoryview) -> Hello:
 
 
 def encode_refused(code: RefusalCode, text: str) -> bytes:
-    """Encode the whole frame that refuses a greeting."""
+    """Encode the whole frame that refuses a handshake."""
     return encode_frame(FrameKind.REFUSED, msgpack.packb((int(code), text)))
 
 
@@ -95,7 +95,7 @@ def decode_refused(payload: bytes | memoryview) -> tuple[int, str]:
     """Decode the reason for a refusal.
 
     Raises:
-        MessageMalformedError: it is no refusal.
+        MessageMalformedError: the payload is not a refusal.
     """
     fields = _unpack(payload)
     if [type(field) for field in fields] != [int, str]:

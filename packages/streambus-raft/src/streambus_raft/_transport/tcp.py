@@ -2,10 +2,10 @@
 
 Theory of operation: every node opens a connection to every peer, and sends its messages over it.
 A connection carries messages in one direction only. So two nodes need not agree on one
-connection, and a cut in one direction stays one.
+connection, and a one-way partition affects only that direction.
 
-While a peer is not connected or does not read, messages to it are dropped; the core repeats what
-matters. Received bytes are checked frame by frame. Invalid bytes close their connection, are
+While a peer is not connected or does not read, messages to it are dropped; the core retransmits as
+needed. Received bytes are checked frame by frame. Invalid bytes close their connection, are
 counted, and affect nothing else.
 """
 
@@ -125,11 +125,11 @@ class TcpTransport:
         listen: Host and port to listen on. Port 0 takes a free port, see ``port``.
         peers: Node ids to the addresses where the nodes listen. An entry for this node is
             ignored. :meth:`set_peer` adds more while the transport runs.
-        server_ssl: TLS for accepted connections. Demand certificates (``verify_mode =
-            ssl.CERT_REQUIRED``), or anybody can take part.
+        server_ssl: TLS for accepted connections. Require client certificates for mTLS
+            (``verify_mode = ssl.CERT_REQUIRED``), or anybody can participate.
         client_ssl: TLS for connections to peers.
-        options: Limits and times.
-        random: Varies the pauses between attempts to connect.
+        options: Limits and timeouts.
+        random: Adds jitter to the reconnect backoff.
 
     Attributes:
         metrics: Counts messages, bytes and connections.

@@ -46,7 +46,7 @@ def check_state_machine(
 
     Each seed is one cluster in virtual time, with faults of its own. Four rules are checked:
 
-    - Every node gives the same answers.
+    - Every node gives the same results.
     - A restored state machine behaves like the original.
     - A snapshot does not change with later commands.
     - Your invariant holds. All nodes live in one process, so differences between processes, such as
@@ -55,8 +55,8 @@ def check_state_machine(
     Args:
         make_machine: Makes an empty state machine; your class, usually.
         make_command: Draws a command, using only the random generator that it is given.
-        invariant: Raises where a state machine's state is wrong; called after each command.
-        state: Returns a value that is equal for equal states. Give it where your snapshots may
+        invariant: Raises if a state machine's state is wrong; called after each command.
+        state: Returns a value that is equal for equal states. Pass it if your snapshots may
             encode one state in several ways.
         seeds: One simulation for each; a tenth of a second of processor time, or less.
 

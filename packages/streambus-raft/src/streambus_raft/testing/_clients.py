@@ -32,7 +32,7 @@ def choose_node(simulation: World, random: Random) -> SimulatedNode | None:
 
 
 class CommandClient:
-    """Proposes commands of a program's own state machine, without waiting for answers."""
+    """Proposes commands of a program's own state machine, without waiting for results."""
 
     def __init__(self, simulation: World, number: int) -> None:
         self.simulation = simulation
@@ -64,7 +64,7 @@ class Client:
         self.acknowledged: list[bytes] = []
         self._count = 0
         self._current = 0
-        """The number of the operation in progress. An answer to an earlier one is ignored."""
+        """The number of the operation in progress. A result of an earlier one is ignored."""
         self._under_way: Operation | None = None
 
     @property

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from streambus_raft.testing._world import SimulatedNode, World
 
 MEMBERS_MAX = 7
-"""Most machines of a simulation."""
+"""Maximum nodes in a simulation."""
 
 
 class Faults:

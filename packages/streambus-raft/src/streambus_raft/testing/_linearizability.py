@@ -3,7 +3,7 @@
 The search follows Wing and Gong (1993), with the memoisation of Lowe (2017). Take any operation
 that no finished one precedes, see whether its result fits the state, and continue with the others.
 Never look twice at one set of operations in one state. Keys are independent, so each key's history
-is judged alone (Herlihy and Wing's locality).
+is checked separately (Herlihy and Wing's locality).
 
 An operation whose outcome is unknown may have happened at any time after its beginning, or never.
 """
@@ -37,7 +37,7 @@ class Operation(NamedTuple):
     result: object
     begin: float
     end: float
-    """``FOREVER`` where the outcome is unknown; ``result`` means nothing then."""
+    """``FOREVER`` if the outcome is unknown; ``result`` means nothing then."""
 
 
 def _step(state: object, operation: Operation) -> tuple[bool, object]:

@@ -21,7 +21,7 @@ class Registers:
         """How many commands have had an effect, ever."""
 
     def apply(self, index: int, commands: Sequence[bytes]) -> list[bool]:  # noqa: ARG002 - not needed
-        """Carry out commands; an answer says whether the command changed anything."""
+        """Carry out commands; a result says whether the command changed anything."""
         return [self._apply(command) for command in commands]
 
     def _apply(self, data: bytes) -> bool:

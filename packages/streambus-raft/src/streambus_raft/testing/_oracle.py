@@ -1,6 +1,6 @@
 """Checks the rules of Raft from outside, in a simulated cluster.
 
-After every event it checks the rules that the event can break. So it finds a breach at its
+After every event it checks the rules that the event can break. So it finds a violation at its
 cause. The rules are those of figure 3 of the paper, and their consequences:
 
 - *Election safety*: at most one leader in a term.
@@ -10,7 +10,7 @@ cause. The rules are those of figure 3 of the paper, and their consequences:
 - *Commit on a quorum*: a leader commits an entry of its own term, which is durable on a quorum.
 - *State-machine safety*: no two nodes apply different entries at an index. Each node applies
   every entry once, in order.
-- *Same answers*: every node's state machine gives the same answer to an entry.
+- *Same answers*: every node's state machine gives the same result for an entry.
 - *Monotony*: a node's term never falls, not even by a restart. Its commit never falls while it
   runs.
 - *Fresh reads*: a read's index is not below any index acknowledged before the read.
@@ -66,7 +66,7 @@ class Oracle:
         self.acknowledged: Index = 0
         """The last entry whose result a client has."""
         self.answers: dict[Index, object] = {}
-        """Index to the answer of the first state machine that applied the entry."""
+        """Index to the result of the first state machine that applied the entry."""
         self.wiped: set[NodeId] = set()
 
     def note_message(self, message: Message) -> None:
@@ -114,7 +114,7 @@ class Oracle:
                 )
 
     def note_answer(self, node: ObservedNode, entry: Entry, answer: object) -> None:
-        """Check a state machine's answer to an entry."""
+        """Check a state machine's result of an entry."""
         known = self.answers.setdefault(entry.index, answer)
         if known is not answer and known != answer and repr(known) != repr(answer):
             raise BreachError(

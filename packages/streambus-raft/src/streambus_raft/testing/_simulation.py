@@ -66,7 +66,7 @@ class Simulation(World):
 
         Raises:
             BreachError: a rule was broken.
-            StuckError: the cluster did not come to rest after the last fault.
+            StuckError: the cluster did not converge after the last fault.
         """
         for node in list(self.nodes.values()):
             node.start()

@@ -1,6 +1,6 @@
 """The state machine of a simulation, and the rules that it has to keep.
 
-- *Same answers*: every node gives the same answer to an entry, also after a restore.
+- *Same answers*: every node gives the same result for an entry, also after a restore.
 - *Whole snapshots*: a restored state machine behaves like the original.
 - *Captured snapshots*: what ``snapshot`` returned does not change with later commands.
 - *Invariant*: the program's own rule for its state holds after each command.
@@ -28,13 +28,13 @@ class Subject(NamedTuple):
     make_command: Callable[[Random], bytes]
     """Draws a command."""
     invariant: Callable[[Any], object]
-    """Raises where a state machine's state is wrong; called after each command."""
+    """Raises if a state machine's state is wrong; called after each command."""
     state: Callable[[Any], object]
     """Returns a value that is equal for equal states."""
 
 
 def snapshot_bytes(machine: StateMachine) -> bytes:
-    """Return the snapshot of a state machine in one piece."""
+    """Return the snapshot of a state machine as one byte string."""
     return b"".join(machine.snapshot())
 
 
@@ -54,12 +54,12 @@ class HostedMachine:
         self._captured: tuple[bytes, Any] | None = None
         """The last snapshot, twice: as bytes read immediately, and as an unread iterable."""
         if data:
-            third = len(data) // 3 + 1  # other pieces than `snapshot` gave, as over a network
+            third = len(data) // 3 + 1  # other chunks than `snapshot` gave, as over a network
             pieces = [data[at : at + third] for at in range(0, len(data), third)]
             self._guard("restore", self.machine.restore, iter(pieces))
 
     def apply(self, index: Index, command: bytes) -> object:
-        """Apply one command and return its answer.
+        """Apply one command and return its result.
 
         Raises:
             BreachError: the state machine raised, or broke a rule.

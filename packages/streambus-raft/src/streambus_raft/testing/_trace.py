@@ -22,11 +22,11 @@ class TraceLine(NamedTuple):
     kind: str
     who: int
     what: Any
-    """The event's facts; their type follows from ``kind``."""
+    """The event's details; their type follows from ``kind``."""
 
 
 def format_membership(membership: Membership) -> str:
-    """Format it as ``voters 1 2 3, learners 4``, or ``voters 1 2 3 from 1 2 4``."""
+    """Format as ``voters 1 2 3, learners 4``, or ``voters 1 2 3 from 1 2 4``."""
     text = "voters " + " ".join(map(str, membership.voters))
     if membership.outgoing:
         text += " from " + " ".join(map(str, membership.outgoing))
@@ -37,7 +37,7 @@ def format_membership(membership: Membership) -> str:
 
 
 def format_entry(entry: Entry) -> str:
-    """Format it as ``7/2 "data"``: index, term, content."""
+    """Format as ``7/2 "data"``: index, term, content."""
     if entry.kind == EntryKind.NOOP:
         content = "-"
     elif entry.kind == EntryKind.MEMBERSHIP:

@@ -159,7 +159,7 @@ class SimulatedNode:
         self.core: RaftCore
         self.proposals: dict[tuple[Index, Term], Answer] = {}
         self.reads: dict[int, tuple[Index, Answer, str]] = {}
-        """Ticket to (acknowledged before, answer, key)."""
+        """Ticket to (acknowledged before, result, key)."""
         self.due_reads: list[tuple[Index, Answer, str]] = []
         self._last_sync = 0.0
 
@@ -233,7 +233,7 @@ class SimulatedNode:
         self._schedule_tick()
 
     def deliver(self, message: Message) -> None:
-        """Take in a message."""
+        """Handle a message."""
         if not self.up:
             return
         kernel = self.simulation.kernel
@@ -299,7 +299,7 @@ class SimulatedNode:
         action(self.core)
         self._pump()
 
-    # The owner's duties
+    # Processing of each Ready
 
     def _pump(self) -> None:
         core, simulation = self.core, self.simulation
