@@ -97,13 +97,13 @@ def grants_of(rules: Iterable[Rule]) -> Rights:
         user = user_of(rule.principal)
         reason = ""
         if not user:
-            reason = "it is for everybody: grant it to a role, and that to users"
+            reason = "it applies to all users: grant it to a role, and give users that role"
         elif principals[user] > 1:
             reason = f"another principal would become the user {user}, too"
         elif not _can_be_named(rule):
             reason = "no grant has this name; Kafka takes a * within a name literally"
         elif rule.host != "*":
-            reason = "grants do not look at hosts"
+            reason = "grants cannot be restricted to hosts"
         elif any(_overlaps(rule, each) for each in denying):
             reason = "another rule denies a part of it"
         elif rule.resource not in _KINDS:
@@ -159,7 +159,7 @@ def _rights(resource: int, operations: set[int]) -> tuple[list[str], dict[int, s
     else:
         left = dict.fromkeys(managing, "`manage` allows to create, alter and delete: decide")
     if not found:
-        reason = "no grant allows only to describe: `read` would"
+        reason = "there is no describe-only grant; `read` includes it"
         left |= dict.fromkeys(operations & _IMPLIED, reason)
     return found, left
 

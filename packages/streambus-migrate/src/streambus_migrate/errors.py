@@ -55,8 +55,8 @@ class UnknownKindError(MigrateError):
         if candidates:
             problem = f"could be {' or '.join(candidates)} settings"
         else:
-            problem = "holds no key of a Kafka broker, topic, producer or consumer"
-        super().__init__(f"{path}: {problem}; say which with --kind server|topic|producer|consumer")
+            problem = "contains no key of a Kafka broker, topic, producer or consumer"
+        super().__init__(f"{path}: {problem}; specify --kind server|topic|producer|consumer")
 
 
 class OutputError(MigrateError):
@@ -105,7 +105,7 @@ class SourceTooOldError(SourceError):
     """A broker does not support an API that the migration needs."""
 
     def __init__(self, address: str, api: str) -> None:
-        super().__init__(address, f"it does not know {api} in a version of Kafka 2.1 or later")
+        super().__init__(address, f"does not support {api} at a version from Kafka 2.1 or later")
 
 
 class SourceRefusalError(SourceError):

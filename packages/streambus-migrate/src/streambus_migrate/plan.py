@@ -116,7 +116,7 @@ class Plan:
         moving = {topic.name: topic for topic in self.moving}
         for name in names:
             if name not in moving:
-                raise PlanError(f"topic {name!r} does not move by this plan")
+                raise PlanError(f"topic {name!r} is not migrated by this plan")
         return tuple(moving[name] for name in names) if names else self.moving
 
 
@@ -151,7 +151,7 @@ def decode_plan(path: str, content: str) -> Plan:
     try:
         given = parse_toml(content, path)
         if given.pop("format", None) != FORMAT:
-            raise PlanError(f"{path}: is no plan that this version reads; plan again")
+            raise PlanError(f"{path}: is not a plan that this version can read; plan again")
         _check_table(given, Plan, path)
         for number, topic in enumerate(given.get("topics", ()), 1):
             _check_table(topic, PlannedTopic, f"{path}: topic {topic.get('name', number)!r}")

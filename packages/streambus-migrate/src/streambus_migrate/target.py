@@ -40,7 +40,7 @@ _OBSTACLES = {
         "a rollback has left other offsets or timestamps in Kafka: let `migrate rollback` finish,"
         " and delete the topic on the target before it is copied again"
     ),
-    State.FOREIGN: "the target's topic of this name is no copy of this Kafka topic",
+    State.FOREIGN: "the target's topic of this name is not a copy of this Kafka topic",
 }
 
 

@@ -30,7 +30,7 @@ def take_command(command: object) -> bytes:
         return bytes(command)
     kind = type(command).__name__
     hint = ": encode it first" if isinstance(command, str) else ""
-    raise InvalidTypeError(f"a command is bytes, not {kind}{hint}")
+    raise InvalidTypeError(f"a command must be bytes, not {kind}{hint}")
 
 
 def take_commands(commands: Iterable[object]) -> list[bytes]:
@@ -49,7 +49,7 @@ def take_number(name: str, value: object, low: int, high: int = NUMBER_MAX) -> i
         InvalidArgumentError: the value is outside ``low`` to ``high``.
     """
     if isinstance(value, bool) or not hasattr(value, "__index__"):
-        raise InvalidTypeError(f"{name} is a whole number, not {value!r:.60}")
+        raise InvalidTypeError(f"{name} must be a whole number, not {value!r:.60}")
     number = index(value)
     if not low <= number <= high:
         raise InvalidArgumentError(f"{name} is {number}; it must be from {low} to {high}")
@@ -78,7 +78,7 @@ def check_text(name: str, value: object, characters_max: int) -> None:
         ConfigError: the value is not a ``str``, or too long.
     """
     if not isinstance(value, str) or len(value) > characters_max:
-        limit = f"a text of at most {characters_max} characters"
+        limit = f"a string of at most {characters_max} characters"
         raise ConfigError(f"{name} is {value!r:.60}; it must be {limit}")
 
 
@@ -92,7 +92,7 @@ def take_address(value: object) -> tuple[str, int]:
         host, port = value
         if isinstance(host, str) and type(port) is int and 0 <= port < 1 << 16:
             return host, port
-    raise ConfigError(f"an address is (host, port), such as ('10.0.0.1', 9000), not {value!r:.60}")
+    raise ConfigError(f"address must be (host, port), e.g. ('10.0.0.1', 9000), not {value!r:.60}")
 
 
 def check_part(name: str, part: object, protocol: type) -> None:
@@ -105,7 +105,7 @@ def check_part(name: str, part: object, protocol: type) -> None:
             generator.
     """
     if isinstance(part, type):
-        raise ConfigError(f"{name} is the class {part.__name__}; pass an object of it")
+        raise ConfigError(f"{name} is the class {part.__name__}; pass an instance")
     for method in (each for each in dir(protocol) if not each.startswith("_")):
         found = getattr(part, method, None)
         if not callable(found):

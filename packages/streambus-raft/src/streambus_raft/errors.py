@@ -54,7 +54,7 @@ class BusyError(RaftError):
         self.pending = pending
         self.limit = limit
         self.unit = unit
-        super().__init__(f"{pending} {unit} wait already; the limit is {limit}")
+        super().__init__(f"{pending} {unit} are already pending; the limit is {limit}")
 
 
 class LeaderBusyError(BusyError):
@@ -62,7 +62,7 @@ class LeaderBusyError(BusyError):
 
     def __init__(self) -> None:
         super().__init__(0, 0, "uncommitted bytes")
-        self.args = ("too many uncommitted bytes wait at the leader",)
+        self.args = ("too many uncommitted bytes are pending at the leader",)
 
 
 class RestoringError(BusyError):
@@ -104,7 +104,7 @@ class TransferPendingError(MembershipPendingError):
 
     def __init__(self, target: int) -> None:
         self.target = target
-        super().__init__(f"leadership is being handed over to node {target}")
+        super().__init__(f"leadership is being transferred to node {target}")
 
 
 class TransferError(RaftError):
@@ -161,7 +161,7 @@ class StorageFullError(StorageError):
 
     def __init__(self, problem: str) -> None:
         self.problem = problem
-        super().__init__(f"the storage takes no writes at present: {problem}")
+        super().__init__(f"the storage cannot accept writes now: {problem}")
 
 
 class StorageFailedError(StorageError):
@@ -218,7 +218,7 @@ class StorageEmptyError(StorageError):
     def __init__(self, node: int) -> None:
         self.node = node
         super().__init__(
-            f"the storage of node {node} is empty: pass bootstrap=True to found a cluster, once,"
+            f"the storage of node {node} is empty: pass bootstrap=True to create a cluster, once,"
             " or join=True to wait until a leader adds the node, as after the loss of a disk"
         )
 
@@ -323,7 +323,7 @@ class AnswerForgottenError(SessionError):
     def __init__(self, session: int, sequence: int) -> None:
         self.session = session
         self.sequence = sequence
-        super().__init__(f"the answer to request {sequence} of session {session} is gone")
+        super().__init__(f"the result of request {sequence} of session {session} has expired")
 
 
 class MessageError(RaftError):
@@ -358,7 +358,7 @@ class MessageVersionError(MessageError):
 
     def __init__(self, version: int) -> None:
         self.version = version
-        super().__init__(f"message format version {version} is not known here")
+        super().__init__(f"message format version {version} is unknown to this node")
 
 
 class ForeignClusterError(MessageError):

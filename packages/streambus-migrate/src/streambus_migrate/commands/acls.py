@@ -33,7 +33,7 @@ def acls(
             rules = await read_rules(clusters.source)
             rights = grants_of(rules)
             if not rules:
-                say("the source has no access rules")
+                say("the source has no ACLs")
             if not dry_run:
                 for user, grants in rights.grants.items():
                     await clusters.admin.alter_grants(user, add=grants)
@@ -44,7 +44,7 @@ def acls(
         ]
         show(rows, output_format)
         for rule, reason in rights.undecided:
-            say(f"decide yourself: a rule {rule}; {reason}")
+            say(f"review manually: an ACL {rule}; {reason}")
         return EXIT_PARTLY if rights.undecided else 0
 
     run(work())

@@ -121,7 +121,7 @@ def _run(
             problem = f"--output names a file; to show the report as {output}: -o {output}"
             raise OutputError(output, problem, EXIT_USAGE)
         if len(results) != 1:
-            problem = f"holds the settings of one thing, and there are {len(results)}; split them"
+            problem = f"can hold one configuration, but there are {len(results)}; split them"
             if results and results[0][1].name.startswith("service "):
                 problem += ", or choose one with --service"
             raise OutputError(output, problem, EXIT_USAGE)

@@ -117,12 +117,14 @@ def plan(
         typer.Option(
             parser=options.optional_path,
             metavar="FILE",
-            help="Kafka client properties with TLS and login.",
+            help="Kafka client properties with TLS and SASL settings.",
         ),
     ] = "",
     topics: Annotated[
         list[str] | None,
-        typer.Option("--topic", "-t", metavar="PATTERN", help="Only such topics, as 'orders.*'."),
+        typer.Option(
+            "--topic", "-t", metavar="PATTERN", help="Only matching topics, e.g. 'orders.*'."
+        ),
     ] = None,
     registry: Annotated[
         str, typer.Option(metavar="URL", help="A schema registry, to count its schemas.")
@@ -133,7 +135,7 @@ def plan(
             "--watch",
             parser=options.seconds(),
             metavar="SECONDS",
-            help="How long to measure its rates.",
+            help="How long to measure write rates.",
         ),
     ] = 2.0,
     output_format: Format = OutputFormat.TABLE,
@@ -186,12 +188,12 @@ async def _others(cluster: KafkaCluster) -> list[str]:
     lines = []
     try:
         if rules := await read_rules(cluster):
-            lines.append(f"{len(rules)} access rules: `streambus migrate acls` grants the same")
+            lines.append(f"{len(rules)} ACLs: `streambus migrate acls` converts them to grants")
         if users := await read_users(cluster):
             lines.append(f"{len(users)} users with passwords: `streambus migrate users` lists them")
         lines += await read_quotas(cluster)
     except (SourceRefusalError, SourceTooOldError) as error:
-        lines.append(f"users, access rules and quotas are not known: {error}")
+        lines.append(f"cannot list users, ACLs and quotas: {error}")
     return lines
 
 
@@ -252,10 +254,10 @@ def copy(
     plan_file: PlanFile,
     only: Topics = None,
     until_caught_up: Annotated[
-        bool, typer.Option("--until-caught-up", help="End once all present records are copied.")
+        bool, typer.Option("--until-caught-up", help="Exit once all existing records are copied.")
     ] = False,
     rate: Annotated[
-        str, typer.Option(metavar="BYTES", help="Read no faster, as 20MB: for each second.")
+        str, typer.Option(metavar="BYTES", help="Read limit per second, such as 20MB.")
     ] = "",
 ) -> None:
     """Copy records, and follow the source until interrupted.
@@ -290,7 +292,7 @@ def verify(
         typer.Option(
             parser=options.optional_path,
             metavar="FILE",
-            help="Write the findings as JSON, with a seal.",
+            help="Write the findings as JSON, with a SHA-256 checksum.",
         ),
     ] = "",
     output_format: Format = OutputFormat.TABLE,

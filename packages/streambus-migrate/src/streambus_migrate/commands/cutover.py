@@ -83,7 +83,9 @@ def cutover(
     only: Topics = None,
     only_groups: Annotated[
         list[str] | None,
-        typer.Option("--group", "-g", metavar="NAME", help="Move this group; producers may go on."),
+        typer.Option(
+            "--group", "-g", metavar="NAME", help="Move this group; producers can stay on."
+        ),
     ] = None,
     quiet_s: Annotated[
         float,
@@ -91,7 +93,7 @@ def cutover(
             "--quiet",
             parser=options.seconds(),
             metavar="SECONDS",
-            help="How long nobody may write to the source.",
+            help="How long the source must receive no writes.",
         ),
     ] = 5.0,
 ) -> None:
@@ -133,7 +135,7 @@ class _OpenToAllError(MigrateError):
     def __init__(self, host: str) -> None:
         super().__init__(
             f"--listen {host} is reachable from other machines, and every caller writes with the"
-            " rights of this plan: listen on 127.0.0.1 beside each producer, or accept it with"
+            " plan's permissions: listen on 127.0.0.1 beside each producer, or accept it with"
             " --insecure"
         )
 
@@ -150,20 +152,20 @@ def _is_loopback(host: str) -> bool:
 def dual_write(
     plan_file: PlanFile,
     listen: Annotated[
-        str, typer.Option(metavar="HOST:PORT", help="Where producers of Kafka connect.")
+        str, typer.Option(metavar="HOST:PORT", help="The listen address for Kafka producers.")
     ],
     target_kafka: Annotated[
         str,
-        typer.Option(metavar="HOST:PORT", help="Where StreamBus listens for Kafka's clients."),
+        typer.Option(metavar="HOST:PORT", help="The address of StreamBus's Kafka listener."),
     ],
     target_config: Annotated[
-        str, typer.Option(metavar="FILE", help="Kafka client properties with TLS and login for it.")
+        str, typer.Option(metavar="FILE", help="Kafka client properties for the target's TLS/SASL.")
     ] = "",
     advertise: Annotated[
         str, typer.Option(metavar="HOST:PORT", help="The advertised address, if not --listen.")
     ] = "",
     insecure: Annotated[
-        bool, typer.Option("--insecure", help="Let other machines write without a login.")
+        bool, typer.Option("--insecure", help="Allow unauthenticated remote producers.")
     ] = False,
 ) -> None:
     """Give producers one address that writes to both clusters.
@@ -191,14 +193,14 @@ def dual_write(
             read_plan(plan_file), target, (host, port), told, tell=say
         ) as writing:
             for topic, cluster in writing.decides.items():
-                say(f"{topic}: {cluster} decides, the other one follows")
+                say(f"{topic}: {cluster} is the primary; the other cluster follows")
             say(f"producers may connect to {writing.address}")
             stopping = asyncio.create_task(stop.wait())
             await asyncio.wait({stopping, writing.ended}, return_when=asyncio.FIRST_COMPLETED)
             stopping.cancel()
             if writing.ended.done():
                 writing.ended.result()
-        say("every record that was taken is answered")
+        say("all accepted requests have completed")
         return EXIT_PARTLY if writing.follower.stopped else 0
 
     run(work())
@@ -208,7 +210,7 @@ def rollback(
     plan_file: PlanFile,
     only: Topics = None,
     dry_run: Annotated[
-        bool, typer.Option("--dry-run", help="Only say what would be brought back.")
+        bool, typer.Option("--dry-run", help="Only show what would be copied back.")
     ] = False,
     accept_loss: Annotated[
         bool, typer.Option("--accept-loss", help="Skip records that the target has deleted.")

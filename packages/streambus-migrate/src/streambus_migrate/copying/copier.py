@@ -160,7 +160,7 @@ class Copier:
     def _check_progress(self) -> None:
         since_s = max(self._progress_s, self._pace.free_s)
         if asyncio.get_running_loop().time() - since_s > _PATIENCE_S:
-            reason = self._trouble or "no leader gives its records"
+            reason = self._trouble or "no leader returns records"
             for one in self.going:
                 if not one.has_caught_up:
                     self.stop(one.where.topic, f"no progress for {_PATIENCE_S:g} s: {reason}")
@@ -282,7 +282,9 @@ class Copier:
                     await self._pause(error)
                     continue
                 if proof.difference_count:
-                    self.stop(name, f"partition {number} was cut in the source: {proof.result}")
+                    self.stop(
+                        name, f"partition {number} was truncated in the source: {proof.result}"
+                    )
                     continue
             self._compared[one.where] = connection
         return [one for one in chosen if self._compared.get(one.where) is connection]
@@ -347,7 +349,7 @@ class Copier:
         if data.diverging_epoch.end_offset >= 0:
             self.stop(
                 where.topic,
-                f"partition {where.partition} was cut in the source: what follows epoch"
+                f"partition {where.partition} was truncated in the source: what follows epoch"
                 f" {data.diverging_epoch.epoch} is not what was copied up to {one.position}",
             )
             return 0

@@ -51,9 +51,9 @@ def progress_line(
     if stopped_count:
         done += f"; {stopped_count:,} topics are stopped"
     if lag is None:
-        return f"{done}; the source does not answer"
+        return f"{done}; the source does not respond"
     if not lag:
-        return done if stopped_count else f"{done}; everything is there"
+        return done if stopped_count else f"{done}; caught up"
     left = f", about {left_s:,.0f} s left" if left_s else ""
     return f"{done}; {lag:,} offsets behind{left}"
 

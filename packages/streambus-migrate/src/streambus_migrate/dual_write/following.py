@@ -96,7 +96,7 @@ class Follower:
                     await self._pause(error)
         except StoppedError as error:
             self.stopped[topic.name] = error.reason
-            self._tell(f"{topic.name}: Kafka does not get its records any more: {error.reason}")
+            self._tell(f"{topic.name}: replication to Kafka has stopped: {error.reason}")
 
     async def _follow_partition(self, way: ReverseCopy) -> None:
         where = way.where

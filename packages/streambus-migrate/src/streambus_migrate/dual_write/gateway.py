@@ -130,7 +130,7 @@ class Gateway:
                     await answers.put((header, await self._begin(frame, header, client)))
         except (KafkaProtocolError, _WrongPlaceError) as error:
             peer = writer.get_extra_info("peername")
-            self._tell(f"a client at {peer[0] if peer else '?'} is turned away: {error}")
+            self._tell(f"a client at {peer[0] if peer else '?'} was rejected: {error}")
         except (ConnectionError, asyncio.CancelledError):
             pass  # its requests are still written and answered
         try:

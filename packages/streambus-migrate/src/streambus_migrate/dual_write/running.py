@@ -119,7 +119,7 @@ async def _watch(clusters: Clusters, plan: Plan, states: dict[str, State]) -> No
         with suppress(ClientError):  # an unreachable target cannot be changed either
             for topic in plan.moving:
                 if await _state(clusters, plan, topic) != states[topic.name]:
-                    problem = "it was cut over or taken back meanwhile: start dual-write again"
+                    problem = "it was cut over or rolled back meanwhile: start dual-write again"
                     raise StoppedError(topic.name, problem)
 
 

@@ -187,7 +187,7 @@ def _verify(theirs: Iterable[SchemaVersion], target: Registry) -> None:
         if copy is None:
             raise RegistryError(target.name, f"did not store version {which}")
         if fields := _differing(one, copy):
-            problem = f"has version {which} otherwise than it was sent (differences: {fields})"
+            problem = f"has version {which} with unexpected content (differences: {fields})"
             raise RegistryError(target.name, problem)
 
 

@@ -33,7 +33,7 @@ class Registry:
     def __init__(self, url: str) -> None:
         parts = urlsplit(url)
         if parts.scheme not in {"http", "https"} or not parts.hostname:
-            raise RegistryError(parts.hostname or "", "is no address: write http://HOST:PORT")
+            raise RegistryError(parts.hostname or "", "is not a valid URL: use http://HOST:PORT")
         self.name = parts.netloc.rpartition("@")[2]
         self._base = parts.path.rstrip("/")
         secure = parts.scheme == "https"
@@ -75,7 +75,7 @@ class Registry:
             count = len(found)
             page = self.get(*path, **query, **({"offset": str(count)} if count else {}))
             if not isinstance(page, list) or not all(isinstance(e, str | int) for e in page):
-                raise RegistryError(self.name, "does not answer as a schema registry")
+                raise RegistryError(self.name, "does not respond as a schema registry")
             found |= dict.fromkeys(page)
             if len(page) < _PAGE_MIN or len(found) == count:
                 return list(found)
@@ -121,7 +121,7 @@ class Registry:
             found = json.loads(text or b"null")
         except ValueError as error:
             if not failed:
-                raise RegistryError(self.name, "does not answer as a schema registry") from error
+                raise RegistryError(self.name, "does not respond as a schema registry") from error
             found = None
         if failed:
             said = found.get("message", "") if isinstance(found, dict) else ""
@@ -141,7 +141,7 @@ class Registry:
                 text = response.read()
             except (OSError, http.client.HTTPException) as error:
                 self._connection.close()
-                raise RegistryError(self.name, f"does not answer: {error}", exit_code=3) from error
+                raise RegistryError(self.name, f"does not respond: {error}", exit_code=3) from error
             if response.status != http.client.TOO_MANY_REQUESTS:
                 return response.status, text
             retry_after = response.getheader("Retry-After", "").strip()

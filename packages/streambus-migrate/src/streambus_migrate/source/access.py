@@ -95,7 +95,7 @@ def access_of(given: Mapping[str, str]) -> Access:
     """
     protocol = given.get("security.protocol", "PLAINTEXT").upper()
     if protocol not in _PROTOCOLS:
-        raise AccessError(f"security.protocol {protocol!r} is none of {', '.join(_PROTOCOLS)}")
+        raise AccessError(f"security.protocol {protocol!r} is not one of {', '.join(_PROTOCOLS)}")
     mechanism = user = password = ""
     if protocol.startswith("SASL"):
         mechanism = given.get("sasl.mechanism", "GSSAPI")

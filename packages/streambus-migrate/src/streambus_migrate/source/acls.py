@@ -37,7 +37,7 @@ async def read_rules(source: KafkaCluster) -> list[Rule]:
     if answer.error_code == KafkaErrorCode.SECURITY_DISABLED:
         return []
     if answer.error_code:
-        raise SourceRefusalError("of the source", "access rules", answer.error_code)
+        raise SourceRefusalError("of the source", "ACLs", answer.error_code)
     return [
         Rule(
             one.principal, one.host, one.operation, one.permission_type,
@@ -78,7 +78,7 @@ async def read_quotas(source: KafkaCluster) -> list[str]:
         entity = {each.entity_type: each.entity_name for each in entry.entity}
         who = " ".join(f"{kind} {name or '(default)'}" for kind, name in sorted(entity.items()))
         if entity.keys() != {"user"} or limits.keys() - _QUOTAS.keys():
-            lines.append(f"quota of {who}: decide yourself, only users have quotas here")
+            lines.append(f"quota of {who}: review manually, only users have quotas here")
             continue
         given = " ".join(
             f"{name}={limits[key] * factor:.0f}"

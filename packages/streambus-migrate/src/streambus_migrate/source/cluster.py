@@ -143,5 +143,5 @@ def read_address(text: str) -> tuple[str, int]:
     """
     host, _, port = text.strip().rpartition(":")
     if not host or not port.isdigit():
-        raise PlanError(f"{text!r} is no address of a broker: write HOST:PORT")
+        raise PlanError(f"{text!r} is not a broker address: use HOST:PORT")
     return host.strip("[]"), int(port)

@@ -105,7 +105,7 @@ class KafkaConnection:
                     _Frames, host, port, ssl=tls
                 )
         except (OSError, TimeoutError) as error:
-            raise SourceLostError(address, str(error) or "it does not answer") from error
+            raise SourceLostError(address, str(error) or "no response") from error
         connection = cls(address, transport, frames)
         try:
             await connection._agree()
@@ -154,7 +154,7 @@ class KafkaConnection:
                 frame = await future
         except (ConnectionError, TimeoutError) as error:
             self.close()  # a late response would be matched to the next request
-            reason = str(error) or f"no answer within {answer_s:g} s"
+            reason = str(error) or f"no response within {answer_s:g} s"
             raise SourceLostError(self.address, reason) from error
         except asyncio.CancelledError:
             self.close()
@@ -199,5 +199,5 @@ class KafkaConnection:
     async def _authenticate(self, message: bytes) -> bytes:
         answer = await self.ask(SaslAuthenticateRequest(message))
         if answer.error_code:
-            raise SourceLoginError(self.address, answer.error_message or "it refuses the password")
+            raise SourceLoginError(self.address, answer.error_message or "authentication failed")
         return bytes(answer.auth_bytes)

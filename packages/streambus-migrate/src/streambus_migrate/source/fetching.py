@@ -72,7 +72,7 @@ async def fetch_committed(
                 found = committed(data.records or b"", aborted, offset, end)
                 if found.next_offset > offset:
                     return found
-                problem = f"it gives no records of {topic}[{number}] at offset {offset}"
+                problem = f"returned no records for {topic}[{number}] at offset {offset}"
                 last = SourceLostError(connection.address, problem)
         await asyncio.sleep(_PAUSE_S)
         await source.topics([topic])

@@ -171,5 +171,7 @@ async def _coordinator(source: KafkaCluster, group: str) -> tuple[int, int]:
     if not found.error_code and found.node_id not in source.brokers:
         await source.topics(())
         if found.node_id not in source.brokers:
-            raise SourceLostError(f"{found.host}:{found.port}", "it coordinates, and is unknown")
+            raise SourceLostError(
+                f"{found.host}:{found.port}", "coordinator is not in the metadata"
+            )
     return found.node_id, found.error_code

@@ -92,7 +92,7 @@ class Cutover:
         names = {name for name, _ in self._committed.get(group, ())}
         topics = [topic for topic in self._plan.moving if topic.name in names]
         if not topics:
-            raise StoppedError(group, "it has no offsets that move by this plan")
+            raise StoppedError(group, "the group has no offsets for the migrated topics")
         for topic in topics:
             if await state_of(self._clusters.admin, self._plan, topic) is not State.SWITCHED:
                 await self._copy_and_verify(topic)

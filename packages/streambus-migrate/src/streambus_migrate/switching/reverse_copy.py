@@ -273,7 +273,7 @@ async def _check_cut(
         raise StoppedError(
             where.topic,
             f"partition {where.partition} was not cut over by `migrate cutover`, and its imported"
-            f" records do not end at {source_end} as Kafka's do: its new records cannot be told",
+            f" records do not end at {source_end} as Kafka's do: cannot identify new records",
         )
 
 

@@ -146,7 +146,7 @@ class Rollback:
                 await asyncio.sleep(_FENCE_PAUSE_S)
             else:
                 return
-        raise StoppedError(where.topic, f"partition {where.partition} still takes records")
+        raise StoppedError(where.topic, f"partition {where.partition} still accepts writes")
 
     async def move_groups(self) -> list[dict[str, Any]]:
         """Commit the groups' offsets in Kafka, without rewinding; skip active groups."""

@@ -44,7 +44,7 @@ def propose_changes(node: Node, changes: Iterable[Change]) -> Index:
     if not node.committed_in_term():
         raise MembershipPendingError("this leader has not committed an entry of its term yet")
     if is_pending(node):
-        raise MembershipPendingError(f"the change at {node.track.index} is under way")
+        raise MembershipPendingError(f"the change at {node.track.index} is in progress")
     changes = take_changes(changes)
     after = change_membership(node.track.current, changes)
     renewed = {change.node for change in changes}

@@ -34,7 +34,7 @@ class MembershipHistory:
         self._history.append((index, membership))
 
     def truncate(self, start: Index) -> bool:
-        """Drop configurations from ``start`` on; return whether the active configuration changed."""
+        """Drop configurations from ``start`` on; return whether the active one changed."""
         before = len(self._history)
         while len(self._history) > 1 and self._history[-1][0] >= start:
             self._history.pop()

@@ -204,7 +204,7 @@ class RaftCore:
         self._check_can_propose()
         commands = take_commands(payloads)
         if not commands:
-            raise InvalidArgumentError("no command is proposed")
+            raise InvalidArgumentError("at least one command is required")
         largest = max(map(len, commands))
         if largest > config.command_bytes_max:
             raise ProposalTooLargeError(largest, config.command_bytes_max)
@@ -242,7 +242,7 @@ class RaftCore:
             self._check_not_quarantined()
             raise NotLeaderError(node.leader or None)
         if node.transfer.target != NO_NODE:
-            raise NotLeaderError(node.transfer.target, "leadership is being handed over")
+            raise NotLeaderError(node.transfer.target, "leadership is being transferred")
         if node.is_leaving:
             raise NotLeaderError(None, "the leader is leaving the cluster")
 
@@ -552,7 +552,7 @@ class RaftCore:
         """
         membership = self._node.track.at(index)
         if not membership.voters:
-            raise MembershipError(f"the configuration at {index} is not known here")
+            raise MembershipError(f"the configuration at {index} is unknown to this node")
         return membership
 
     def status(self) -> Status:

@@ -28,9 +28,9 @@ def start_transfer(node: Node, target: NodeId) -> None:
         return
     progress = node.progress.get(target)
     if progress is None or target not in node.track.current.voters:
-        raise TransferError(f"node {target} is no voter")
+        raise TransferError(f"node {target} is not a voter")
     if progress.foreign or progress.refusal is not None:
-        raise TransferError(f"node {target} takes no part")
+        raise TransferError(f"node {target} is quarantined or has lost its storage")
     if node.transfer.target == target:
         return
     node.transfer.target = target

@@ -43,36 +43,36 @@ _KINDS = frozenset(map(int, EntryKind))
 def _number(value: object) -> int:
     if type(value) is int and 0 <= value <= NUMBER_MAX:
         return value
-    raise MessageMalformedError(f"{value!r:.60} is no number from 0 to {NUMBER_MAX}")
+    raise MessageMalformedError(f"{value!r:.60} is not a number from 0 to {NUMBER_MAX}")
 
 
 def _node(value: object) -> int:
     if type(value) is int and 0 < value <= NUMBER_MAX:
         return value
-    raise MessageMalformedError(f"{value!r:.60} is no node id")
+    raise MessageMalformedError(f"{value!r:.60} is not a node id")
 
 
 def _flag(value: object) -> bool:
     if type(value) is bool:
         return value
-    raise MessageMalformedError(f"{value!r:.60} is no truth value")
+    raise MessageMalformedError(f"{value!r:.60} is not a boolean")
 
 
 def _bytes(value: object) -> bytes:
     if type(value) is bytes:
         return value
-    raise MessageMalformedError(f"{value!r:.60} are no bytes")
+    raise MessageMalformedError(f"{value!r:.60} is not a byte string")
 
 
 def _text(value: object) -> str:
     if type(value) is str and len(value) <= TEXT_CHARACTERS_MAX:
         return value
-    raise MessageMalformedError(f"{value!r:.60} is no text of at most {TEXT_CHARACTERS_MAX}")
+    raise MessageMalformedError(f"{value!r:.60} is not text of length <= {TEXT_CHARACTERS_MAX}")
 
 
 def _meta(value: object) -> SnapshotMeta:
     if type(value) is not tuple or len(value) != 5:
-        raise MessageMalformedError("a snapshot has five facts")
+        raise MessageMalformedError("snapshot metadata must have five fields")
     index, term, membership, size, checksum = value
     return SnapshotMeta(
         _number(index),
@@ -85,7 +85,7 @@ def _meta(value: object) -> SnapshotMeta:
 
 def _columns(value: object) -> tuple[list[int], bytes, tuple[bytes, ...]]:
     if type(value) is not tuple or len(value) != 3:
-        raise MessageMalformedError("entries have three columns")
+        raise MessageMalformedError("entries must have three columns")
     runs, kinds, payloads = value
     if type(runs) is not tuple or type(kinds) is not bytes or type(payloads) is not tuple:
         raise MessageMalformedError("a column of entries has a wrong type")
@@ -94,14 +94,14 @@ def _columns(value: object) -> tuple[list[int], bytes, tuple[bytes, ...]]:
         raise MessageMalformedError("the columns of entries differ in length")
     for run in runs:
         if type(run) is not tuple or len(run) != 2 or not 0 < _number(run[0]) <= count:
-            raise MessageMalformedError("a run of terms is a pair of count and term")
+            raise MessageMalformedError("a run of terms must be a pair of count and term")
         _number(run[1])
     if sum(run[0] for run in runs) != count or any(a[1] >= b[1] for a, b in pairwise(runs)):
         raise MessageMalformedError("the runs of terms do not ascend, or do not cover the entries")
     if not _KINDS.issuperset(kinds):
         raise MessageMalformedError("an entry of unknown kind")
     if not set(map(type, payloads)) <= {bytes}:
-        raise MessageMalformedError("an entry's data are bytes")
+        raise MessageMalformedError("an entry's data must be bytes")
     return list(chain.from_iterable(repeat(term, n) for n, term in runs)), kinds, payloads
 
 
@@ -177,9 +177,9 @@ class Codec:
         try:
             row = msgpack.unpackb(data, use_list=False)
         except UNPACK_ERRORS as exc:
-            raise MessageMalformedError(f"no msgpack value: {exc}") from exc
+            raise MessageMalformedError(f"invalid msgpack: {exc}") from exc
         if type(row) is not tuple or len(row) < 3:
-            raise MessageMalformedError("no array of version, cluster, kind and fields")
+            raise MessageMalformedError("expected an array of version, cluster, kind and fields")
         version, cluster, kind, *fields = row
         if version != FORMAT_VERSION or type(version) is not int:
             raise MessageVersionError(_number(version))
@@ -187,7 +187,7 @@ class Codec:
             raise ForeignClusterError(_text(cluster), self.cluster)
         message_class = _CLASS_OF_KIND.get(kind) if type(kind) is int else None
         if message_class is None:
-            raise MessageMalformedError(f"{kind!r:.60} is no kind of message")
+            raise MessageMalformedError(f"{kind!r:.60} is not a known message kind")
         return self._build(message_class, fields)
 
     def _build(self, message_class: type, fields: list[object]) -> Message:
@@ -210,9 +210,9 @@ def _entries(checked: list[object]) -> list[Entry]:
     assert isinstance(columns, tuple)
     terms, kinds, payloads = columns
     if prev_term > term or (terms and not prev_term <= terms[0] <= terms[-1] <= term):
-        raise MessageMalformedError("the terms of an append do not ascend to its own")
+        raise MessageMalformedError("an append's terms decrease or exceed the sender's term")
     first = prev_index + 1
     if first + len(payloads) > NUMBER_MAX:
-        raise MessageMalformedError("an append reaches behind the largest index")
+        raise MessageMalformedError("an append exceeds the largest index")
     rows = zip(range(first, first + len(payloads)), terms, kinds, payloads, strict=True)
     return list(map(tuple.__new__, repeat(Entry), rows))

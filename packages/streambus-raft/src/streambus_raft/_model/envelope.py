@@ -52,7 +52,7 @@ def take_request(request: object) -> SessionRequest:
         InvalidArgumentError: a number is out of range.
     """
     if not isinstance(request, tuple) or len(request) != 3:
-        raise InvalidTypeError(f"a session request is a SessionRequest, not {request!r:.60}")
+        raise InvalidTypeError(f"a session request must be a SessionRequest, not {request!r:.60}")
     session, sequence, acknowledged_below = request
     sequence = take_number("a request's sequence", sequence, 1)
     return SessionRequest(
@@ -99,7 +99,7 @@ def decode_envelope(data: bytes) -> Envelope:
     try:
         fields = msgpack.unpackb(data, raw=False, use_list=True)
     except UNPACK_ERRORS as exc:
-        raise EnvelopeError(f"a committed entry is no msgpack: {exc}") from exc
+        raise EnvelopeError(f"a committed entry is not valid msgpack: {exc}") from exc
     if not isinstance(fields, list) or not fields or type(fields[0]) is not int:
         raise EnvelopeError("a committed entry does not begin with a version")
     if fields[0] > VERSION:

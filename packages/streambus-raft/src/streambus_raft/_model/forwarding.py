@@ -79,9 +79,9 @@ def decode_forward(data: bytes | memoryview) -> ForwardMessage:
     try:
         fields = msgpack.unpackb(data, use_list=False)
     except UNPACK_ERRORS as exc:
-        raise MessageMalformedError(f"a forward is no msgpack: {exc}") from exc
+        raise MessageMalformedError(f"a forward is not valid msgpack: {exc}") from exc
     if not isinstance(fields, tuple) or not fields:
-        raise MessageMalformedError("a forward is no array")
+        raise MessageMalformedError("a forward is not an array")
     kind, *rest = fields
     if kind == _FORWARD and len(rest) == 3 and type(rest[2]) is bytes:
         _check_numbers(rest[:2])

@@ -110,11 +110,11 @@ def take_changes(changes: Iterable[object]) -> list[Change]:
     taken = []
     for change in changes:
         if not isinstance(change, tuple) or len(change) != 2:
-            raise InvalidTypeError(f"a change is Change(kind, node), not {change!r:.60}")
+            raise InvalidTypeError(f"a change must be Change(kind, node), not {change!r:.60}")
         try:
             taken.append(Change(ChangeKind(change[0]), take_node(change[1])))
         except ValueError as exc:
-            raise MembershipError(f"{change!r:.60} is no change: {exc}") from exc
+            raise MembershipError(f"{change!r:.60} is not a valid change: {exc}") from exc
     return taken
 
 
@@ -148,7 +148,7 @@ def decode_membership(data: bytes) -> Membership:
     try:
         fields = msgpack.unpackb(data, use_list=False, max_array_len=MEMBERS_MAX)
     except UNPACK_ERRORS as exc:
-        raise MessageMalformedError("a membership is no msgpack value") from exc
+        raise MessageMalformedError("a membership is not valid msgpack") from exc
     return membership_from_fields(fields)
 
 
@@ -159,20 +159,20 @@ def membership_from_fields(fields: object) -> Membership:
         MessageMalformedError: shape, type, order or range is wrong.
     """
     if not isinstance(fields, tuple) or len(fields) != 5:
-        raise MessageMalformedError("a membership has five fields")
+        raise MessageMalformedError("a membership must have five fields")
     *groups, storages = fields
     for group in groups:
         if not isinstance(group, tuple) or len(group) > MEMBERS_MAX:
-            raise MessageMalformedError("a membership's groups are arrays of node ids")
+            raise MessageMalformedError("a membership's groups must be arrays of node ids")
         if not all(type(node) is int and 0 < node <= NUMBER_MAX for node in group):
             raise MessageMalformedError("a membership names a node id out of range")
         if any(a >= b for a, b in itertools.pairwise(group)):
-            raise MessageMalformedError("a membership's groups are in ascending order")
+            raise MessageMalformedError("a membership's groups must be in ascending order")
     if not isinstance(storages, tuple) or len(storages) > MEMBERS_MAX:
-        raise MessageMalformedError("a membership's storages are an array of pairs")
+        raise MessageMalformedError("a membership's storages must be an array of pairs")
     for pair in storages:
         if not isinstance(pair, tuple) or len(pair) != 2:
-            raise MessageMalformedError("a membership's storages are an array of pairs")
+            raise MessageMalformedError("a membership's storages must be an array of pairs")
         if not all(type(number) is int and 0 < number <= NUMBER_MAX for number in pair):
             raise MessageMalformedError("a membership names a storage out of range")
     membership = Membership(*fields)
@@ -202,7 +202,7 @@ def change_membership(current: Membership, changes: Iterable[Change]) -> Members
             raise MembershipError(f"node {node} is changed twice")
         touched.add(node)
         if kind == ChangeKind.REMOVE and node not in voters and node not in learners:
-            raise MembershipError(f"node {node} is no member")
+            raise MembershipError(f"node {node} is not a member")
         voters.discard(node)
         learners.discard(node)
         if kind == ChangeKind.VOTER:

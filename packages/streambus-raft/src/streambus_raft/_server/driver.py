@@ -274,8 +274,8 @@ class Driver:
         if isinstance(exc, RaftError):
             self.fail(exc)
             return
-        logger.error("node %d: a fault of the library itself", self._node_id, exc_info=exc)
-        self.fail(RaftError(f"a fault of the library itself: {exc!r}"))
+        logger.error("node %d: an internal error", self._node_id, exc_info=exc)
+        self.fail(RaftError(f"an internal error: {exc!r}"))
 
     def _turn(self) -> None:
         core = self.core
@@ -305,7 +305,7 @@ class Driver:
 
     def _stand_still(self, ready: Ready, full: StorageFullError) -> None:
         """Pause on a full storage: keep the ``Ready``, step down, and fail waiting callers."""
-        logger.error("node %d stands still: %s", self._node_id, full)
+        logger.error("node %d is paused: %s", self._node_id, full)
         self._halted, self.full = ready, full
         self.core.resign()
         self._held_back()
@@ -319,7 +319,7 @@ class Driver:
         if before // _FULL_TICKS == self.ticks // _FULL_TICKS or not self._write_of(ready):
             self._held_back()
             return False
-        logger.warning("node %d goes on: its storage has room again", self._node_id)
+        logger.warning("node %d resumes: its storage has free space again", self._node_id)
         self._halted = self.full = None
         if self.standing is not None:
             self._on_standing(self.standing)
@@ -492,7 +492,7 @@ class Driver:
     def _pass_over(self, index: int, term: int, problem: EnvelopeError) -> None:
         """Skip an entry that no node can read, and tell its callers, if they wait here."""
         self.unreadable_entries += 1
-        logger.error("node %d passes over entry %d: %s", self._node_id, index, problem)
+        logger.error("node %d skips entry %d: %s", self._node_id, index, problem)
         group = self.proposals.applied(None, index, term)
         if group is not None:
             fail(group.waiters, twins(problem))
@@ -526,9 +526,9 @@ class Driver:
         """Quarantine this node, and fail waiting callers."""
         if self.failure is None:
             self.failure = failure
-            logger.error("node %d takes no part any more: %s", self._node_id, failure)
+            logger.error("node %d has stopped participating: %s", self._node_id, failure)
             self.core.storage_failed(str(failure))
-        self.release_all(f"node {self._node_id} takes no part any more: {failure}")
+        self.release_all(f"node {self._node_id} has stopped participating: {failure}")
         self._signal.set()
 
     def release_all(self, reason: str) -> None:

@@ -155,7 +155,7 @@ class Proposals:
         return Group(ticket, data, waiters)
 
     def appended(self, group: Group, index: int, term: int) -> None:
-        """Record that this node appended the group as leader of ``term``; in the order of the log."""
+        """Record that this node appended the group as leader of ``term``; call in log order."""
         group.index, group.term = index, term
         self._appended.append(group)
 

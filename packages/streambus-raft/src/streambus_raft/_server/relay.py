@@ -129,7 +129,7 @@ class Relay:
             self._waiting_bytes = 0
             return
         for group in self._proposals.overdue(tick):
-            fail(group.waiters, lambda: ProposalUnknownError("the leader did not answer in time"))
+            fail(group.waiters, lambda: ProposalUnknownError("the leader did not respond in time"))
         held, self._held = self._held, []
         for group in held:
             if group.deadline_tick > tick:
@@ -198,7 +198,7 @@ def _give_up(group: Group, make_error: Callable[[], Exception]) -> None:
     if group.unanswered:
         fail(
             group.waiters,
-            lambda: ProposalUnknownError("a leader got the proposal, and did not answer"),
+            lambda: ProposalUnknownError("a leader got the proposal but did not respond"),
         )
     else:
         fail(group.waiters, make_error)

@@ -36,7 +36,7 @@ class Replica:
         """The last entry whose effects are in the state."""
 
     def apply(self, index: int, envelope: Envelope) -> Sequence[Any]:
-        """Apply the commands of the entry at ``index``; return an result for each.
+        """Apply the commands of the entry at ``index``; return a result for each.
 
         A refused session request gets a ``SessionError``.
 
@@ -90,7 +90,7 @@ class Replica:
         except TypeError:
             count = -1
         if count != len(commands):
-            problem = f"{count} answers to {len(commands)} commands"
+            problem = f"{count} results for {len(commands)} commands"
             raise StateMachineError(index, "apply", problem)
         return answers
 
@@ -98,7 +98,7 @@ class Replica:
         try:
             self.sessions.keep(request, answer)
         except (TypeError, ValueError, OverflowError) as exc:
-            problem = f"the answer to a session's command cannot be kept: {exc}"
+            problem = f"the result of a session's command cannot be serialized: {exc}"
             raise StateMachineError(index, "apply", problem) from exc
 
     def query(self, query: Any) -> Any:

@@ -139,7 +139,7 @@ class RaftServer:
         if self.config.node_id != node_id:
             raise ConfigError(f"node_id is {node_id}, config.node_id is {self.config.node_id}")
         if join and (peers or bootstrap):
-            raise ConfigError("a node that joins has no peers, and founds no cluster")
+            raise ConfigError("join=True cannot be combined with peers or bootstrap=True")
         if not join and node_id not in peers:
             raise ConfigError(f"node {node_id} is not among its peers {peers}")
         try:
@@ -420,7 +420,7 @@ class RaftServer:
         self._check_running()
         status = self._engine.driver.core.status()
         if status.role == Role.LEADER and node not in status.membership.members():
-            raise MembershipError(f"node {node} is no member: add it with add_learner() first")
+            raise MembershipError(f"node {node} is not a member: add it with add_learner() first")
         return await self.change_membership(changes)
 
     async def remove(self, node: int) -> Membership:

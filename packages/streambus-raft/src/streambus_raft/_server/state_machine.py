@@ -23,7 +23,7 @@ class StateMachine(Protocol):
     """
 
     def apply(self, index: int, commands: Sequence[bytes]) -> Sequence[Any]:
-        """Apply committed commands in order, and return an result for each.
+        """Apply committed commands in order, and return a result for each.
 
         Args:
             index: The log position that the commands share. It rises with each call.

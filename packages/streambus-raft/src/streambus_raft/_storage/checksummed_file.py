@@ -47,7 +47,7 @@ def decode_checked(magic: bytes, version: int, data: bytes) -> tuple[Any, ...]:
         raise CheckedFileError("the checksum does not match")
     fields = msgpack.unpackb(body, use_list=False)
     if not isinstance(fields, tuple):
-        raise CheckedFileError("the content is no array")
+        raise CheckedFileError("the content is not an array")
     return fields
 
 

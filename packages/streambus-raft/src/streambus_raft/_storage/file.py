@@ -171,7 +171,9 @@ class FileLogStorage:
         """Finish the installation of a snapshot that a crash interrupted."""
         snapshot, index = self.snapshot(), self._index
         if index.start_index > snapshot.index:
-            problem = f"it begins after {index.start_index}, its snapshot is at {snapshot.index}"
+            problem = (
+                f"the log begins after {index.start_index}, its snapshot is at {snapshot.index}"
+            )
             raise LogDamagedError(self.directory, 0, problem)
         if snapshot.index > index.last_index or (index.term(snapshot.index) != snapshot.term):
             self._writer.append(encode_reset(snapshot.index, snapshot.term))

@@ -48,5 +48,5 @@ def decode_identity(data: bytes) -> Identity:
     if [type(field) for field in fields] != [int, int, str] or not all(
         0 < number <= NUMBER_MAX for number in fields[:2]
     ):
-        raise CheckedFileError("the content makes no sense")
+        raise CheckedFileError("the content is invalid")
     return Identity._make(fields)

@@ -49,7 +49,7 @@ def create_log(
     names = [name for name in listed if name.endswith((".seg", ".meta"))]
     begun = names == [first] and recover_log(files, directory).log.last_index == 0
     if names and not begun:
-        raise LogDamagedError(f"{directory}/{IDENTITY}", 0, "it is missing beside a log")
+        raise LogDamagedError(f"{directory}/{IDENTITY}", 0, "the file is missing, but a log exists")
     if not create:
         raise StorageMissingError(directory)
     files.unlink(f"{directory}/{first}")

@@ -124,7 +124,7 @@ def decode_log_record(body: bytes) -> LogRecord:
     except UNPACK_ERRORS as exc:
         raise RecordError(f"no msgpack: {exc}") from exc
     if not isinstance(fields, tuple):
-        raise RecordError("the content is no array")
+        raise RecordError("the content is not an array")
     kind = body[0]
     if kind == ENTRIES:
         return EntriesRecord(_entries(fields))
@@ -146,7 +146,7 @@ def _entries(fields: tuple[object, ...]) -> list[Entry]:
         raise RecordError(f"entries have {len(fields)} fields")
     first, terms, kinds, payloads = fields
     if not isinstance(payloads, tuple) or not payloads or set(map(type, payloads)) != {bytes}:
-        raise RecordError("the entries' data is no column of bytes")
+        raise RecordError("the entries' data is not a column of bytes")
     count = len(payloads)
     if type(first) is not int or not 0 < first <= NUMBER_MAX - count:
         raise RecordError("the entries' first index is out of range")
@@ -162,13 +162,13 @@ def _column(values: object, count: int) -> tuple[int, ...]:
     if type(values) is int:
         return _numbers((values,), 1) * count
     if not isinstance(values, tuple):
-        raise RecordError("a column is no array")
+        raise RecordError("a column is not an array")
     return _numbers(values, count)
 
 
 def _hard_state(fields: object) -> HardState:
     if not isinstance(fields, tuple):
-        raise RecordError("a hard state is no array")
+        raise RecordError("a hard state is not an array")
     term, vote, commit = _numbers(fields, 3)
     return HardState(Term(term), NodeId(vote), commit)
 
@@ -178,5 +178,5 @@ def _numbers(values: tuple[object, ...], count: int) -> tuple[int, ...]:
         raise RecordError(f"{len(values)} numbers in place of {count}")
     for value in values:
         if type(value) is not int or not 0 <= value <= NUMBER_MAX:
-            raise RecordError(f"{value!r} is no number from 0 to 2**63 - 1")
+            raise RecordError(f"{value!r} is not a number from 0 to 2**63 - 1")
     return values  # type: ignore[return-value]  # each one was just seen to be an int

@@ -101,7 +101,7 @@ def recover_log(files: FileSystem, directory: str) -> Recovered:
             numbers.pop()
             break
         if number != numbers[0] and scan.predecessor_bytes != predecessor_bytes:
-            lost = f"it was {scan.predecessor_bytes} bytes long when it was closed"
+            lost = f"the segment was {scan.predecessor_bytes} bytes long when it was closed"
             before = f"{directory}/{segment_name(number - 1)}"
             raise LogDamagedError(before, predecessor_bytes, lost)
         if torn is not None:

@@ -80,7 +80,7 @@ class MemoryLogStorage:
         """See ``LogReader``."""
         stored, data = self._stored
         if meta != stored:
-            raise SnapshotGoneError(f"the snapshot at {meta.index} is no longer there")
+            raise SnapshotGoneError(f"the snapshot at {meta.index} no longer exists")
         return data[offset : offset + bytes_max]
 
     def write(self, write: Write) -> None:

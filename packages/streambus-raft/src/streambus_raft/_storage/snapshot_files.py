@@ -287,7 +287,7 @@ class SnapshotFiles:
         """
         stored = self._stored.get((meta.index, meta.term))
         if stored is None or stored.meta != meta:
-            raise SnapshotGoneError(f"the snapshot at {meta.index} is no longer there")
+            raise SnapshotGoneError(f"the snapshot at {meta.index} no longer exists")
         end = min(offset + bytes_max, meta.size_bytes)
         if offset >= end:
             return b""
@@ -297,7 +297,7 @@ class SnapshotFiles:
         try:
             data = self._files.read(path, first, last - first)
         except FileNotFoundError:
-            raise SnapshotGoneError(f"the snapshot at {meta.index} is no longer there") from None
+            raise SnapshotGoneError(f"the snapshot at {meta.index} no longer exists") from None
         view = memoryview(data)
         for start in range(0, last - first, BLOCK_BYTES):
             expected = stored.blocks[(first + start) // BLOCK_BYTES]
@@ -349,17 +349,17 @@ def meta_from_fields(fields: object) -> SnapshotMeta:
         MessageMalformedError: shape, type or range is wrong.
     """
     if not isinstance(fields, tuple) or len(fields) != 5:
-        raise MessageMalformedError("a snapshot's facts are five fields")
+        raise MessageMalformedError("a snapshot's metadata must have five fields")
     index, term, membership, size, checksum = fields
     for number in (index, term, size, checksum):
         if type(number) is not int or not 0 <= number <= NUMBER_MAX:
-            raise MessageMalformedError("a snapshot's facts are out of range")
+            raise MessageMalformedError("a snapshot's metadata is out of range")
     return SnapshotMeta(index, Term(term), membership_from_fields(membership), size, checksum)
 
 
 def stored_from_fields(fields: tuple[object, ...]) -> _Stored:
     if len(fields) != 7 or fields[5] != BLOCK_BYTES or not isinstance(fields[6], tuple):
-        raise MessageMalformedError("a snapshot's facts have another shape")
+        raise MessageMalformedError("a snapshot's metadata is malformed")
     meta = meta_from_fields(fields[:5])
     blocks = fields[6]
     if set(map(type, blocks)) - {int} or len(blocks) != -(-meta.size_bytes // BLOCK_BYTES):

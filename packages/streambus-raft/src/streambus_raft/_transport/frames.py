@@ -79,10 +79,10 @@ def decode_hello(payload: bytes | memoryview) -> Hello:
     fields = _unpack(payload)
     types = [type(field) for field in fields]
     if types != [str, int, str, int, int] or fields[0] != MAGIC:
-        raise MessageMalformedError("no greeting of this protocol")
+        raise MessageMalformedError("invalid Raft handshake")
     hello = Hello(*fields[1:])  # type: ignore[arg-type]  # the types were just compared
     if not 0 < hello.sender <= NUMBER_MAX or not 0 < hello.to <= NUMBER_MAX:
-        raise MessageMalformedError("a greeting names a node out of range")
+        raise MessageMalformedError("a handshake names a node out of range")
     return hello
 
 
@@ -99,7 +99,7 @@ def decode_refused(payload: bytes | memoryview) -> tuple[int, str]:
     """
     fields = _unpack(payload)
     if [type(field) for field in fields] != [int, str]:
-        raise MessageMalformedError("a refusal has another shape")
+        raise MessageMalformedError("malformed refusal frame")
     return fields  # type: ignore[return-value]  # the types were just compared
 
 

@@ -374,7 +374,7 @@ class TcpTransport:
         except Exception:
             # A fault of this library must not close the other connections.
             self.metrics.garbage += 1
-            logger.exception("an accepted connection was closed by a fault of the library itself")
+            logger.exception("an accepted connection was closed by an internal error")
 
     async def _serve(self, stream: ByteStream) -> None:
         reader = FrameReader(GREETING_BYTES_MAX)
@@ -393,7 +393,7 @@ class TcpTransport:
                     frames = reader.feed(await stream.receive(GREETING_BYTES_MAX))
                 kind, payload = frames.pop(0)
                 if kind != FrameKind.HELLO:
-                    raise MessageMalformedError(f"a frame of kind {kind} in place of a greeting")
+                    raise MessageMalformedError(f"a frame of kind {kind} instead of a handshake")
                 hello = decode_hello(payload)
                 refused = self._judge(hello)
                 if refused is not None:
@@ -436,7 +436,7 @@ class TcpTransport:
                 elif kind == FrameKind.FORWARD:
                     message = decode_forward(payload)
                 else:
-                    raise MessageMalformedError(f"a frame of kind {kind} after the greeting")
+                    raise MessageMalformedError(f"a frame of kind {kind} after the handshake")
                 if message.sender != sender or message.to != self._node_id:
                     where = f"from {message.sender} to {message.to}"
                     raise MessageMalformedError(f"node {sender} passes on a message {where}")

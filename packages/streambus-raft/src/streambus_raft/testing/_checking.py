@@ -67,7 +67,7 @@ def check_state_machine(
         StateMachineFaultError: a rule was broken.
         ConfigError: the state machine lacks a method of ``StateMachine``.
     """
-    check_part("what make_machine makes", make_machine(), StateMachine)
+    check_part("the result of make_machine", make_machine(), StateMachine)
     subject = Subject(make_machine, make_command, invariant, state)
     committed = 0
     for seed in seeds:

@@ -126,7 +126,7 @@ class Simulation(World):
             if status.commit >= marked and self._all_agree(leader):
                 return
         facts = "\n".join(f"  {node.core.status()}" for node in self.nodes.values() if node.up)
-        raise StuckError(f"not at rest, nor nearer to it for {HEAL_SECONDS} s:\n{facts}")
+        raise StuckError(f"not converged, and no progress for {HEAL_SECONDS} s:\n{facts}")
 
     def _caught_up(self, goal: Index) -> int:
         """Count the entries up to ``goal`` that the nodes have applied, in all."""
@@ -161,4 +161,4 @@ class Simulation(World):
         )
         if violation is not None:
             listing = "\n".join(f"  {operation}" for operation in violation)
-            raise BreachError(f"no order explains this history:\n{listing}")
+            raise BreachError(f"this history is not linearizable:\n{listing}")

@@ -159,7 +159,7 @@ class SimulatedNode:
         self.core: RaftCore
         self.proposals: dict[tuple[Index, Term], Answer] = {}
         self.reads: dict[int, tuple[Index, Answer, str]] = {}
-        """Ticket to (acknowledged before, result, key)."""
+        """Ticket to (acknowledged before, callback, key)."""
         self.due_reads: list[tuple[Index, Answer, str]] = []
         self._last_sync = 0.0
 
