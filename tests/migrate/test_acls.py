@@ -61,10 +61,10 @@ def test_rules_with_a_counterpart_are_granted() -> None:
 @pytest.mark.parametrize(
     ("given", "said"),
     [
-        (rule(READ, host="10.0.0.1"), "do not look at hosts"),
-        (rule(READ, user="*"), "everybody"),
+        (rule(READ, host="10.0.0.1"), "cannot be restricted to hosts"),
+        (rule(READ, user="*"), "all users"),
         (rule(ALTER), "`manage` allows"),
-        (rule(DESCRIBE), "only to describe"),
+        (rule(DESCRIBE), "no describe-only grant"),
         (rule(ALTER, "kafka-cluster", CLUSTER), "allow more"),
         (rule(READ, "__consumer_offsets"), "read __coordination"),
         (rule(READ, "orders*"), "literally"),

@@ -162,7 +162,7 @@ def test_a_copy_never_flows_back_into_its_source(
     backwards.make_plan()
     assert "was not made by a migration" in backwards.run("topics", code=7)
     for command in (("copy", "--until-caught-up"), CUTOVER, ("rollback",)):
-        assert "is no copy of this Kafka topic" in backwards.run(*command, code=7)
+        assert "is not a copy of this Kafka topic" in backwards.run(*command, code=7)
     write(source, b"2")
     assert values_of(source) == [b"0", b"1", b"2"]
 
@@ -177,7 +177,7 @@ def test_a_new_plan_does_not_continue_the_copy_of_an_older_topic(
     (row,) = json.loads(copied.run("status", "-o", "json"))["topics"]
     assert (row["source end"], row["copy end"], row["behind"]) == (None, 2, None)
     copied.make_plan()
-    assert "is no copy of this Kafka topic" in copied.run("copy", "--until-caught-up", code=7)
+    assert "is not a copy of this Kafka topic" in copied.run("copy", "--until-caught-up", code=7)
     assert values_of(target) == [b"0", b"1"]
 
 
@@ -188,7 +188,7 @@ def test_a_copy_does_not_continue_another_history_with_the_same_epoch(
     with Importer(target.address) as importer:
         importer.append(TopicPartition("t", 0), kafka.detach_record_batch(lost), start=2, end=3)
     write(source, b"2", b"3")
-    assert "was cut in the source" in copied.run("copy", "--until-caught-up", code=7)
+    assert "was truncated in the source" in copied.run("copy", "--until-caught-up", code=7)
     assert values_of(target) == [b"0", b"1", b"lost"]
 
 
@@ -246,4 +246,4 @@ def test_a_copy_with_a_stopped_topic_does_not_say_that_everything_is_there(
         admin.alter_topic("t", partitions=2)
     said = copied.run("copy", "--until-caught-up", code=7)
     assert "1 topics are stopped" in said
-    assert "everything is there" not in said
+    assert "; caught up" not in said

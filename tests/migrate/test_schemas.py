@@ -86,5 +86,5 @@ def test_a_registry_that_is_not_there_is_named() -> None:
     with playing(PlayedRegistry()) as one:
         gone = one
     said = run("schemas", "--from", f"{gone.replace('//', '//me:secret@')}", "--to", gone, code=3)
-    assert "does not answer" in said
+    assert "does not respond" in said
     assert "secret" not in said

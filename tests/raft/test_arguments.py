@@ -168,7 +168,7 @@ class Incomplete:
 @pytest.mark.parametrize(
     ("machine", "complaint"),
     [
-        (Register, "pass an object"),
+        (Register, "pass an instance"),
         (Asynchronous(), "apply is async"),
         (Late(), "snapshot is a generator"),
         (Incomplete(), r"no method query\(\)"),

@@ -60,14 +60,14 @@ def test_a_copier_outlasts_a_restart_and_stops_a_topic_that_lost_records(
         kafka.kill()
         os.truncate(segment, size_bytes)  # as a power cut does: Kafka does not sync
         wait_until(lambda: "Connect call failed" in said())
-        assert "the source does not answer" in said()
+        assert "the source does not respond" in said()
         kafka.start()
         produce(move.source, topic, [b"after"])
         wait_until(lambda: end_of(move, topic) == 2)
     assert "the source has lost records" in move.run("verify", code=8)
     assert "the copy is ahead" in move.run("status")
     produce(move.source, cut, [b"another", b"history"])
-    assert "was cut in the source" in move.run("copy", "--until-caught-up", code=7)
+    assert "was truncated in the source" in move.run("copy", "--until-caught-up", code=7)
     assert end_of(move, cut) == 2
 
 

@@ -104,10 +104,10 @@ def test_a_distant_source_with_tls_and_sasl_moves_until_the_password_expires(
         assert move.verify()["records"] == 2000
         granted = move.run("acls", "--dry-run", code=7)
         assert "shop" in granted
-        assert "decide yourself" in granted
+        assert "review manually" in granted
         assert "SCRAM-SHA-512" in move.run("users", code=7)
         with move.running("copy") as said:
-            wait_until(lambda: "everything is there" in said())
+            wait_until(lambda: "; caught up" in said())
             set_password(kafka.address, b"another")
             wait_until(lambda: "invalid credentials" in said())
         move.run("copy", code=4)
@@ -136,5 +136,5 @@ def test_a_plan_names_quotas_with_what_does_the_same_here(move: Move) -> None:
     )
     with KafkaClient(move.source) as client:
         client.ask(AlterClientQuotasRequest((limited, by_client)), 1)
-    wait_until(lambda: "quota of client-id app: decide yourself" in move.make_plan())
+    wait_until(lambda: "quota of client-id app: review manually" in move.make_plan())
     assert "streambus quota shop bytes_in_per_s=1000000 handler_percent=20" in move.make_plan()

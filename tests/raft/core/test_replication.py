@@ -249,7 +249,7 @@ def test_proposals_are_refused_with_the_leader_s_name() -> None:
     assert caught.value.leader == 1
     with pytest.raises(ProposalTooLargeError):
         cluster[1].core.propose(b"x" * 11)
-    with pytest.raises(ValueError, match="no command"):
+    with pytest.raises(ValueError, match="at least one command"):
         cluster[1].core.propose_many([])
 
 

@@ -108,7 +108,7 @@ def test_a_missing_answer_is_a_failure_of_the_state_machine() -> None:
             cluster.make_machine = lambda _node: Short()
             server = await cluster.start(1, (1,))
             await server.wait_for_leader()
-            with pytest.raises(ProposalUnknownError, match="0 answers to 1 commands"):
+            with pytest.raises(ProposalUnknownError, match="0 results for 1 commands"):
                 await server.propose(put("a", 1))
 
     run(test)
@@ -128,7 +128,7 @@ def test_a_disk_that_fails_to_sync_costs_the_leader_its_office() -> None:
             leader = await cluster.leader()
             await leader.propose(put("a", 1))
             disks[leader.node_id].fail_syncs = True
-            with pytest.raises(ProposalUnknownError, match="takes no part"):
+            with pytest.raises(ProposalUnknownError, match="has stopped participating"):
                 await leader.propose(put("a", 2))
             assert isinstance(await leader.wait_failed(), StorageFailedError)
             others = [s for s in cluster.servers.values() if s is not leader]
@@ -181,7 +181,7 @@ def test_a_node_with_an_emptied_disk_does_not_count_until_taken_in_anew(tmp_path
             lost, third = (node for node in (1, 2, 3) if node != leader.node_id)
             await cluster.stop(lost)
             shutil.rmtree(tmp_path / str(lost))
-            with pytest.raises(StorageEmptyError, match="bootstrap=True to found"):
+            with pytest.raises(StorageEmptyError, match="bootstrap=True to create"):
                 async with cluster.make(lost):
                     pass
             await cluster.start(lost, (), join=True)

@@ -259,7 +259,7 @@ def test_a_log_without_its_identity_is_damage(tmp_path: Path) -> None:
     with FileLog(tmp_path) as storage:
         put(storage, entries_from(1, 10))
     (tmp_path / "identity").unlink()
-    with pytest.raises(LogDamagedError, match="missing beside a log"):
+    with pytest.raises(LogDamagedError, match="missing, but a log exists"):
         FileLogStorage(tmp_path, node_id=1)
 
 

@@ -103,7 +103,7 @@ def test_command_goes_on_after_a_seed_that_fails(
     monkeypatch.setattr("streambus_raft.testing._simulation.HEAL_SECONDS", 0.0)
     assert simulate.main(["--seeds", "2", "--keep-going"]) == 1
     printed = capsys.readouterr().out
-    assert "seed 1 fails: StuckError: not at rest" in printed
+    assert "seed 1 fails: StuckError: not converged" in printed
     assert "seeds 0 to 1: 0 seeds hold, 2 fail: [0, 1]" in printed
     assert simulate.main(["--seeds", "2"]) == 1
     assert "seed 0 fails, after 0 that held:" in capsys.readouterr().out

@@ -72,7 +72,7 @@ class Rule(NamedTuple):
         return f"{verb} {self.principal}{host} to {operation} {kind} {name}"
 
 
-class Rights(NamedTuple):
+class Permissions(NamedTuple):
     """The result of converting Kafka's ACLs.
 
     Attributes:
@@ -84,7 +84,7 @@ class Rights(NamedTuple):
     undecided: list[tuple[Rule, str]]
 
 
-def grants_of(rules: Iterable[Rule]) -> Rights:
+def grants_of(rules: Iterable[Rule]) -> Permissions:
     """Convert all rules of a cluster."""
     rules = list(rules)
     denying = [rule for rule in rules if rule.permission == DENY]
@@ -117,11 +117,13 @@ def grants_of(rules: Iterable[Rule]) -> Rights:
             allowed[user, rule.resource, pattern].append(rule)
     grants: dict[str, list[str]] = defaultdict(list)
     for (user, resource, pattern), mine in allowed.items():
-        rights, left = _rights(resource, {rule.operation for rule in mine})
+        rights, left = _permissions(resource, {rule.operation for rule in mine})
         prefix = "" if resource == TOPIC else f"{_KINDS[resource]}:"
         grants[user] += [f"{right} {prefix}{pattern}" for right in rights]
         undecided += [(rule, left[rule.operation]) for rule in mine if rule.operation in left]
-    return Rights({user: tuple(each) for user, each in sorted(grants.items()) if each}, undecided)
+    return Permissions(
+        {user: tuple(each) for user, each in sorted(grants.items()) if each}, undecided
+    )
 
 
 def user_of(principal: str) -> str:
@@ -139,7 +141,7 @@ def _can_be_named(rule: Rule) -> bool:
     return bool(_NAME.fullmatch(rule.name)) and not (rule.resource == TOPIC and ":" in rule.name)
 
 
-def _rights(resource: int, operations: set[int]) -> tuple[list[str], dict[int, str]]:
+def _permissions(resource: int, operations: set[int]) -> tuple[list[str], dict[int, str]]:
     """Map the operations on one resource to permissions, with a reason for each unmapped one."""
     if resource == CLUSTER:
         reason = "`monitor`, `operate` and `admin` allow more: decide yourself"

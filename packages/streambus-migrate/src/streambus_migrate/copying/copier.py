@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from streambus_client.errors import BrokerError, ClientError, ImportConflictError
 from streambus_migrate.checking.verifier import verify_tail
 from streambus_migrate.copying.partition import Chunk, PartitionCopy
-from streambus_migrate.copying.throttle import Pace
+from streambus_migrate.copying.throttle import Throttle
 from streambus_migrate.errors import SourceLostError, SourceRefusalError, StoppedError
 from streambus_migrate.source.fetching import MOVED
 from streambus_migrate.source.inventory import EARLIEST, LATEST, offsets_at
@@ -38,7 +38,7 @@ _BUSY_WAIT_MS = 20
 _COMMITTED = 1
 _CONFLICTS_MAX = 5
 _ASKED_AT_ONCE = 50
-_PATIENCE_S = 120.0
+_STALL_TIMEOUT_S = 120.0
 """With ``until_caught_up``, the copy fails after this long without progress."""
 _MOVED = MOVED | {
     KafkaErrorCode.UNKNOWN_TOPIC_ID,
@@ -84,7 +84,7 @@ class Copier:
         self._compared: dict[tuple[str, int], KafkaConnection] = {}
         self._plan = plan
         self._topics = {topic.name: topic for topic in topics}
-        self._pace = Pace(bytes_per_s)
+        self._pace = Throttle(bytes_per_s)
         self._fetch_bytes = min(_FETCH_BYTES, bytes_per_s or _FETCH_BYTES)
         self._fetch_count = 0
         self._warn = warn
@@ -159,11 +159,11 @@ class Copier:
 
     def _check_progress(self) -> None:
         since_s = max(self._progress_s, self._pace.free_s)
-        if asyncio.get_running_loop().time() - since_s > _PATIENCE_S:
+        if asyncio.get_running_loop().time() - since_s > _STALL_TIMEOUT_S:
             reason = self._trouble or "no leader returns records"
             for one in self.going:
                 if not one.has_caught_up:
-                    self.stop(one.where.topic, f"no progress for {_PATIENCE_S:g} s: {reason}")
+                    self.stop(one.where.topic, f"no progress for {_STALL_TIMEOUT_S:g} s: {reason}")
 
     async def _pause(self, error: Exception) -> None:
         """Report a transient error unless it repeats the previous one, then back off."""
@@ -310,7 +310,7 @@ class Copier:
         asked = tuple(
             FetchTopic(name, topic_id, tuple(topics[name])) for topic_id, name in ids.items()
         )
-        answer = await connection.ask(
+        response = await connection.ask(
             FetchRequest(
                 max_wait_ms=self._wait_ms(),
                 min_bytes=1,
@@ -321,8 +321,8 @@ class Copier:
         )
         self._fetch_count += 1
         self._silent_brokers.discard(node_id)
-        brought, looks = 0, bool(answer.error_code)
-        for topic in answer.responses:
+        brought, looks = 0, bool(response.error_code)
+        for topic in response.responses:
             name = topic.topic or ids.get(topic.topic_id, "")
             for data in topic.partitions:
                 one = self.partitions[name, data.partition_index]
@@ -429,7 +429,7 @@ class Copier:
             return
         reached = await self._importer.position(one.where)
         if reached.topic_id == one.topic_id:
-            one.go_on(reached)
+            one.resume(reached)
         else:
             self.stop(one.where.topic, "its copy was deleted and created again: start again")
 

@@ -92,11 +92,11 @@ class PartitionCopy:
         self.served = 0
         self.is_checked = False
         self.chunks: deque[Chunk] = deque()
-        self.go_on(begun)
+        self.resume(begun)
         if not begun.next_offset:  # nothing was ever copied: begin where the source does
             self.position = source_start
 
-    def go_on(self, reached: ImportPosition) -> None:
+    def resume(self, reached: ImportPosition) -> None:
         """Resume at the end of the copy, and drop the chunks read beyond it."""
         self.chunks.clear()
         self.waiting_bytes = 0

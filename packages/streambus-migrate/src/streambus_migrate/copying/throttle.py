@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 
-class Pace:
+class Throttle:
     """Limits the rate of reading.
 
     Args:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from streambus_client.errors import ClientError
 from streambus_migrate.copying.copier import Copier
 from streambus_migrate.errors import SourceError, StoppedError
-from streambus_migrate.switching.rollback import open_ways
+from streambus_migrate.switching.rollback import open_reverse_copies
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -90,7 +90,7 @@ class Follower:
         try:
             while True:
                 try:
-                    ways = await open_ways(self._clusters, topic)
+                    ways = await open_reverse_copies(self._clusters, topic)
                     await together(*map(self._follow_partition, ways))
                 except (SourceError, ClientError) as error:
                     await self._pause(error)

@@ -121,14 +121,14 @@ class Gateway:
     ) -> None:
         answers: asyncio.Queue[tuple[kafka.RequestHeader, Any] | None]
         answers = asyncio.Queue(_UNANSWERED_MAX)
-        sending = asyncio.create_task(self._answer(writer, answers))
+        sending = asyncio.create_task(self._write_responses(writer, answers))
         decoder = kafka.FrameDecoder()
         try:
             while data := await reader.read(_READ_BYTES):
                 for frame in decoder.receive(data):
                     header = kafka.read_request_header(frame)
                     await answers.put((header, await self._begin(frame, header, client)))
-        except (KafkaProtocolError, _WrongPlaceError) as error:
+        except (KafkaProtocolError, _UnsupportedApiError) as error:
             peer = writer.get_extra_info("peername")
             self._tell(f"a client at {peer[0] if peer else '?'} was rejected: {error}")
         except (ConnectionError, asyncio.CancelledError):
@@ -142,20 +142,20 @@ class Gateway:
         finally:
             writer.close()
 
-    async def _answer(
+    async def _write_responses(
         self,
         writer: asyncio.StreamWriter,
         answers: asyncio.Queue[tuple[kafka.RequestHeader, Any] | None],
     ) -> None:
         """Write responses in request order; after an error the client no longer reads them."""
         while (one := await answers.get()) is not None:
-            header, answer = one
+            header, response = one
             try:
-                if isinstance(answer, asyncio.Task):
-                    answer = await answer
-                if answer is not None and not writer.is_closing():
+                if isinstance(response, asyncio.Task):
+                    response = await response
+                if response is not None and not writer.is_closing():
                     version, number = header.api_version, header.correlation_id
-                    writer.write(kafka.encode_response(answer, version, number))
+                    writer.write(kafka.encode_response(response, version, number))
                     await writer.drain()
             except ConnectionError:
                 writer.close()
@@ -174,14 +174,14 @@ class Gateway:
                 return _versions(KafkaErrorCode.NONE)
             case ProduceRequest(transactional_id=None) as request:
                 task = await self._router.produce(request, client)
-                return task if request.acks else asyncio.create_task(_without_answer(task))
+                return task if request.acks else asyncio.create_task(_without_response(task))
             case MetadataRequest() as request:
                 return await self._metadata(request, header.api_version)
             case InitProducerIdRequest(transactional_id=None) as request:
                 return await self._producer_id(request)
             case FindCoordinatorRequest() as request:
                 return _no_coordinator(request)
-        raise _WrongPlaceError(f"it sends {kafka.APIS[header.api_key].name}; {_PRODUCERS_ONLY}")
+        raise _UnsupportedApiError(f"it sends {kafka.APIS[header.api_key].name}; {_PRODUCERS_ONLY}")
 
     async def _metadata(self, request: MetadataRequest, version: int) -> MetadataResponse:
         """Return Kafka's topic metadata, with the gateway as the leader of every partition."""
@@ -220,14 +220,14 @@ class Gateway:
     async def _producer_id(self, request: InitProducerIdRequest) -> InitProducerIdResponse:
         """Get the id from Kafka, so that only one cluster allocates ids."""
         try:
-            answer: InitProducerIdResponse = await self._source.ask(request)
+            response: InitProducerIdResponse = await self._source.ask(request)
         except SourceError as error:
             self._tell(str(error))
             return InitProducerIdResponse(error_code=KafkaErrorCode.COORDINATOR_NOT_AVAILABLE)
-        return answer
+        return response
 
 
-class _WrongPlaceError(MigrateError):
+class _UnsupportedApiError(MigrateError):
     """A client sent a request that only a real cluster can serve."""
 
 
@@ -251,7 +251,7 @@ def _no_coordinator(request: FindCoordinatorRequest) -> FindCoordinatorResponse:
     return FindCoordinatorResponse(0, code, problem, -1, "", -1, each)
 
 
-async def _without_answer(task: asyncio.Task[ProduceResponse]) -> None:
+async def _without_response(task: asyncio.Task[ProduceResponse]) -> None:
     """Wait for an acks=0 write to complete.
 
     Raises:

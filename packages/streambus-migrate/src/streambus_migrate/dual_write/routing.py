@@ -81,7 +81,7 @@ class Router:
             try:
                 connection = await cluster.connect(node_id, f"produce {client % _LANES}")
             except SourceError as error:
-                await _look_again(cluster, parts)
+                await _refresh_leaders(cluster, parts)
                 answers |= _refused(parts, KafkaErrorCode.LEADER_NOT_AVAILABLE, str(error))
                 continue
             if cluster is self._target:
@@ -113,15 +113,15 @@ class Router:
         throttle_ms = 0
         for cluster, parts, asked in under_way:
             try:
-                answer = await asked
+                response = await asked
             except SourceError as error:  # the outcome is unknown: the producer retries
-                await _look_again(cluster, parts)
+                await _refresh_leaders(cluster, parts)
                 answers |= _refused(parts, KafkaErrorCode.REQUEST_TIMED_OUT, str(error))
                 continue
-            throttle_ms = max(throttle_ms, answer.throttle_time_ms)
+            throttle_ms = max(throttle_ms, response.throttle_time_ms)
             moved = False
             names = {cluster.topic_ids[name]: name for name in parts}
-            for topic in answer.responses:  # Kafka may reorder the topics
+            for topic in response.responses:  # Kafka may reorder the topics
                 name = topic.name or names[topic.topic_id]
                 for one in topic.partition_responses:
                     answers[name, one.partition_index] = one
@@ -129,7 +129,7 @@ class Router:
                     if not one.error_code:
                         self._wrote(name, one.partition_index)
             if moved:
-                await _look_again(cluster, parts)
+                await _refresh_leaders(cluster, parts)
         topics = tuple(
             TopicProduceResponse(
                 topic.name,
@@ -142,7 +142,7 @@ class Router:
         return ProduceResponse(topics, throttle_ms)
 
 
-async def _look_again(cluster: KafkaCluster, parts: Parts) -> None:
+async def _refresh_leaders(cluster: KafkaCluster, parts: Parts) -> None:
     """Refresh the leaders. If no broker responds, the producer's retry refreshes them."""
     with contextlib.suppress(SourceError):
         await cluster.topics(parts)

@@ -33,17 +33,17 @@ async def read_rules(source: KafkaCluster) -> list[Rule]:
     Raises:
         SourceError: The cluster does not respond, or the caller lacks permission.
     """
-    answer = await source.ask(DescribeAclsRequest(_ANY, None, _ANY, None, None, _ANY, _ANY))
-    if answer.error_code == KafkaErrorCode.SECURITY_DISABLED:
+    response = await source.ask(DescribeAclsRequest(_ANY, None, _ANY, None, None, _ANY, _ANY))
+    if response.error_code == KafkaErrorCode.SECURITY_DISABLED:
         return []
-    if answer.error_code:
-        raise SourceRefusalError("of the source", "ACLs", answer.error_code)
+    if response.error_code:
+        raise SourceRefusalError("of the source", "ACLs", response.error_code)
     return [
         Rule(
             one.principal, one.host, one.operation, one.permission_type,
             resource.resource_type, resource.resource_name, resource.pattern_type,
         )
-        for resource in answer.resources
+        for resource in response.resources
         for one in resource.acls
     ]  # fmt: skip
 
@@ -54,12 +54,12 @@ async def read_users(source: KafkaCluster) -> dict[str, str]:
     Raises:
         SourceError: The cluster does not respond, or the caller lacks permission.
     """
-    answer = await source.ask(DescribeUserScramCredentialsRequest(None))
-    if answer.error_code:
-        raise SourceRefusalError("of the source", "users", answer.error_code)
+    response = await source.ask(DescribeUserScramCredentialsRequest(None))
+    if response.error_code:
+        raise SourceRefusalError("of the source", "users", response.error_code)
     return {
         one.user: ", ".join(_MECHANISMS.get(each.mechanism, "?") for each in one.credential_infos)
-        for one in answer.results
+        for one in response.results
     }
 
 
@@ -69,11 +69,11 @@ async def read_quotas(source: KafkaCluster) -> list[str]:
     Raises:
         SourceError: The cluster does not respond, or the caller lacks permission.
     """
-    answer = await source.ask(DescribeClientQuotasRequest())
-    if answer.error_code:
-        raise SourceRefusalError("of the source", "quotas", answer.error_code)
+    response = await source.ask(DescribeClientQuotasRequest())
+    if response.error_code:
+        raise SourceRefusalError("of the source", "quotas", response.error_code)
     lines = []
-    for entry in answer.entries or ():
+    for entry in response.entries or ():
         limits = {value.key: value.value for value in entry.values}
         entity = {each.entity_type: each.entity_name for each in entry.entity}
         who = " ".join(f"{kind} {name or '(default)'}" for kind, name in sorted(entity.items()))

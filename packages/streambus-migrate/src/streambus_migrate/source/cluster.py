@@ -77,13 +77,13 @@ class KafkaCluster:
             SourceError: No broker responds, or a name is invalid.
         """
         asked = None if names is None else tuple(MetadataRequestTopic(name=name) for name in names)
-        answer: MetadataResponse = await self.ask(
+        response: MetadataResponse = await self.ask(
             MetadataRequest(asked, allow_auto_topic_creation=False)
         )
-        self.brokers = {each.node_id: (each.host, each.port) for each in answer.brokers}
-        self.cluster_id = answer.cluster_id or ""
+        self.brokers = {each.node_id: (each.host, each.port) for each in response.brokers}
+        self.cluster_id = response.cluster_id or ""
         found = {}
-        for topic in answer.topics:
+        for topic in response.topics:
             if topic.error_code in _UNSEEN:
                 continue
             if topic.error_code and topic.error_code not in _PASSING:

@@ -108,7 +108,7 @@ class KafkaConnection:
             raise SourceLostError(address, str(error) or "no response") from error
         connection = cls(address, transport, frames)
         try:
-            await connection._agree()
+            await connection._negotiate_versions()
             if access.mechanism:
                 await connection._log_in(access)
         except BaseException:
@@ -129,7 +129,7 @@ class KafkaConnection:
         """The newest version of an API that both sides speak; -1 for none."""
         return self._versions.get(_APIS[request_type].key, -1)
 
-    async def ask(self, request: tuple[Any, ...], answer_s: float = _RESPONSE_TIMEOUT_S) -> Any:
+    async def ask(self, request: tuple[Any, ...], timeout_s: float = _RESPONSE_TIMEOUT_S) -> Any:
         """Send a request and return its response.
 
         Raises:
@@ -140,9 +140,9 @@ class KafkaConnection:
         version = self.version_of(type(request))
         if version < 0:
             raise SourceTooOldError(self.address, api.name)
-        return await self._exchange(request, version, answer_s)
+        return await self._exchange(request, version, timeout_s)
 
-    async def _exchange(self, request: tuple[Any, ...], version: int, answer_s: float) -> Any:
+    async def _exchange(self, request: tuple[Any, ...], version: int, timeout_s: float) -> Any:
         if not self.is_open:
             raise SourceLostError(self.address, self._frames.lost or "the connection is closed")
         self._sent += 1
@@ -150,11 +150,11 @@ class KafkaConnection:
         self._frames.waiting.append(future)
         self._transport.write(kafka.encode_request(request, version, self._sent, CLIENT_ID))
         try:
-            async with asyncio.timeout(answer_s):
+            async with asyncio.timeout(timeout_s):
                 frame = await future
         except (ConnectionError, TimeoutError) as error:
             self.close()  # a late response would be matched to the next request
-            reason = str(error) or f"no response within {answer_s:g} s"
+            reason = str(error) or f"no response within {timeout_s:g} s"
             raise SourceLostError(self.address, reason) from error
         except asyncio.CancelledError:
             self.close()
@@ -163,15 +163,15 @@ class KafkaConnection:
             _APIS[type(request)].response, memoryview(frame).toreadonly(), version
         ).message
 
-    async def _agree(self) -> None:
+    async def _negotiate_versions(self) -> None:
         """Find the newest version of each API that both sides speak."""
         for version in (3, 0):  # brokers before 2.4 know only the old layout
-            answer = await self._exchange(
+            response = await self._exchange(
                 ApiVersionsRequest("streambus", "0.1"), version, _CONNECT_S
             )
-            if answer.error_code == kafka.KafkaErrorCode.NONE:
+            if response.error_code == kafka.KafkaErrorCode.NONE:
                 break
-        for one in answer.api_keys:
+        for one in response.api_keys:
             ours = kafka.APIS.get(one.api_key)
             if ours is not None:
                 newest = min(one.max_version, ours.version_max)
@@ -179,9 +179,9 @@ class KafkaConnection:
                     self._versions[one.api_key] = newest
 
     async def _log_in(self, access: Access) -> None:
-        answer = await self.ask(SaslHandshakeRequest(access.mechanism))
-        if answer.error_code:
-            offered = ", ".join(answer.mechanisms)
+        response = await self.ask(SaslHandshakeRequest(access.mechanism))
+        if response.error_code:
+            offered = ", ".join(response.mechanisms)
             problem = f"it offers {offered}, and not {access.mechanism}"
             raise SourceLoginError(self.address, problem)
         if access.mechanism == "PLAIN":
@@ -197,7 +197,7 @@ class KafkaConnection:
             raise SourceLoginError(self.address, str(error)) from error
 
     async def _authenticate(self, message: bytes) -> bytes:
-        answer = await self.ask(SaslAuthenticateRequest(message))
-        if answer.error_code:
-            raise SourceLoginError(self.address, answer.error_message or "authentication failed")
-        return bytes(answer.auth_bytes)
+        response = await self.ask(SaslAuthenticateRequest(message))
+        if response.error_code:
+            raise SourceLoginError(self.address, response.error_message or "authentication failed")
+        return bytes(response.auth_bytes)

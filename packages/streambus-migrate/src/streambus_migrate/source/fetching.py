@@ -53,17 +53,17 @@ async def fetch_committed(
     for _ in range(_ATTEMPTS):
         try:
             connection = await source.connect(source.leaders[where][0], lane)
-            answer = await connection.ask(request)
+            response = await connection.ask(request)
         except SourceLostError as error:
             last = error
         else:
-            code = answer.error_code or answer.responses[0].partitions[0].error_code
+            code = response.error_code or response.responses[0].partitions[0].error_code
             if code:
                 last = SourceRefusalError(connection.address, f"{topic}[{number}]", code)
                 if code not in MOVED:
                     break
             else:
-                data = answer.responses[0].partitions[0]
+                data = response.responses[0].partitions[0]
                 aborted = [
                     (each.producer_id, each.first_offset)
                     for each in data.aborted_transactions or ()

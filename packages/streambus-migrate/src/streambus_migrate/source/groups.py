@@ -78,10 +78,10 @@ async def list_groups(source: KafkaCluster) -> dict[str, str]:
     found = {}
     for node_id in source.brokers:
         connection = await source.connect(node_id, "ask")
-        answer = await connection.ask(ListGroupsRequest())
-        if answer.error_code:
-            raise SourceRefusalError(connection.address, "list of groups", answer.error_code)
-        for group in answer.groups:
+        response = await connection.ask(ListGroupsRequest())
+        if response.error_code:
+            raise SourceRefusalError(connection.address, "list of groups", response.error_code)
+        for group in response.groups:
             if group.protocol_type in _COMMITS:
                 found[group.group_id] = group.group_state
     return found
@@ -102,8 +102,8 @@ async def committed_offsets(source: KafkaCluster, group: str) -> dict[tuple[str,
             if connection.version_of(OffsetFetchRequest) >= _BY_GROUP:
                 asked = OffsetFetchRequestGroup(group, topics=None)
                 request = OffsetFetchRequest(groups=(asked,), require_stable=True)
-            answer = await connection.ask(request)
-            whole = answer.groups[0] if answer.groups else answer
+            response = await connection.ask(request)
+            whole = response.groups[0] if response.groups else response
             # A partition whose offset is part of an open transaction has its own error.
             codes = (one.error_code for topic in whole.topics for one in topic.partitions)
             code = whole.error_code or next((each for each in codes if each in _PASSING), 0)
@@ -147,8 +147,8 @@ async def commit_offsets(
                 OffsetCommitRequestTopic(name, source.topic_ids.get(name, NO_ID), tuple(each))
                 for name, each in topics.items()
             )
-            answer = await connection.ask(OffsetCommitRequest(group, topics=named))
-            codes = {one.error_code for topic in answer.topics for one in topic.partitions} - {0}
+            response = await connection.ask(OffsetCommitRequest(group, topics=named))
+            codes = {one.error_code for topic in response.topics for one in topic.partitions} - {0}
             if not codes:
                 return True
             code = min(codes)
@@ -166,8 +166,8 @@ async def _coordinator(source: KafkaCluster, group: str) -> tuple[int, int]:
     request = FindCoordinatorRequest(group)
     if connection.version_of(FindCoordinatorRequest) >= _BY_KEYS:
         request = FindCoordinatorRequest(coordinator_keys=(group,))
-    answer = await connection.ask(request)
-    found = answer.coordinators[0] if answer.coordinators else answer
+    response = await connection.ask(request)
+    found = response.coordinators[0] if response.coordinators else response
     if not found.error_code and found.node_id not in source.brokers:
         await source.topics(())
         if found.node_id not in source.brokers:

@@ -92,9 +92,9 @@ async def _ask_leader(
         -1, isolation, tuple(ListOffsetsTopic(name, tuple(each)) for name, each in topics.items())
     )
     connection = await source.connect(node_id, "ask")
-    answer = await connection.ask(request)
+    response = await connection.ask(request)
     found = {}
-    for topic in answer.topics:
+    for topic in response.topics:
         for one in topic.partitions:
             if one.error_code and one.error_code not in MOVED:
                 what = f"offsets of {topic.name}[{one.partition_index}]"
@@ -116,9 +116,9 @@ async def settings_of(source: KafkaCluster, topics: Iterable[str]) -> dict[str, 
     resources = tuple(DescribeConfigsResource(_TOPIC, name, None) for name in topics)
     if not resources:
         return {}
-    answer = await source.ask(DescribeConfigsRequest(resources))
+    response = await source.ask(DescribeConfigsRequest(resources))
     found = {}
-    for one in answer.results:
+    for one in response.results:
         if one.error_code:
             what = f"settings of topic {one.resource_name}"
             raise SourceRefusalError("of the source", what, one.error_code)
@@ -134,8 +134,8 @@ async def sizes_of(source: KafkaCluster) -> dict[tuple[str, int], int]:
     """Return each partition's size on its leader; empty if the caller lacks permission."""
     found = {}
     for node_id in source.brokers:
-        answer = await (await source.connect(node_id, "ask")).ask(DescribeLogDirsRequest(None))
-        for folder in answer.results:
+        response = await (await source.connect(node_id, "ask")).ask(DescribeLogDirsRequest(None))
+        for folder in response.results:
             for topic in folder.topics:
                 for one in topic.partitions:
                     where = (topic.name, one.partition_index)

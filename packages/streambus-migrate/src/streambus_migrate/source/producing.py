@@ -37,13 +37,13 @@ async def new_producer_id(source: KafkaCluster) -> int:
         SourceError: No broker responds, or the caller may not write.
     """
     for _ in range(_ATTEMPTS):
-        answer = await source.ask(InitProducerIdRequest(None, _TIMEOUT_MS))
-        if not answer.error_code:
-            return int(answer.producer_id)
-        if answer.error_code not in _PASSING:
+        response = await source.ask(InitProducerIdRequest(None, _TIMEOUT_MS))
+        if not response.error_code:
+            return int(response.producer_id)
+        if response.error_code not in _PASSING:
             break
         await asyncio.sleep(_PAUSE_S)
-    raise SourceRefusalError("of the source", "producer id", answer.error_code)
+    raise SourceRefusalError("of the source", "producer id", response.error_code)
 
 
 async def produce(source: KafkaCluster, where: tuple[str, int], batch: bytes) -> int:
@@ -60,11 +60,11 @@ async def produce(source: KafkaCluster, where: tuple[str, int], batch: bytes) ->
     for _ in range(_ATTEMPTS):
         try:
             connection = await source.connect(source.leaders[where][0], "produce")
-            answer = await connection.ask(request)
+            response = await connection.ask(request)
         except SourceLostError as error:
             last = error
         else:
-            [[done]] = [each.partition_responses for each in answer.responses]
+            [[done]] = [each.partition_responses for each in response.responses]
             if not done.error_code:
                 return int(done.base_offset)
             last = SourceRefusalError(connection.address, f"{topic}[{number}]", done.error_code)

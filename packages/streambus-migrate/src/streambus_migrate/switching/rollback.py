@@ -28,7 +28,7 @@ MOVED_BACK, ACTIVE_THERE = "moved back", "has members in the source: stop them, 
 _FENCE_ATTEMPTS, _FENCE_PAUSE_S = 300, 0.1
 
 
-async def open_ways(clusters: Clusters, topic: PlannedTopic) -> list[ReverseCopy]:
+async def open_reverse_copies(clusters: Clusters, topic: PlannedTopic) -> list[ReverseCopy]:
     """Open a reverse copy for each partition of a topic. Nothing is written.
 
     Raises:
@@ -91,7 +91,7 @@ class Rollback:
                     self._wanted.setdefault(group, {})[where] = offset
         if state in {State.COPYING, State.MISSING}:
             return []
-        ways = await open_ways(self._clusters, topic)
+        ways = await open_reverse_copies(self._clusters, topic)
         admin, origin = self._clusters.admin, self._plan.provenance(topic)
         if not self._accept_loss:
             policy = (await admin.describe_topic(topic.name)).config["cleanup_policy"]

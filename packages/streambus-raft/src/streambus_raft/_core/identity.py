@@ -33,7 +33,7 @@ REASON_CHARACTERS_MAX = 1000
 """Longest reason that a message carries."""
 
 
-def judge_storages(node: Node) -> None:
+def check_storage_ids(node: Node) -> None:
     """After a change of the configuration, recheck which members have a known storage."""
     current = node.track.current
     for member, progress in node.progress.items():

@@ -6,7 +6,7 @@ from operator import itemgetter
 from typing import TYPE_CHECKING
 
 from streambus_raft._core import snapshots
-from streambus_raft._core.identity import judge_storages, renew_sessions
+from streambus_raft._core.identity import check_storage_ids, renew_sessions
 from streambus_raft._core.progress import Progress, ProgressState
 from streambus_raft._core.quorum import quorum_value
 from streambus_raft._model.entry import Entry, EntryKind, entries_bytes
@@ -71,7 +71,7 @@ def reconcile_progress(node: Node) -> None:
             progress = node.progress[member] = node.new_progress(node.log.last)
             # A new member has had no time to respond, so the next quorum check counts it as active.
             progress.active = True
-    judge_storages(node)
+    check_storage_ids(node)
 
 
 def broadcast_appends(node: Node) -> None:

@@ -23,9 +23,9 @@ from streambus_raft._model.envelope import decode_envelope
 from streambus_raft._model.forwarding import Forward, ForwardRefused
 from streambus_raft._model.membership import decode_membership
 from streambus_raft._model.messages import HeartbeatReply
-from streambus_raft._server.pending_reads import PendingRead, Reading
+from streambus_raft._server.pending_reads import PendingRead, PendingReads
 from streambus_raft._server.proposals import Proposals, answer, fail
-from streambus_raft._server.relay import Relay, twins
+from streambus_raft._server.relay import Relay, error_factory
 from streambus_raft._types import NO_NODE, NodeId, Role
 from streambus_raft.errors import (
     EnvelopeError,
@@ -98,7 +98,7 @@ class Driver:
         self.storage = storage
         self.replica = replica
         self.proposals = proposals
-        self.reading = Reading()
+        self.reading = PendingReads()
         self.persister: Persister | None = None
         self.failure: RaftError | None = None
         self.full: StorageFullError | None = None
@@ -280,7 +280,7 @@ class Driver:
     def _turn(self) -> None:
         core = self.core
         self.catch_up()
-        if self._halted is not None and not self._go_on(self._halted):
+        if self._halted is not None and not self._try_resume(self._halted):
             return
         inbox, self._inbox = self._inbox, []
         for message in inbox:
@@ -303,7 +303,7 @@ class Driver:
 
     # --- pausing while the storage is full ---
 
-    def _stand_still(self, ready: Ready, full: StorageFullError) -> None:
+    def _pause_for_space(self, ready: Ready, full: StorageFullError) -> None:
         """Pause on a full storage: keep the ``Ready``, step down, and fail waiting callers."""
         logger.error("node %d is paused: %s", self._node_id, full)
         self._halted, self.full = ready, full
@@ -312,7 +312,7 @@ class Driver:
         if self.standing is not None:
             self._on_standing(Standing(Role.FOLLOWER, self.standing.term, NO_NODE))
 
-    def _go_on(self, ready: Ready) -> bool:
+    def _try_resume(self, ready: Ready) -> bool:
         """Try the refused write again when it is time; return whether it succeeded."""
         due, self._ticks_due = self._ticks_due, 0
         before, self.ticks = self.ticks, self.ticks + due
@@ -367,7 +367,7 @@ class Driver:
         try:
             self.reading.asked(self.core.read_index(), fresh)
         except RaftError as exc:
-            fail([read.waiter for read in fresh], twins(exc))
+            fail([read.waiter for read in fresh], error_factory(exc))
 
     def _answer_reads(self) -> None:
         if self._restoring is not None:
@@ -399,7 +399,7 @@ class Driver:
                 self._write(ready.write)
             except StorageFullError as exc:
                 if self._halted is None:
-                    self._stand_still(ready, exc)
+                    self._pause_for_space(ready, exc)
                 return False
         return True
 
@@ -474,7 +474,7 @@ class Driver:
                 except EnvelopeVersionError:
                     raise
                 except EnvelopeError as exc:
-                    self._pass_over(index, term, exc)
+                    self._skip_entry(index, term, exc)
                 else:
                     answers = replica.apply(index, envelope)
                     self.applied_count += len(answers)
@@ -489,13 +489,13 @@ class Driver:
             self.applied_index = index
         self.core.applied(self.applied_index)
 
-    def _pass_over(self, index: int, term: int, problem: EnvelopeError) -> None:
+    def _skip_entry(self, index: int, term: int, problem: EnvelopeError) -> None:
         """Skip an entry that no node can read, and tell its callers, if they wait here."""
         self.unreadable_entries += 1
         logger.error("node %d skips entry %d: %s", self._node_id, index, problem)
         group = self.proposals.applied(None, index, term)
         if group is not None:
-            fail(group.waiters, twins(problem))
+            fail(group.waiters, error_factory(problem))
 
     def _look_for_changes(self, index: int, term: int, membership: Membership | None) -> None:
         """Report the outcome of a membership change to the callers that wait for it.

@@ -21,7 +21,7 @@ from streambus_raft._server.driver import Driver
 from streambus_raft._server.persister import Persister
 from streambus_raft._server.proposals import Proposals
 from streambus_raft._server.replica import Replica
-from streambus_raft._server.snapshotter import Snapshotting
+from streambus_raft._server.snapshotter import Snapshotter
 from streambus_raft._server.ticker import Ticker
 from streambus_raft._types import NUMBER_MAX, NodeId, Role
 from streambus_raft.errors import StoppedError, TransferError
@@ -106,7 +106,7 @@ class Engine:
         )
         self._ticker = Ticker(self.driver, self.loop, self.clock, config.tick_seconds)
         self.driver.catch_up = self._ticker.catch_up
-        self.snapshotting = Snapshotting(self.driver, self.replica, storage, keep_entries)
+        self.snapshotting = Snapshotter(self.driver, self.replica, storage, keep_entries)
         self._storage = storage
         self._transport = transport
         self._watch = watch

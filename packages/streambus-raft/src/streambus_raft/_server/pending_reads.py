@@ -21,7 +21,7 @@ class PendingRead(NamedTuple):
     deadline_tick: int
 
 
-class Reading:
+class PendingReads:
     """The reads of one node."""
 
     def __init__(self) -> None:

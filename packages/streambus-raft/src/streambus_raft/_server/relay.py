@@ -61,7 +61,7 @@ class Relay:
         self._transport = transport
         self._proposals = proposals
         self._forward = forward
-        self._patience_ticks = patience_ticks
+        self._timeout_ticks = patience_ticks
         self._bytes_max = bytes_max
         self._node_id = NodeId(core.status().node_id)
         self._tick = 0
@@ -92,22 +92,22 @@ class Relay:
             except NotLeaderError as exc:
                 self._send_on(group, exc)
             except RaftError as exc:
-                _give_up(group, twins(exc))
+                _give_up(group, error_factory(exc))
             else:
                 self._proposals.appended(group, proposal.index, proposal.term)
 
     def _send_on(self, group: Group, error: NotLeaderError) -> None:
         if not self._forward:
-            _give_up(group, twins(error))
+            _give_up(group, error_factory(error))
             return
         if not group.deadline_tick:
             size = len(group.data)
             if self._waiting_bytes and self._waiting_bytes + size > self._bytes_max:
                 busy = BusyError(self._waiting_bytes, self._bytes_max, "bytes for the leader")
-                _give_up(group, twins(busy))
+                _give_up(group, error_factory(busy))
                 return
             self._waiting_bytes += size
-            group.deadline_tick = self._tick + self._patience_ticks
+            group.deadline_tick = self._tick + self._timeout_ticks
         leader = error.leader
         if not leader or leader == self._node_id:
             self._hold(group)
@@ -204,7 +204,7 @@ def _give_up(group: Group, make_error: Callable[[], Exception]) -> None:
         fail(group.waiters, make_error)
 
 
-def twins(error: Exception) -> Callable[[], Exception]:
+def error_factory(error: Exception) -> Callable[[], Exception]:
     """Return a function that makes equal errors: each waiter must raise a new object."""
 
     def twin() -> Exception:

@@ -151,7 +151,7 @@ class RaftServer:
             begin_log, storage, self.config.node_id, founders, bootstrap=bootstrap, join=join
         )
         self._watch = Watch()
-        self._patience_ticks = patience_ticks or 4 * self.config.election_ticks
+        self._timeout_ticks = patience_ticks or 4 * self.config.election_ticks
         self._make_engine = partial(
             Engine,
             self.config,
@@ -163,7 +163,7 @@ class RaftServer:
             forward=forward,
             snapshot_log_bytes=snapshot_log_bytes,
             keep_entries=keep_entries,
-            patience_ticks=self._patience_ticks,
+            patience_ticks=self._timeout_ticks,
             clock=clock,
         )
         self._storage = storage
@@ -338,7 +338,7 @@ class RaftServer:
                 return self._engine.replica.query(query)
         waiter = self._engine.loop.create_waiter()
         driver.catch_up()
-        driver.reading.add(PendingRead(query, waiter, driver.ticks + self._patience_ticks))
+        driver.reading.add(PendingRead(query, waiter, driver.ticks + self._timeout_ticks))
         self._engine.signal.set()
         return await waiter
 
@@ -392,7 +392,7 @@ class RaftServer:
         changes = take_changes(changes)
         self._check_running()
         self._engine.driver.catch_up()
-        deadline = self._engine.driver.ticks + self._patience_ticks
+        deadline = self._engine.driver.ticks + self._timeout_ticks
         while True:
             self._check_running()
             try:

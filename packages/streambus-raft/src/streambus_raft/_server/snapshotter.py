@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger("streambus_raft.server")
 
 
-class Snapshotting:
+class Snapshotter:
     """The snapshots of one node.
 
     Args:

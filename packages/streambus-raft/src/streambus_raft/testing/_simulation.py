@@ -80,7 +80,7 @@ class Simulation(World):
         self.loss = 0.0
         self.trace("fault", 0, "everything heals")
         self.faults.finish()
-        self._come_to_rest()
+        self._converge()
         self._check_outcome()
         return Report(
             seed=self.plan.seed,
@@ -93,7 +93,7 @@ class Simulation(World):
             faults=dict(self.faults.counts),
         )
 
-    def _come_to_rest(self) -> None:
+    def _converge(self) -> None:
         """Wait until all nodes agree, as long as they make progress.
 
         A fixed limit would be wrong: with two entries in each append and a slow network, hundreds
