@@ -51,7 +51,7 @@ def test_a_process_with_a_full_disk_resumes_without_a_restart(tmp_path: Path) ->
             return "unknown"
 
         for _ in range(200):
-            if "stands still" in log.read_text():
+            if "is paused: the storage" in log.read_text():
                 break
             disk.fill()  # repeated, to take the reserve once the broker has released it
             with suppress(ClientError):
@@ -70,7 +70,7 @@ def test_a_process_with_a_full_disk_resumes_without_a_restart(tmp_path: Path) ->
         wait_until(lambda: state() == "alive", "a session again", PATIENCE_S)
         cluster.wait_in_sync(PATIENCE_S)
         cluster.check()
-        assert "stands still" in log.read_text()
+        assert "is paused: the storage" in log.read_text()
 
 
 @pytest.mark.skipif(bool(missing()), reason=missing() or "there are small disks")
