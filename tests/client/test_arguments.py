@@ -161,7 +161,7 @@ def test_wrong_calls_of_a_consumer_leave_it_usable(
         ):
             for number in range(5):
                 await ready(producer.send(topic, b"%d" % number))
-            with pytest.raises(InvalidArgumentError, match="name it timeout="):
+            with pytest.raises(InvalidArgumentError, match="pass timeout="):
                 await ready(consumer.poll(1.0))
             wrong: list[Callable[[], Any]] = [
                 lambda: consumer.poll(0),

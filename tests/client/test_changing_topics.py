@@ -108,7 +108,7 @@ def test_topic_that_is_made_again_is_read_from_its_first_record(
                 for value in sent:
                     await ready(producer.send(topic, value))
                 assert await read(consumer, new_count) == sent
-            assert "deleted and made again" in caplog.text
+            assert "deleted and re-created" in caplog.text
 
     run_on(name, scenario)
 
@@ -195,7 +195,7 @@ def test_records_on_their_way_to_a_partition_that_is_gone_go_to_others(
 
     with caplog.at_level(logging.WARNING, "streambus_client"):
         run_on(name, scenario)
-    assert "go to the partitions that it has" in caplog.text
+    assert "rerouting pending records" in caplog.text
 
 
 def test_a_partitioner_that_fails_while_records_move_ends_them(

@@ -367,7 +367,7 @@ def test_wrong_requests_are_named(name: str, address: str, new_topic: NewTopic) 
                 await ready(producer.send(topic, "text"))
             with pytest.raises(InvalidArgumentError, match=r"values\[1\]"):
                 await ready(producer.submit_many(topic, [b"", 1]))
-            with pytest.raises(InvalidArgumentError, match="1 entries beside 2"):
+            with pytest.raises(InvalidArgumentError, match="1 entries for 2"):
                 await ready(producer.submit_many(topic, [b"", b""], [b""]))
             for keys in (None, [b"k", b"k"]):
                 with pytest.raises(RecordTooLargeError, match="split it"):

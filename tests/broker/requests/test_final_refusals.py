@@ -23,9 +23,9 @@ FOR_EVER_MS = 3_600_000
 """As patient as programs may be: the test fails by its own time limit if anybody tries again."""
 
 CASES = {
-    "ended": (CertificateRefusedError, "it has ended; `streambus security renew`"),
-    "other-authority": (CertificateRefusedError, "another authority has signed it"),
-    "other-cluster": (CertificateRefusedError, "the ca.crt that the client has is old"),
+    "ended": (CertificateRefusedError, "it has expired; .* `streambus security renew`"),
+    "other-authority": (CertificateRefusedError, "a different CA signed it"),
+    "other-cluster": (CertificateRefusedError, "the client's ca.crt is outdated"),
     "revoked": (NotAllowedError, "of user lost was revoked; `streambus security issue`"),
     "none": (NotAllowedError, "log in with a user's password, or show a certificate"),
 }
@@ -129,7 +129,7 @@ def test_an_address_that_the_certificate_does_not_have_is_named(tmp_path: Path) 
     folder = certificates.write("elsewhere", "broker", elsewhere)
     with (
         EmbeddedBroker(config_for(tmp_path / "data", security=str(folder))) as broker,
-        pytest.raises(CertificateRefusedError, match="use a name or an address that it has"),
+        pytest.raises(CertificateRefusedError, match="use a host listed in the certificate"),
     ):
         administer(broker.address, root)
 

@@ -202,7 +202,7 @@ def test_a_client_with_tls_is_told_that_the_broker_has_none(
 ) -> None:
     with (
         Admin(broker.address, security=alice, request_timeout_ms=500) as admin,
-        pytest.raises(BrokerUnreachableError, match="may speak without TLS"),
+        pytest.raises(BrokerUnreachableError, match="may not use TLS"),
     ):
         admin.list_topics()
 

@@ -123,7 +123,7 @@ def test_a_fault_in_the_background_cancels_nobody(
             assert (await (await producer.submit(topic, b"y"))).offset == 0
 
     anyio.run(main, backend=backend)
-    assert "background failed" in caplog.text
+    assert "background sender failed" in caplog.text
 
 
 @pytest.mark.parametrize("backend", BACKENDS)

@@ -109,7 +109,7 @@ def test_a_stop_before_a_run_ends_that_run_alone_and_runs_do_not_nest(
         consumer.stop()
         await ready(consumer.run(lambda _: 1 / 0))
         for nested in (lambda _: consumer.run(print), lambda _: consumer.poll()):
-            with pytest.raises(InvalidArgumentError, match="under way"):
+            with pytest.raises(InvalidArgumentError, match="already in progress"):
                 await ready(consumer.run(nested))
 
     group.play(shell, scenario)
@@ -119,7 +119,7 @@ def test_a_stop_before_a_run_ends_that_run_alone_and_runs_do_not_nest(
 def test_a_run_raises_plain_errors_for_what_cannot_work(shell: str, group: Group) -> None:
     async def scenario(consumer: Any) -> None:
         consumer.subscribe("missing.*")
-        with pytest.raises(InvalidArgumentError, match="circle"):
+        with pytest.raises(InvalidArgumentError, match="loop forever"):
             await ready(consumer.run(print, dead_letters="missing.dead"))
         with pytest.raises(TopicNotFoundError):
             await ready(consumer.run(print))

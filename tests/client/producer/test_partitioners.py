@@ -107,7 +107,7 @@ def test_every_partitioner_stays_in_range_and_keeps_a_key_together(
 def test_own_function_is_asked_and_checked() -> None:
     partitioner = make_partitioner(lambda _, key, __: len(key or b""), Random(1))
     assert partitioner.partition("t", b"ab", 3) == 2
-    with pytest.raises(InvalidArgumentError, match="answered 5 for topic 't'"):
+    with pytest.raises(InvalidArgumentError, match="returned 5 for topic 't'"):
         partitioner.partition("t", b"abcde", 3)
 
 

@@ -1,12 +1,12 @@
-"""Producer, consumer and admin clients for StreamBus, blocking and async, and the command.
+"""Blocking and async producer, consumer and admin clients for StreamBus, and the command line.
 
 Start here: ``Producer``, ``Consumer`` and ``Admin`` block; ``AsyncProducer``, ``AsyncConsumer`` and
 ``AsyncAdmin`` have the same methods, awaited, on asyncio, uvloop and trio. Both kinds share the
-same pure decisions. See ``_producing`` and ``_consuming`` first, ``_operations`` for sequences of
-requests, and ``_connection`` for the bytes.
+same I/O-free logic. Read ``_producer.core`` and ``_consumer.core`` first, then
+``_network.operations`` for routing and retries, and ``_network.connection`` for framing.
 
-Names are loaded when they are first used: a blocking program does not pay for the async clients,
-and ``streambus --help`` for neither.
+Names are loaded when they are first used: a blocking program does not import the async clients, and
+``streambus --help`` imports neither kind.
 """
 
 from typing import TYPE_CHECKING, Any

@@ -1,4 +1,4 @@
-"""Addresses of brokers as people write them: ``host:port``, comma-separated or as a sequence."""
+"""Parsing of broker addresses: ``host:port``, comma-separated or as a sequence."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ _NEVER_IN_HOST = frozenset(string.whitespace + "=;'\"")
 
 
 class Address(NamedTuple):
-    """Where a broker listens."""
+    """A broker's host and port."""
 
     host: str
     port: int
 
     def __str__(self) -> str:
-        """Write it as people do; an IPv6 host gets its brackets back."""
+        """Format as ``host:port``, with brackets around an IPv6 host."""
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
 
@@ -31,11 +31,11 @@ def parse_addresses(brokers: str | Sequence[str]) -> tuple[Address, ...]:
     """Parse bootstrap servers: one comma-separated string, or a sequence of strings.
 
     Args:
-        brokers: ``"host"``, ``"host:port"``, ``"[v6]:port"``, separated by commas. The port is
-            9092 where it is missing. Doubles are dropped, the order is kept.
+        brokers: ``"host"``, ``"host:port"``, ``"[v6]:port"``, separated by commas. The default port
+            is 9092. Duplicates are dropped and order is preserved.
 
     Raises:
-        InvalidArgumentError: there is no address, or one cannot be read.
+        InvalidArgumentError: there is no address, or an address is malformed.
     """
     if isinstance(brokers, Mapping | bytes) or not isinstance(brokers, str | Iterable):
         raise InvalidArgumentError(

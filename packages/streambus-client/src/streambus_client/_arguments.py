@@ -1,4 +1,4 @@
-"""Arguments of the public functions: checked, and taken over, before anything is changed.
+"""Validation and conversion of public arguments, before any state changes.
 
 Mutable arguments are copied, and integer-like values such as ``numpy.int64`` become an ``int``.
 Every error suggests a correction.
@@ -29,7 +29,7 @@ _PAIR = '("orders", 0)'
 _BYTES_OR_NONE = frozenset({bytes, type(None)})
 
 RECORD_OVERHEAD_BYTES = 16
-"""A record's size beside its key and value: lengths, timestamp, its share of the header."""
+"""A record's overhead beyond key and value: lengths, timestamp, its share of the batch header."""
 HEADER_ITEM_BYTES = 5
 """The most that the encoding adds to a header's name or value."""
 
@@ -38,7 +38,7 @@ def whole_number(argument: str, value: Any, low: int, high: int, advice: str = "
     """Validate a whole number of any type, and convert it to ``int``.
 
     Raises:
-        InvalidArgumentError: it is not a whole number, or outside of ``low`` to ``high``.
+        InvalidArgumentError: the value is not a whole number, or outside of ``low`` to ``high``.
     """
     if type(value) is int and low <= value <= high:
         return value
@@ -55,10 +55,10 @@ def whole_number(argument: str, value: Any, low: int, high: int, advice: str = "
 
 
 def timestamp_of(value: Any) -> int:
-    """Take a record's time over.
+    """Validate a record timestamp.
 
     Raises:
-        InvalidArgumentError: it is not in whole milliseconds since 1970.
+        InvalidArgumentError: the value is not in whole milliseconds since 1970.
     """
     return whole_number(
         "timestamp_ms", value, 0, INT_64_MAX, "use int(time.time() * 1000), for example"
@@ -69,7 +69,7 @@ def partition_of(value: Any) -> int:
     """Validate a partition number; only the cluster knows whether it exists.
 
     Raises:
-        InvalidArgumentError: it is not a number from 0.
+        InvalidArgumentError: the value is not a non-negative integer.
     """
     return whole_number("partition", value, 0, INT_32_MAX)
 
@@ -78,7 +78,7 @@ def duration(argument: str, value: Any, *, zero: bool = False) -> float:
     """Validate a duration in any unit.
 
     Raises:
-        InvalidArgumentError: it is no number above 0, or from 0 on where ``zero`` is allowed.
+        InvalidArgumentError: the value is not a positive number (non-negative with ``zero``).
     """
     if type(value) is float and value > 0:
         return value
@@ -91,16 +91,16 @@ def duration(argument: str, value: Any, *, zero: bool = False) -> float:
 
 
 def timeout_of(value: Any) -> float | None:
-    """Take over how many seconds a call may wait; None is without an end.
+    """Validate a timeout in seconds; None means no limit.
 
     Raises:
-        InvalidArgumentError: it is no number from 0 on.
+        InvalidArgumentError: the value is not a non-negative number.
     """
     return None if value is None else duration("timeout", value, zero=True)
 
 
 def check_topic(topic: Any) -> None:
-    """Refuse a value that cannot be a topic name; the broker checks the characters.
+    """Reject a value that cannot be a topic name; the broker checks the characters.
 
     Raises:
         InvalidArgumentError: not a str, or empty.
@@ -110,7 +110,7 @@ def check_topic(topic: Any) -> None:
 
 
 def _is_text(value: str) -> bool:
-    """Whether a string has characters alone: half a surrogate pair cannot be sent."""
+    """Whether a string can be encoded, which rules out lone surrogates."""
     try:
         value.encode()
     except UnicodeEncodeError:
@@ -119,10 +119,10 @@ def _is_text(value: str) -> bool:
 
 
 def text_of(argument: str, value: Any) -> str:
-    """Take text over; the broker judges its meaning.
+    """Validate a string; the broker validates its content.
 
     Raises:
-        InvalidArgumentError: it is not valid text.
+        InvalidArgumentError: the value is not valid text.
     """
     if not isinstance(value, str) or not _is_text(value):
         raise InvalidArgumentError(argument, f"is {value!r}, not text")
@@ -130,10 +130,10 @@ def text_of(argument: str, value: Any) -> str:
 
 
 def texts_of(argument: str, values: Any) -> tuple[str, ...]:
-    """Take several texts over.
+    """Validate and copy a collection of strings.
 
     Raises:
-        InvalidArgumentError: it is not a collection of texts; a single string is refused.
+        InvalidArgumentError: the value is not a collection of texts; a single string is refused.
     """
     if isinstance(values, str) or not isinstance(values, Iterable):
         raise InvalidArgumentError(argument, f"is {values!r}; use a list, as [{str(values)!r}]")
@@ -141,10 +141,10 @@ def texts_of(argument: str, values: Any) -> tuple[str, ...]:
 
 
 def flag_of(argument: str, value: Any) -> bool:
-    """Take a choice over. ``"false"`` would count as true: it is refused.
+    """Validate a boolean. Strings are rejected, because ``"false"`` would be truthy.
 
     Raises:
-        InvalidArgumentError: it is neither True nor False.
+        InvalidArgumentError: the value is neither True nor False.
     """
     if not isinstance(value, int) or value not in (0, 1):
         raise InvalidArgumentError(argument, f"is {value!r}; use True or False")
@@ -152,7 +152,7 @@ def flag_of(argument: str, value: Any) -> bool:
 
 
 def check_function(argument: str, value: object, *, awaited: bool = False) -> None:
-    """Refuse a callback whose body would never run.
+    """Reject a callback whose body would never run.
 
     Args:
         argument: its name, for the message.
@@ -160,7 +160,8 @@ def check_function(argument: str, value: object, *, awaited: bool = False) -> No
         awaited: whether the client awaits the callback's result.
 
     Raises:
-        InvalidArgumentError: it is not callable, is a generator, or is async and not awaited.
+        InvalidArgumentError: the value is not callable, is a generator, or is async and not
+            awaited.
     """
     if not callable(value):
         raise InvalidArgumentError(argument, f"is {value!r}; use a function")
@@ -176,10 +177,10 @@ def not_awaited(argument: str) -> InvalidArgumentError:
 
 
 def check_bytes(argument: str, value: Any) -> None:
-    """Refuse a value that is neither bytes nor None.
+    """Reject a value that is neither bytes nor None.
 
     Raises:
-        InvalidArgumentError: with the type that was given, and how to make bytes of it.
+        InvalidArgumentError: the type is wrong; the message says how to convert it.
     """
     if value is None or type(value) is bytes:
         return
@@ -193,10 +194,10 @@ def check_bytes(argument: str, value: Any) -> None:
 
 
 def column_of(argument: str, column: Any) -> Sequence[bytes | None]:
-    """Take a column over.
+    """Validate and copy a column of keys or values.
 
     Raises:
-        InvalidArgumentError: it is no column, or has anything but bytes and None in it.
+        InvalidArgumentError: the value is not a collection of bytes or None.
     """
     if isinstance(column, str | bytes) or not isinstance(column, Iterable):
         raise InvalidArgumentError(
@@ -210,7 +211,7 @@ def column_of(argument: str, column: Any) -> Sequence[bytes | None]:
 
 
 def headers_of(headers: Headers) -> FlatHeaders:
-    """Take headers over: pairs, or a mapping of names to values.
+    """Validate and flatten headers, given as pairs or as a mapping.
 
     Raises:
         InvalidArgumentError: a name is not a str, or a value neither bytes nor None.
@@ -234,19 +235,19 @@ def header_bytes(flat: FlatHeaders) -> int:
 
 
 def node_of(value: Any) -> int:
-    """Take a broker's node id over.
+    """Validate a broker's node id.
 
     Raises:
-        InvalidArgumentError: it is no number from 0.
+        InvalidArgumentError: the value is not a non-negative integer.
     """
     return whole_number("node_id", value, 0, INT_32_MAX)
 
 
 def nodes_of(values: Any) -> tuple[int, ...]:
-    """Take the node ids of replicas over.
+    """Validate and copy a list of replica node ids.
 
     Raises:
-        InvalidArgumentError: they are no collection of numbers from 0.
+        InvalidArgumentError: the value is not a collection of non-negative integers.
     """
     if not isinstance(values, Iterable):
         raise InvalidArgumentError("replicas", f"is {values!r}; use node ids, as [1, 2, 3]")
@@ -254,7 +255,7 @@ def nodes_of(values: Any) -> tuple[int, ...]:
 
 
 def partitions_of(partitions: Any) -> tuple[TopicPartition, ...]:
-    """Take partitions over: pairs of a topic and a number.
+    """Validate and copy (topic, partition) pairs.
 
     Raises:
         InvalidArgumentError: an item is not such a pair.
@@ -271,10 +272,10 @@ def partitions_of(partitions: Any) -> tuple[TopicPartition, ...]:
 
 
 def settings_of(config: Any, argument: str = "config") -> Mapping[str, object]:
-    """Take settings over.
+    """Validate a mapping of settings.
 
     Raises:
-        InvalidArgumentError: they are no mapping with names as its keys.
+        InvalidArgumentError: the settings are not a mapping with string keys.
     """
     if config is None:
         return {}

@@ -1,7 +1,7 @@
-"""How long to wait before trying again: exponential, capped, with jitter, against a deadline.
+"""Retry backoff: exponential, capped, with jitter, and bounded by a deadline.
 
 Pure: the caller owns clock and sleep, and randomness is injected. Jitter keeps clients that lost
-the same broker from coming back in step.
+the same broker from reconnecting simultaneously.
 
 Most failures in a cluster end within the time of a failover. So during that time the waits grow
 only to `QUICK_MAX_S`. A wait of a second would often outlast the election. Longer failures are
@@ -25,7 +25,7 @@ QUICK_MAX_S = 0.15
 
 @dataclass(frozen=True, slots=True)
 class BackoffPolicy:
-    """The shape of the waits between attempts.
+    """The parameters of exponential backoff.
 
     Args:
         first_s: the wait after the first failure, seconds, before jitter; positive.
@@ -41,7 +41,7 @@ class BackoffPolicy:
 
 
 class Backoff:
-    """The waits of one thing that is tried again and again.
+    """The backoff state of one retried operation.
 
     Not thread-safe; one object for each operation that retries.
     """
@@ -80,7 +80,7 @@ class Backoff:
         return nominal_s * (1.0 - policy.jitter * self._random.random())
 
     def succeeded(self) -> None:
-        """Forget the failures: the next wait is the first again."""
+        """Reset the backoff to its initial delay."""
         self._failures = self._quick = 0
         self._waited_s = 0.0
 
@@ -91,11 +91,11 @@ def wait_before_retry_s(
     """Decide whether to try again, and after how long.
 
     Args:
-        backoff: this operation's backoff; a failure is counted if the answer is to wait.
+        backoff: this operation's backoff; a failure is counted if a retry follows.
         now: seconds, on the clock of the deadline.
         deadline: seconds; no attempt begins after it.
         attempts: how many attempts were made, at least 1.
-        retries_max: how many attempts may follow the first; None is without limit.
+        retries_max: how many attempts may follow the first; None means unlimited.
 
     Returns:
         Seconds to wait, or None to give up. A wait never reaches past the deadline: the last

@@ -1,4 +1,4 @@
-"""Runs the user's callbacks when a record has ended, and when partitions come or go."""
+"""Runs user callbacks when a send completes, and when partitions are assigned or revoked."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def told_again_if_interrupted(
     except BaseException:
         untold[:] = dict.fromkeys((*told, *untold))
         _log.warning(
-            "on_assigned or on_revoked was interrupted; no record comes until it has finished, so a"
+            "on_assigned or on_revoked was interrupted; delivery waits until it completes, so a"
             " timeout around the consumer's call has to allow for it"
         )
         raise

@@ -1,8 +1,8 @@
-"""Whether a broker is connected to at all: a circuit breaker for each address. Pure.
+"""A circuit breaker for each broker address. Pure.
 
 *Closed*: requests go there. After `FAILURES_MAX` failures in a row the circuit is *open*. Requests
 then fail at once, so the client tries other brokers. The circuit stays open longer each time. Then
-it is *half open*: one connection is tried, and an answer closes the circuit.
+it is *half open*: one connection is tried, and a response closes the circuit.
 """
 
 from __future__ import annotations
@@ -37,10 +37,10 @@ class Circuits:
     """The circuit breakers of failing brokers; healthy brokers have no entry.
 
     Args:
-        backoff: makes the backoff that says how long a broker is left alone.
+        backoff: creates the backoff that sets how long a circuit stays open.
 
     Attributes:
-        troubled: the circuit of each broker that there is trouble with.
+        troubled: the circuit of each failing broker.
     """
 
     def __init__(self, backoff: Callable[[], Backoff]) -> None:
@@ -48,9 +48,9 @@ class Circuits:
         self.troubled: dict[Address, _Circuit] = {}
 
     def refuses(self, address: Address, now: float) -> str | None:
-        """Why no connection to this broker may be opened now; None if it may.
+        """Why a connection to this broker is not allowed now; None if it is allowed.
 
-        The caller opens it, and tells how that went.
+        The caller connects and reports the result.
         """
         circuit = self.troubled.get(address)
         if circuit is None or circuit.failures < FAILURES_MAX:
@@ -58,16 +58,16 @@ class Circuits:
         if now >= circuit.until and now >= circuit.trial_until:
             circuit.trial_until = now + TRIAL_S
             return None
-        return f"{circuit.reason} ({circuit.failures} times in a row; left alone for a moment)"
+        return f"{circuit.reason} ({circuit.failures} times in a row; circuit breaker open)"
 
     def trial_cut_off(self, address: Address) -> None:
-        """An exception ended a trial, and says nothing of the broker: another may begin."""
+        """Allow a new trial: an exception unrelated to the broker interrupted the last one."""
         circuit = self.troubled.get(address)
         if circuit is not None:
             circuit.trial_until = 0.0
 
     def failed(self, address: Address, reason: str, now: float) -> None:
-        """A connection could not be opened, or ended while an answer was waited for."""
+        """Record a failure to connect, or a disconnect while awaiting a response."""
         circuit = self.troubled.get(address)
         if circuit is None:
             circuit = self.troubled[address] = _Circuit(self._backoff())
@@ -78,7 +78,7 @@ class Circuits:
             circuit.until = now + circuit.backoff.next_wait_s()
 
     def answered(self, address: Address) -> None:
-        """The broker is well."""
+        """Record a response from the broker, which closes its circuit."""
         self.troubled.pop(address, None)
 
     def state(self, address: Address, now: float) -> CircuitState:
@@ -89,7 +89,7 @@ class Circuits:
         return "open" if now < circuit.until else "half_open"
 
     def states(self, now: float) -> tuple[BrokerCircuit, ...]:
-        """All brokers with trouble."""
+        """The circuits of all failing brokers."""
         found = []
         for address, circuit in sorted(self.troubled.items()):
             state = self.state(address, now)

@@ -22,12 +22,12 @@ from streambus_protocol import ACKS_ALL, ACKS_LEADER, ACKS_NONE, FRAME_BYTES_MAX
 from streambus_protocol.errors import UnsupportedCodecError
 
 Acks: TypeAlias = Literal[0, 1, "all"]
-"""When a send is answered: not at all, written by the leader, or durable on the in-sync set."""
+"""When a send is acknowledged: never, on the leader's write, or once durable on the ISR."""
 
 Compression: TypeAlias = Literal["none", "gzip", "snappy", "lz4", "zstd"]
 PartitionerChoice: TypeAlias = str | Callable[[str, bytes | None, int], int]
 Isolation: TypeAlias = Literal["committed", "uncommitted"]
-"""Whether records of transactions are read that are open, or were aborted."""
+"""Whether to read records of open and aborted transactions."""
 
 Start: TypeAlias = Literal["earliest", "latest"] | int | Timestamp | dt.datetime
 """Where reading begins: an end, an offset, or the first record at or after a time."""
@@ -37,9 +37,9 @@ OutOfRange: TypeAlias = Literal["error", "earliest", "latest"]
 _ACKS: dict[object, int] = {0: ACKS_NONE, 1: ACKS_LEADER, "all": ACKS_ALL, -1: ACKS_ALL}
 
 EXIT_S = 10.0
-"""How long a program that ends waits for its submitted records."""
+"""How long an exiting process waits for its submitted records."""
 UNANSWERED_AGE_S_MAX = 1.0
-"""How old metadata may be with ``acks=0``: a former leader drops records without an answer."""
+"""How old metadata may be with ``acks=0``: a former leader drops records without a response."""
 REQUEST_OVERHEAD_BYTES = 4096
 """Kept free in a request for its header and names."""
 
@@ -50,11 +50,11 @@ class ClientOptions:
 
     Attributes:
         addresses: bootstrap servers, in the order given.
-        client_id: how the client calls itself; the brokers' logs show it.
+        client_id: the client's name in the brokers' logs.
         connect_timeout_s: for one connection, handshake included.
         request_timeout_s: for one request on a connection.
         backoff: the waits between attempts.
-        metadata_age_s_max: metadata older than this is asked for again.
+        metadata_age_s_max: metadata older than this is refreshed.
         random: the randomness for jitter, sticky partitions and the choice of a broker.
         tls: the client's TLS context; None connects without TLS.
         security: the source of that context, and the login credentials.
@@ -72,7 +72,7 @@ class ClientOptions:
 
     @property
     def login(self) -> Security | None:
-        """How to log in on each connection; None where the client need not."""
+        """How to log in on each connection; None if the client need not."""
         return self.security if self.security is not None and self.security.logs_in else None
 
     @classmethod
@@ -89,10 +89,10 @@ class ClientOptions:
         retry_backoff_ms_max: float = 1_000,
         metadata_age_ms_max: float = 300_000,
     ) -> ClientOptions:
-        """Check and convert.
+        """Validate and convert the options.
 
         Raises:
-            InvalidArgumentError: a value cannot be used.
+            InvalidArgumentError: an argument is invalid.
         """
         connect_timeout_ms = duration("connect_timeout_ms", connect_timeout_ms)
         # Requests carry it in 32 bits; a longer time, such as math.inf, means 24 days.
@@ -128,18 +128,19 @@ class ClientOptions:
 
 @dataclass(frozen=True, slots=True)
 class ProducerOptions:
-    """A producer's options beside ``ClientOptions``.
+    """A producer's options in addition to ``ClientOptions``.
 
     Attributes:
-        acks: the number of the wire.
+        acks: the value sent on the wire.
         codec: the Codec number.
         partitioner: a name or a function.
-        linger_s: how long a submitted record may wait for company.
+        linger_s: how long a submitted record may wait for its batch to fill.
         batch_bytes_max: a batch does not grow beyond this, before compression.
         buffer_bytes_max: records submitted and not acknowledged; beyond it ``submit`` waits.
         delivery_timeout_s: from submit to failure, retries included.
-        retries_max: attempts after the first; None is without limit until the deadline.
-        idempotent: whether batches are numbered, so that retries neither double nor reorder.
+        retries_max: attempts after the first; None means unlimited until the deadline.
+        idempotent: whether batches carry sequence numbers, so that retries neither duplicate nor
+            reorder.
         tracing: whether to open spans.
         now_ms: the wall clock, for default timestamps and a transaction's age.
     """
@@ -158,7 +159,7 @@ class ProducerOptions:
 
     @property
     def repeatable(self) -> bool:
-        """Whether a batch may be sent again, and be written once all the same."""
+        """Whether a batch can be retried without being duplicated."""
         return self.idempotent and self.retries_max != 0
 
     @classmethod
@@ -177,12 +178,12 @@ class ProducerOptions:
         tracing: bool = False,
         now_ms: Callable[[], int] | None = None,
     ) -> ProducerOptions:
-        """Check and convert.
+        """Validate and convert the options.
 
         Raises:
-            InvalidArgumentError: a value cannot be used.
+            InvalidArgumentError: an argument is invalid.
         """
-        given: Any = acks  # whatever a caller without a type checker wrote
+        given: Any = acks  # callers without a type checker can pass anything
         if type(given) not in (int, str) or given not in _ACKS:
             raise InvalidArgumentError("acks", f'is {acks!r}; use 0, 1 or "all"')
         try:
@@ -204,7 +205,7 @@ class ProducerOptions:
         if idempotent and acks != "all":
             raise InvalidArgumentError(
                 "idempotent",
-                f'is True with acks={acks!r}: only acks="all" tells whether a batch is there',
+                f'is True with acks={acks!r}: idempotence requires acks="all"',
             )
         return cls(
             acks=_ACKS[acks],
@@ -223,18 +224,18 @@ class ProducerOptions:
 
 @dataclass(frozen=True, slots=True)
 class ConsumerOptions:
-    """A consumer's options beside ``ClientOptions``.
+    """A consumer's options in addition to ``ClientOptions``.
 
     Attributes:
         start: where a partition begins that has no position yet; an offset, or a ListOffsets time.
         out_of_range: the policy for an offset outside the log.
         fetch_wait_ms: how long a broker may wait for ``fetch_bytes_min``.
-        fetch_bytes_min: bytes.
-        fetch_bytes_max: the size limit of one fetch answer.
-        partition_bytes_max: the size limit of one partition within an answer.
-        prefetch_bytes_max: fetched and not yet handed out; 0 asks only when the caller does.
+        fetch_bytes_min: the minimum size of a fetch response.
+        fetch_bytes_max: the size limit of one fetch response.
+        partition_bytes_max: the size limit of one partition within a response.
+        prefetch_bytes_max: the limit on fetched, undelivered bytes; 0 disables prefetching.
         client_rack: the consumer's rack, or None.
-        committed: whether records are left out whose transaction is open, or was aborted.
+        committed: whether to skip records of open and aborted transactions.
     """
 
     start: Start
@@ -261,10 +262,10 @@ class ConsumerOptions:
         client_rack: str,
         isolation: Isolation = "committed",
     ) -> ConsumerOptions:
-        """Check and convert.
+        """Validate and convert the options.
 
         Raises:
-            InvalidArgumentError: a value cannot be used.
+            InvalidArgumentError: an argument is invalid.
         """
         check_start(start)
         if out_of_range not in ("error", "earliest", "latest"):
@@ -303,7 +304,7 @@ def wall_clock_ms() -> int:
 
 
 def time_of_record(now_ms: Callable[[], int]) -> tuple[int, float]:
-    """The time for a record that has none.
+    """The default timestamp for a record.
 
     Args:
         now_ms: the producer's clock.
@@ -320,7 +321,7 @@ def time_of_record(now_ms: Callable[[], int]) -> tuple[int, float]:
 
 
 def check_start(start: Start) -> None:
-    """Refuse an invalid start position.
+    """Reject an invalid start position.
 
     Raises:
         InvalidArgumentError: not an end, an offset of 0 or more, a Timestamp, or an aware datetime.

@@ -1,4 +1,4 @@
-"""How a client proves who it is, and knows that it talks to its own cluster."""
+"""Client security: TLS, mTLS, and SASL authentication with SCRAM or OAuth."""
 
 from __future__ import annotations
 
@@ -33,16 +33,16 @@ _log = logging.getLogger("streambus_client")
 
 @dataclass(frozen=True, slots=True)
 class Security:
-    """The settings for an encrypted cluster: the trusted authority, and the client's credentials.
+    """The settings for a cluster with TLS: the trusted CA and the client's credentials.
 
-    It proves that by a certificate with its key, by a user's name and password, or by a token.
-    A running client takes renewed files over with its next connection.
+    The client authenticates with a certificate and key (mTLS), a user name and password (SCRAM), or
+    an OAuth token. A running client loads renewed files for its next connection.
 
     Attributes:
-        authority: The file with the certificate of the cluster's authority, in PEM; brokers without
-            one of its certificates are refused. None trusts the authorities of this system.
+        authority: The PEM file with the cluster's CA certificate; broker certificates from other
+            CAs are rejected. None uses the system's trust store.
         certificate: The file with the client's own certificate, in PEM.
-        key: The file with its key.
+        key: The file with the client's private key.
         user: The name to log in with.
         password: The user's password; a ``Path`` names a file that holds it, read again for each
             login.
@@ -70,15 +70,15 @@ class Security:
             elif value is not None and not isinstance(value, str):
                 raise InvalidArgumentError(name, f"is {type(value).__name__}; use a str or a Path")
         if (self.certificate is None) != (self.key is None):
-            raise InvalidArgumentError("security", "names a certificate without its key, or a key")
+            raise InvalidArgumentError("security", "needs both a certificate and its key")
         if bool(self.user) != bool(self.password):
-            raise InvalidArgumentError("security", "names a user without a password, or a password")
+            raise InvalidArgumentError("security", "needs both a user and a password")
         if self.user and self.token:
-            raise InvalidArgumentError("security", "names a user and a token: one of them logs in")
+            raise InvalidArgumentError("security", "has both a user and a token; use only one")
 
     @classmethod
     def from_profile(cls, name: str = "") -> Security:
-        """Take the files that ``streambus security`` or ``streambus user`` has written.
+        """Load a profile written by ``streambus security`` or ``streambus user``.
 
         Args:
             name: The profile's name, or the path of a folder with ``ca.crt`` and either
@@ -125,10 +125,10 @@ class Security:
         return Path(home) / "streambus" / name
 
     def context(self) -> ssl.SSLContext:
-        """Read the files of certificates and keys.
+        """Build a TLS context from the certificate and key files.
 
         Raises:
-            InvalidArgumentError: One cannot be used.
+            InvalidArgumentError: A file is unreadable or invalid.
         """
         import ssl  # only clients with TLS pay for this import
 
@@ -147,7 +147,7 @@ class Security:
                 with pem_file(self.certificate) as certificate, pem_file(self.key) as key:
                     context.load_cert_chain(certificate, key)
         except (ssl.SSLError, InputError) as error:
-            problem = f"has a file that is no certificate or no key to it: {error}"
+            problem = f"has an invalid certificate, or a key that does not match: {error}"
             raise InvalidArgumentError("security", problem) from error
         except OSError as error:
             raise InvalidArgumentError("security", f"cannot be read: {error}") from error
@@ -161,15 +161,15 @@ class Security:
     def log_in(
         self, certificate: bytes
     ) -> Generator[AuthenticateRequest, AuthenticateResponse, int]:
-        """Log in: yields requests, takes their answers.
+        """Run the SASL exchange: yield requests and receive their responses.
 
         A step may take milliseconds: keep it off an event loop.
 
         Args:
-            certificate: The broker's, in DER; the login is bound to it.
+            certificate: The broker's certificate in DER, for channel binding.
 
         Returns:
-            After how many ms the client has to log in again; 0 for never.
+            Milliseconds until the client must reauthenticate; 0 for never.
 
         Raises:
             SaslError: The broker does not prove that it knows the user.
@@ -188,8 +188,8 @@ class Security:
         end_point = binding_of(certificate)
         if end_point is None:
             raise SaslError(
-                "the broker's certificate has a signature to which logins cannot be bound, such as"
-                " Ed25519; it needs one of ECDSA or RSA"
+                "the broker's certificate has a signature that channel binding cannot use, such as"
+                " Ed25519; use ECDSA or RSA"
             )
         mechanism, nonce = SCRAM_SHA_256 + PLUS, secrets.token_hex(_NONCE_BYTES)
         client = ScramClient(mechanism, self.user, _value(self.password), nonce, end_point)
@@ -211,13 +211,13 @@ class TlsFiles:
         self._loaded = self._stamps(), security.context()  # one attribute: threads share it
 
     def context(self) -> ssl.SSLContext:
-        """The context for a new connection; the former one while the files do not fit together."""
+        """The context for a new connection; the previous context while the files mismatch."""
         stamps = self._stamps()
         if stamps != self._loaded[0]:
             try:
                 self._loaded = stamps, self._security.context()
             except InvalidArgumentError as error:
-                _log.warning("the former certificates stay in use: %s", error)
+                _log.warning("keeping the previous certificates: %s", error)
         return self._loaded[1]
 
     def _stamps(self) -> list[tuple[int, int, int]]:
@@ -230,7 +230,7 @@ class TlsFiles:
 
 
 def authorization_of(security: Security) -> str:
-    """The header ``Authorization`` of a client that logs in; for HTTPS alone."""
+    """The ``Authorization`` header for the client's credentials; use only over HTTPS."""
     if token := security.token:
         return f"Bearer {_fetch(token) if callable(token) else _value(token)}"
     login = f"{security.user}:{_value(security.password)}"
@@ -238,7 +238,7 @@ def authorization_of(security: Security) -> str:
 
 
 def _fetch(function: Callable[[], object]) -> str:
-    """Call the program's function for a token; its identity provider may be away for a moment."""
+    """Call the token callback, whose identity provider may be briefly unavailable."""
     try:
         token = function()
     except Exception as error:
@@ -249,7 +249,7 @@ def _fetch(function: Callable[[], object]) -> str:
 
 
 def _value(secret: str | os.PathLike[str]) -> str:
-    """Give a secret, or read it where it is."""
+    """Return a secret, reading it from its file if given as a path."""
     return secret if isinstance(secret, str) else _read(Path(secret))
 
 

@@ -1,7 +1,7 @@
 """OpenTelemetry: a span around each send, its context in the frame and in the record's headers.
 
-Only where ``tracing=True`` asks for it. The frame carries the context to the broker. The record
-header ``traceparent`` (W3C Trace Context) carries it to consumers.
+Enabled by ``tracing=True``. The frame carries the context to the broker. The record header
+``traceparent`` (W3C Trace Context) carries it to consumers.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class Tracing:
 
     @contextlib.contextmanager
     def sending(self, topic: str, headers: Headers | None) -> Iterator[Headers | None]:
-        """Open a span around a send; gives the headers with the span's context."""
+        """Open a span around a send; yield the headers with the span's context."""
         with self._tracer.start_as_current_span(
             f"send {topic}",
             kind=self._trace.SpanKind.PRODUCER,
@@ -61,7 +61,7 @@ class Tracing:
                 frame_context.reset(token)
 
     def carrying(self, headers: Headers | None) -> Headers | None:
-        """Give the headers with the context of the caller's span, if it has one."""
+        """Return the headers with the context of the caller's span, if it has one."""
         return _with_context(headers, _context(self._trace.get_current_span()))
 
 
@@ -81,5 +81,5 @@ def _with_context(headers: Headers | None, context: TraceContext | None) -> Head
         return headers
     pairs = headers.items() if isinstance(headers, Mapping) else headers or ()
     if any(name == TRACEPARENT_HEADER for name, _ in pairs):
-        return headers  # the caller passes another context on
+        return headers  # the caller propagates its own context
     return [*pairs, (TRACEPARENT_HEADER, context.to_traceparent().encode())]

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from streambus_client._waits import Waiting
 
 Headers = Sequence[tuple[str, bytes | None]] | Mapping[str, bytes | None]
-"""Record headers: pairs of name and value in order, where a name may come again; or a dict."""
+"""Record headers: ordered (name, value) pairs, in which names may repeat; or a dict."""
 
 
 class TopicPartition(NamedTuple):
@@ -20,7 +20,7 @@ class TopicPartition(NamedTuple):
     partition: int
 
     def __str__(self) -> str:
-        """Write it as ``topic[partition]``."""
+        """Format as ``topic[partition]``."""
         return f"{self.topic}[{self.partition}]"
 
 
@@ -30,7 +30,7 @@ class RecordMetadata(NamedTuple):
     Attributes:
         topic: the topic it was sent to.
         partition: the partition that was chosen.
-        offset: its offset; -1 with ``acks=0``, which gets no answer.
+        offset: its offset; -1 with ``acks=0``, which gets no response.
         timestamp_ms: its timestamp, milliseconds since 1970-01-01 UTC.
     """
 
@@ -47,7 +47,7 @@ class RecordRange(NamedTuple):
         topic: the topic.
         partition: the partition.
         first_offset: the offset of the first record; -1 with ``acks=0``.
-        record_count: how many, at consecutive offsets.
+        record_count: the number of records, at consecutive offsets.
     """
 
     topic: str
@@ -79,16 +79,16 @@ class Record(NamedTuple):
 
 
 class RecordColumns(NamedTuple):
-    """A batch of consumed records, a column each; all columns have the same length.
+    """A batch of consumed records, stored as columns; all columns have the same length.
 
     Attributes:
         topic: the topic that they were read from.
         partition: the partition that they were read from.
-        offsets: ascending; a range where they are consecutive.
+        offsets: ascending; a range if they are consecutive.
         timestamps_ms: milliseconds since 1970-01-01 UTC.
         keys: each record's key, as in ``Record``.
         values: each record's value, as in ``Record``.
-        headers: each record's headers, as in ``Record``, or None where no record has any.
+        headers: each record's headers, as in ``Record``, or None if no record has any.
     """
 
     topic: str
@@ -100,7 +100,7 @@ class RecordColumns(NamedTuple):
     headers: Sequence[tuple[tuple[str, bytes | None], ...]] | None
 
     def records(self) -> Iterator[Record]:
-        """Go through the batch a record at a time."""
+        """Iterate over the batch's records."""
         headers = self.headers or [()] * len(self.values)
         for offset, timestamp_ms, key, value, pairs in zip(
             self.offsets, self.timestamps_ms, self.keys, self.values, headers, strict=True
@@ -109,7 +109,7 @@ class RecordColumns(NamedTuple):
 
 
 class Timestamp(NamedTuple):
-    """A place to start: the first record at or after this time.
+    """A start position: the first record at or after this time.
 
     Attributes:
         ms: milliseconds since 1970-01-01 UTC.
@@ -143,13 +143,13 @@ class BrokerHealth:
 
     Attributes:
         node_id: the broker's id.
-        live: whether it answers.
+        live: whether it responds.
         ready: whether it is ready to serve clients.
         uptime_ms: the time since it started.
-        components: its parts.
+        components: the status of each component.
         circuit: this client's circuit breaker for it: ``closed`` (requests go there), ``open`` (it
-            kept failing, and is left alone for a moment) or ``half_open`` (one request is tried).
-        release: the version that it runs; empty where it does not say.
+            kept failing, and is skipped briefly) or ``half_open`` (one request is tried).
+        release: the version that it runs; empty if not reported.
     """
 
     node_id: int
@@ -169,11 +169,11 @@ class BrokerCircuit(NamedTuple):
 
     Attributes:
         address: the broker's address, as ``host:port``.
-        state: ``closed`` (requests go there), ``open`` (it is left alone), or ``half_open`` (the
-            next connection is a trial).
+        state: ``closed`` (requests go there), ``open`` (the broker is skipped), or ``half_open``
+            (the next connection is a trial).
         failures: the number of consecutive failures.
         reason: the reason for the last failure.
-        retry_in_s: seconds until the next trial; 0 where it may come now.
+        retry_in_s: seconds until the next trial; 0 if a trial is allowed now.
     """
 
     address: str
@@ -199,7 +199,7 @@ class ClientHealth:
 
     @property
     def ok(self) -> bool:
-        """Whether nothing is in the client's way."""
+        """Whether no broker is failing and no wait is overdue."""
         return not self.brokers and not self.waiting
 
 
@@ -216,12 +216,12 @@ class ClusterInfo:
     """The cluster as one broker sees it.
 
     Attributes:
-        cluster_id: which cluster this is.
-        controller: node id of the controller; -1 where none is known.
+        cluster_id: the cluster's id.
+        controller: node id of the controller; -1 if none is known.
         brokers: the live brokers, by node id.
         topic_count: how many topics there are.
         partition_count: the number of partitions in all topics.
-        offline: partitions without a leader: neither written nor read at the moment.
+        offline: partitions without a leader, which cannot be written or read.
         under_replicated: partitions with fewer replicas in sync than assigned.
     """
 
@@ -245,11 +245,11 @@ class PartitionInfo:
 
     Attributes:
         partition: its number, from 0.
-        leader: node id of the leader; -1 where there is none at the moment.
+        leader: node id of the leader; -1 if there is none at the moment.
         leader_epoch: grows with every change of leader.
         replicas: node ids that hold it.
         in_sync: node ids of the in-sync replicas.
-        earliest: offset of the first record kept.
+        earliest: offset of the first retained record.
         latest: offset that the next record will get.
     """
 
@@ -264,13 +264,13 @@ class PartitionInfo:
 
 @dataclass(frozen=True, slots=True)
 class TopicDescription:
-    """One topic in full.
+    """A topic's partitions and configuration.
 
     Attributes:
         name: its name.
         partitions: its partitions, ordered by number.
         config: the settings that apply, as text.
-        config_sources: for each of them ``topic``, ``broker`` or ``default``.
+        config_sources: each setting's source: ``topic``, ``broker`` or ``default``.
         replication_factor: replicas of each partition.
     """
 
@@ -283,7 +283,7 @@ class TopicDescription:
 
 @dataclass(frozen=True, slots=True)
 class TopicListing:
-    """One line of a list of topics."""
+    """An entry in a topic list."""
 
     name: str
     partition_count: int
@@ -292,14 +292,14 @@ class TopicListing:
 
 @dataclass(frozen=True, slots=True)
 class PartitionOffsets:
-    """The ends of one partition, and optionally the offset for a time.
+    """A partition's start and end offsets, and optionally the offset for a timestamp.
 
     Attributes:
         partition: its number.
-        earliest: offset of the first record kept.
+        earliest: offset of the first retained record.
         latest: offset that the next record will get.
         at_time: offset of the first record at or after the time asked for. None if no time was
-            asked for, ``latest`` where there is no such record.
+            asked for, ``latest`` if there is no such record.
     """
 
     partition: int

@@ -17,7 +17,7 @@ class Waiting(NamedTuple):
 
     Attributes:
         what: such as ``a broker`` or ``orders[0]``.
-        reason: why it has not come yet: what the last attempt met.
+        reason: why the last attempt failed.
         since_s: how long that has lasted, in seconds.
     """
 
@@ -40,7 +40,7 @@ class Waits:
 
     Args:
         clock: seconds, monotonic.
-        warn: takes a sentence for the log.
+        warn: logs a warning.
     """
 
     def __init__(self, clock: Callable[[], float], warn: Callable[[str], None]) -> None:
@@ -49,16 +49,16 @@ class Waits:
         self._waits: dict[str, _Wait] = {}
 
     def __bool__(self) -> bool:
-        """Whether there is anything."""
+        """Whether any wait is recorded."""
         return bool(self._waits)
 
     def note(self, what: str, reason: object, began: float | None = None) -> None:
-        """Record a failed attempt or an overdue answer for which the client keeps waiting.
+        """Record a failed attempt or an overdue response for which the client keeps waiting.
 
         Args:
             what: see ``Waiting``; calls with the same text are one wait.
             reason: the failure.
-            began: when the first attempt did; now by default.
+            began: when the first attempt began; now by default.
         """
         now = self._clock()
         wait = self._waits.get(what)
@@ -71,11 +71,11 @@ class Waits:
             self._warn(f"waiting for {what} for {lasted_s:.1f} s: {wait.reason}")
 
     def over(self, what: str) -> None:
-        """It came, or is not waited for any more."""
+        """Remove a wait that has completed or was abandoned."""
         self._waits.pop(what, None)
 
     def all(self) -> tuple[Waiting, ...]:
-        """Everything that is waited for, the longest first."""
+        """All current waits, the longest first."""
         now = self._clock()
         waits = sorted(self._waits.items(), key=lambda item: item[1].began)
         return tuple(Waiting(what, wait.reason, now - wait.began) for what, wait in waits)

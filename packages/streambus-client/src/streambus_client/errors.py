@@ -1,6 +1,6 @@
-"""Every error that this package raises, below one root.
+"""The client's exceptions, which all derive from ``ClientError``.
 
-A broker answers with an ``ErrorCode``, which ``error_for`` turns into a typed error. ``retriable``
+A broker responds with an ``ErrorCode``, which ``error_for`` turns into a typed error. ``retriable``
 tells whether the same call may succeed later without intervention. Clients retry such errors until
 their deadline, so a retriable error reaches a caller only when time ran out.
 """
@@ -23,7 +23,7 @@ class ClientError(Exception):
 
     Attributes:
         code: the broker's error code, or None if the error arose in the client.
-        retriable: whether the same call may succeed later as it is.
+        retriable: whether the same call may succeed if retried.
     """
 
     code: ErrorCode | None = None
@@ -35,7 +35,7 @@ class ClientError(Exception):
 
 
 class InvalidArgumentError(ClientError, ValueError):
-    """A value given by the caller cannot be used; nothing was sent.
+    """An argument is invalid; nothing was sent.
 
     Attributes:
         argument: the name of the argument or option.
@@ -67,8 +67,9 @@ class OtherProcessError(ClientError):
     """The result belongs to the process that forked this one; ask for it there.
 
     Blocking clients that were made before a fork work in the child too. Only the futures of records
-    that were submitted before it end with this error there: the parent sends those. An async
-    client that was used before the fork refuses every call in the child: open another one there.
+    that were submitted before the fork fail with this error in the child: the parent sends those.
+    An async client that was used before the fork refuses every call in the child: open another one
+    there.
     """
 
 
@@ -76,7 +77,7 @@ class BrokerUnreachableError(ClientError):
     """No broker could be reached before the deadline.
 
     Attributes:
-        reasons: for each address that was tried, why it failed last.
+        reasons: for each address that was tried, the last failure.
     """
 
     retriable = True
@@ -91,12 +92,12 @@ class BrokerUnreachableError(ClientError):
 
 
 class ConnectionLostError(ClientError):
-    """A connection ended while a request was in flight; whether it took effect is not known.
+    """A connection closed with a request in flight; the request's outcome is unknown.
 
     Attributes:
         address: the broker's address.
-        reason: why it ended.
-        is_refused: whether one side refuses the other's certificate, and will again.
+        reason: why the connection closed.
+        is_refused: whether one side refuses the other's certificate, so that a retry cannot help.
     """
 
     retriable = True
@@ -114,7 +115,7 @@ class CertificateRefusedError(ClientError):
     The message gives the reason and a remedy. A retry does not help.
 
     Attributes:
-        reasons: for each address that was tried, why it failed last.
+        reasons: for each address that was tried, the last failure.
     """
 
     def __init__(self, reasons: Mapping[str, str]) -> None:
@@ -123,10 +124,10 @@ class CertificateRefusedError(ClientError):
 
 
 class RequestTimedOutError(ClientError):
-    """A broker did not answer in time, or answered that the time ran out.
+    """A broker did not respond in time, or reported a timeout.
 
-    Whether the request took effect is not known. Raise ``request_timeout_ms`` where brokers are
-    slow rather than gone.
+    Whether the request took effect is not known. Raise ``request_timeout_ms`` if brokers are slow
+    rather than down.
     """
 
     code = ErrorCode.REQUEST_TIMED_OUT
@@ -161,7 +162,7 @@ class DeliveryTimedOutError(ClientError):
 
 
 class ProtocolViolationError(ClientError):
-    """The peer's bytes are not StreamBus, or contradict it; the connection was closed.
+    """The peer violated the StreamBus protocol or does not speak it; the connection was closed.
 
     Check that the address is the data port of a StreamBus broker.
     """
@@ -173,7 +174,7 @@ class BrokerError(ClientError):
     Attributes:
         code: the broker's error code.
         subject: the affected resource, such as ``"topic orders"``; may be empty.
-        detail: the broker's own words; may be empty.
+        detail: the broker's error message; may be empty.
     """
 
     code: ErrorCode
@@ -217,15 +218,15 @@ class MissingKeyError(BrokerError):
 
 
 class OffsetOutOfRangeError(BrokerError):
-    """An offset is before the first record kept, or after the last; seek to another."""
+    """An offset is before the first retained record, or after the last; seek to another."""
 
 
 class NotLeaderError(BrokerError):
-    """Another broker leads the partition, or none does at the moment; the client asks again."""
+    """The broker is not the partition's leader, or there is no leader; the client retries."""
 
 
 class NotEnoughReplicasError(BrokerError):
-    """Fewer replicas are in sync than the topic wants; try again when they are back."""
+    """Fewer replicas are in sync than the topic requires; retry when they have caught up."""
 
 
 class BrokerUnavailableError(BrokerError):
@@ -241,7 +242,7 @@ class WrongClusterError(BrokerError):
 
 
 class LinkNotFoundError(BrokerError):
-    """This cluster has no such link: a link belongs to the cluster that copies."""
+    """This cluster has no such link; links are defined on the destination cluster."""
 
 
 class ImportConflictError(BrokerError):
@@ -253,20 +254,19 @@ class ImportConflictError(BrokerError):
 
 
 class TopicIsImportingError(BrokerError):
-    """The topic takes imported records alone: end its import first, then write to it."""
+    """The topic accepts only imported records: finish the import before producing."""
 
 
 class NotAllowedError(BrokerError):
-    """The broker does not know the caller, or the caller may not do this."""
+    """Authentication failed, or the caller lacks the required permission."""
 
 
 class SchemaRegistryError(ClientError):
     """The schema registry refused a request.
 
     Attributes:
-        error_code: Confluent's error code, such as 409 for a schema that does not fit the earlier
-            ones.
-        detail: the registry's own words.
+        error_code: Confluent's error code, such as 409 for an incompatible schema.
+        detail: the registry's error message.
     """
 
     def __init__(self, error_code: int, detail: str) -> None:
@@ -280,11 +280,11 @@ class SchemaNotFoundError(SchemaRegistryError):
 
 
 class IncompatibleSchemaError(SchemaRegistryError):
-    """The schema does not fit the earlier versions of its subject; the message says why."""
+    """The schema is incompatible with earlier versions of its subject; the message says why."""
 
 
 class GroupError(BrokerError):
-    """The base class of a group coordinator's refusals."""
+    """The base class of errors from a group coordinator."""
 
 
 class GroupNotFoundError(GroupError):
@@ -300,14 +300,15 @@ class MemberExistsError(GroupError):
 
 
 class PartitionLostError(GroupError):
-    """Another member reads the partition by now, and will get the record again.
+    """The partition was reassigned to another member, which will receive the record again.
 
-    The program was too slow, or cut off for too long. It reads on with the partitions that it has.
+    The program was too slow, or disconnected for too long. The consumer continues with its
+    remaining partitions.
     """
 
 
 class TransactionAbortedError(BrokerError):
-    """The transaction was aborted: none of its records count, nor its offsets. Begin another.
+    """The transaction was aborted, and its records and offsets discarded. Begin a new one.
 
     It was open for longer than the brokers' ``transaction_timeout_ms``, or an operator ended it.
     """
@@ -318,7 +319,7 @@ class TransactionNotFoundError(BrokerError):
 
 
 class TransactionStateError(ClientError):
-    """A transaction is used after its end, from another thread, or beside another one.
+    """A transaction was used after it ended, from another thread, or while another was open.
 
     Nothing was sent, and the open transaction continues.
     """
@@ -327,7 +328,7 @@ class TransactionStateError(ClientError):
 class TransactionUncertainError(ClientError):
     """The outcome of the commit is unknown: the transaction may be committed or not.
 
-    All of it counts, or nothing. The last failure is the ``__cause__``.
+    Either outcome is atomic. The last failure is the ``__cause__``.
     """
 
 
@@ -374,13 +375,13 @@ _TYPES: dict[ErrorCode, type[BrokerError]] = {
 
 
 def error_for(code: int, subject: str = "", detail: str = "") -> ClientError:
-    """Make the typed error for a code of the wire.
+    """Create the exception for a protocol error code.
 
     Args:
         code: not ``ErrorCode.NONE``; a number that this version does not know becomes
             ``BrokerError`` with ``ErrorCode.INTERNAL``, not retriable.
         subject: the affected resource, for the message.
-        detail: the broker's own words, for the message.
+        detail: the broker's error message, for the message.
     """
     try:
         known = ErrorCode(code)
@@ -396,7 +397,7 @@ def error_for(code: int, subject: str = "", detail: str = "") -> ClientError:
 
 
 def no_partition(where: TopicPartition, count: int) -> PartitionNotFoundError:
-    """Make the error for a partition that a topic, which has ``count`` of them, does not have."""
+    """Create the error for a nonexistent partition of a topic with ``count`` partitions."""
     return PartitionNotFoundError(
         ErrorCode.UNKNOWN_PARTITION,
         f"topic {where.topic!r}",
@@ -405,7 +406,7 @@ def no_partition(where: TopicPartition, count: int) -> PartitionNotFoundError:
 
 
 def unpicklable(client: object) -> TypeError:
-    """Make the error for a client that is sent to another process."""
+    """Create the error for an attempt to pickle a client."""
     name = type(client).__name__
     return TypeError(
         f"a {name} has connections, and cannot be pickled for another process: open one there, "

@@ -1,4 +1,4 @@
-"""Reading and checking the audit logs of all brokers. Generators, as elsewhere."""
+"""Operations that read and verify the brokers' audit logs."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ class AuditCheck(NamedTuple):
 
     Attributes:
         broker_id: The broker.
-        entries: How many it has.
-        problems: Sentences about entries that are missing, changed or out of order; empty where it
-            is whole.
+        entries: The number of entries.
+        problems: Descriptions of entries that are missing, changed or out of order; empty if the
+            log is intact.
     """
 
     broker_id: int
@@ -67,7 +67,7 @@ def verify_audit(session: Session, deadline: float) -> Operation[tuple[AuditChec
                 break
             start = response.next
         checks.append(AuditCheck(broker_id, count, tuple(reader.finish())))
-    away = "it is away, and its log with it: check the files when it is back"
+    away = "the broker is down, so its audit log was not verified: retry when it is back"
     checks += [AuditCheck(broker_id, 0, (away,)) for broker_id in heads]
     return tuple(checks)
 
@@ -75,7 +75,7 @@ def verify_audit(session: Session, deadline: float) -> Operation[tuple[AuditChec
 def _piece(
     session: Session, address: Address, start: int, deadline: float
 ) -> Operation[ReadAuditResponse]:
-    """Ask one broker until it answers, or the time is over."""
+    """Read part of one broker's audit log, retrying until the deadline."""
     backoff = session.backoff()
     while True:
         try:

@@ -1,4 +1,4 @@
-"""Backup and restore of a cluster. Operations, as elsewhere."""
+"""Operations for cluster backup and restore."""
 
 from __future__ import annotations
 
@@ -22,19 +22,20 @@ class BackupStatus:
 
     Attributes:
         url: the backup's folder or bucket; empty if there is no backup.
-        keep_ms: how far back one can restore; None for to the beginning.
-        first_ms: the oldest moment that can be restored, milliseconds since 1970-01-01 UTC; None
-            before there is one.
-        last_ms: the newest moment that can be restored.
-        verified_ms: the newest moment of which the brokers have read a part back, and compared it;
-            None before they have.
+        keep_ms: how long restore points are retained; None for no limit.
+        first_ms: the oldest restore point, milliseconds since 1970-01-01 UTC; None before there is
+            one.
+        last_ms: the newest restore point.
+        verified_ms: the newest restore point that the brokers have verified by sampling; None if
+            there is none.
         problem: why the backup is blocked; None while it runs.
         behind: committed records that are not saved yet, by topic; None while that is unknown.
-        restored_ms: the newest moment that the controller has restored as a rehearsal; None before
-            it has.
-        exact_ms: the newest moment that holds no part of a transaction; None if there is none.
-        is_exact: whether the newest moment is exact. It is not while a partition is offline or
-            stuck. None without a moment, or if the controller's release does not tell.
+        restored_ms: the newest restore point that passed the controller's restore test; None if
+            there is none.
+        exact_ms: the newest restore point that holds no partial transaction; None if there is none.
+        is_exact: whether the newest restore point is exact. It is not while a partition is offline
+            or stuck. None without a restore point, or if the controller's release does not report
+            it.
     """
 
     url: str
@@ -57,7 +58,7 @@ def alter_backup(
     throttle_bytes_per_s: int | None,
     deadline: float,
 ) -> Operation[BackupStatus]:
-    """Begin, end or look at the backup."""
+    """Start, stop or describe the backup."""
     request = BackupRequest(
         action,
         text_of("url", url),

@@ -1,4 +1,4 @@
-"""The operations on a cluster's members and replicas. Generators, as in ``_operations``."""
+"""Operations on a cluster's members and replicas."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ class ClusterMember:
 
     Attributes:
         state: ``alive``, ``fenced``, ``leaving``, ``maintenance`` or ``read_only`` (its storage
-            takes no writes: it leads only where nobody else can).
+            rejects writes, so it leads only if no other replica can).
         role: in the metadata quorum: ``voter``, ``learner`` or ``none``.
         epoch: the epoch of its current or last registration.
         leaders: partitions that it leads.
@@ -52,9 +52,9 @@ class ClusterMember:
         metadata_lag: entries of the metadata that it lacks; -1 if unknown.
         pending: a pending change of its role, and what that change waits for.
         replaced_by: the broker that replaces it; -1 for none.
-        level_min: the oldest level of metadata that its release takes part in; -1 where the
-            controller does not say.
-        level_max: the newest level of metadata that its release supports.
+        level_min: the oldest cluster version that its release supports; -1 if the controller does
+            not report it.
+        level_max: the newest cluster version that its release supports.
     """
 
     node_id: int
@@ -78,8 +78,8 @@ class PartitionTrouble:
     """A partition that needs attention.
 
     Attributes:
-        problem: ``offline``, ``under_min_in_sync``, ``under_replicated`` or ``reassigning``;
-            the first one that applies. Replicas that a move adds are not missed yet.
+        problem: ``offline``, ``under_min_in_sync``, ``under_replicated`` or ``reassigning``; the
+            first one that applies. Replicas that a move adds do not count as missing.
         adding: replicas that a reassignment adds.
         removing: replicas that leave when those are in sync.
     """
@@ -103,7 +103,8 @@ class ClusterDescription:
         applied: position in the metadata log up to which the controller has applied.
         partition_count: the number of partitions in all topics.
         troubles: partitions that need attention, a thousand at most.
-        level: which commands and formats the brokers may use; -1 where the controller does not say.
+        level: the cluster version, which gates commands and formats; -1 if the controller does not
+            report it.
     """
 
     cluster_id: str
@@ -134,7 +135,7 @@ def _code(response: Any) -> tuple[int, str | None]:
 
 
 def describe_cluster(session: Session, deadline: float) -> Operation[ClusterDescription]:
-    """Members, and partitions that need attention."""
+    """Describe the members, and the partitions that need attention."""
     request = DescribeClusterRequest()
     response = yield from at_controller(
         session, request, "the cluster", _code, deadline, repeatable=True
@@ -169,7 +170,7 @@ def reassign(
     moves: Mapping[TopicPartition, Sequence[int] | None],
     deadline: float,
 ) -> Operation[None]:
-    """Begin or cancel moves of partitions."""
+    """Start or cancel partition reassignments."""
     if not isinstance(moves, Mapping):
         raise InvalidArgumentError("moves", f"is {moves!r}; use a dict of partitions to node ids")
     named = partitions_of(moves)
@@ -186,7 +187,7 @@ def reassign(
 def set_replication_factor(
     session: Session, topic: str, factor: int, deadline: float
 ) -> Operation[None]:
-    """Begin to give every partition of a topic so many replicas."""
+    """Start changing a topic's replication factor."""
     check_topic(topic)
     factor = whole_number("factor", factor, 1, INT_16_MAX)
     request = SetReplicationFactorRequest(topic, factor)

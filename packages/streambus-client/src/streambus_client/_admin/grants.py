@@ -1,4 +1,4 @@
-"""Grants and quotas: the administrator's operations. Generators, as elsewhere."""
+"""Operations on grants (ACLs), quotas and certificate revocations."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def alter_grants(
 def alter_quota(
     session: Session, holder: str, limits: Mapping[str, object | None] | None, deadline: float
 ) -> Operation[dict[str, dict[str, int]]]:
-    """Change limits of a user, a role or everybody, and give all that there are."""
+    """Change the quota of a user, a role or the default; return all quotas."""
     request = AlterQuotaRequest(text_of("holder", holder), alteration_text(limits, "limits"))
     response = yield from at_controller(session, request, "quotas", _code, deadline)
     return {name: dict(each) for name, each in response.quotas.items()}

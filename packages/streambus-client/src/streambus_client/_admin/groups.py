@@ -1,4 +1,4 @@
-"""Groups as operators see them: lists, descriptions with lag, resets. Operations, as elsewhere."""
+"""Operations that list, describe, reset and delete consumer groups."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ _SKIPPED_MARKERS_MAX = 32
 
 @dataclass(frozen=True, slots=True)
 class GroupListing:
-    """One line of a list of groups.
+    """An entry in a group list.
 
     Attributes:
         name: its name.
@@ -87,14 +87,14 @@ class MemberInfo:
     """One member of a group.
 
     Attributes:
-        member_id: drawn when it joined.
-        name: its fixed name, or None.
-        client_id: how its client calls itself.
+        member_id: the id generated when the member joined.
+        name: its static name, or None.
+        client_id: the member's client id.
         host: where it connects from.
         rack: its rack, or None.
         topics: names and patterns that it reads.
         state: ``reading``, or ``stalled``: at one record for longer than a minute.
-        busy_ms: how long its program has been at one record.
+        busy_ms: how long its program has been processing one record.
         silent_ms: the time since its last heartbeat; -1 in Kafka's classic groups.
     """
 
@@ -111,7 +111,7 @@ class MemberInfo:
 
 @dataclass(frozen=True, slots=True)
 class GroupPartitionInfo:
-    """How far a group is in one partition.
+    """A group's offset and lag in one partition.
 
     Attributes:
         topic: the partition's topic.
@@ -119,10 +119,10 @@ class GroupPartitionInfo:
         member_id: the member that reads it; empty for none.
         offset: the next offset to read; None if there is none, or it has expired.
         expired: whether the offset was deleted because nobody used it.
-        latest: offset that the next record will get; None where it could not be had.
+        latest: offset that the next record will get; None if unavailable.
         finished_beyond: records beyond ``offset`` that are done already.
         committed_ms: when the offset was stored last; None for never.
-        moving: whether its member was asked to give it back.
+        moving: whether the partition is being revoked.
         lag_ms: the age of the first record that is not done; 0 for none, None for unknown.
         markers: unfinished offsets that hold transaction markers instead of records.
     """
@@ -141,7 +141,7 @@ class GroupPartitionInfo:
 
     @property
     def lag(self) -> int | None:
-        """How many records are left to be done; None where that is not known."""
+        """The number of unfinished records; None if unknown."""
         if self.offset is None or self.latest is None:
             return None
         return max(self.latest - self.offset - self.finished_beyond - self.markers, 0)
@@ -149,7 +149,7 @@ class GroupPartitionInfo:
 
 @dataclass(frozen=True, slots=True)
 class GroupInfo:
-    """One group in full.
+    """A group's members and offsets.
 
     Attributes:
         name: its name.
@@ -171,7 +171,7 @@ class GroupInfo:
 
     @property
     def lag(self) -> int:
-        """Records left to be done, of all partitions whose lag is known."""
+        """The total lag in records, over the partitions whose lag is known."""
         return sum(each.lag or 0 for each in self.partitions)
 
 
@@ -196,10 +196,10 @@ def list_groups(session: Session, deadline: float) -> Operation[list[GroupListin
 def ask_coordinators(
     session: Session, request: tuple[Any, ...], deadline: float
 ) -> Operation[list[Any]]:
-    """Put a request to every coordinator; give their answers.
+    """Send a request to every coordinator; return the responses.
 
     Raises:
-        ClientError: one could not be reached before the deadline.
+        ClientError: a coordinator could not be reached before the deadline.
     """
     responses = []
     yield from refresh(session, None, deadline)  # naming the topic would create it
@@ -231,7 +231,7 @@ def describe_group(
     """One group, with its lag in records and in time; ``now_ms`` is the time of day.
 
     Raises:
-        GroupNotFoundError: there is none of this name.
+        GroupNotFoundError: the group does not exist.
         ClientError: its coordinator could not be reached before the deadline.
     """
     group = yield from _described(session, name, deadline)
@@ -285,7 +285,7 @@ def describe_group(
 def committed_offsets(
     session: Session, name: str, deadline: float
 ) -> Operation[dict[TopicPartition, int]]:
-    """The committed offsets of a group; empty where it has none, or does not exist yet."""
+    """The committed offsets of a group; empty if it has none, or does not exist yet."""
     try:
         group = yield from _described(session, name, deadline)
     except GroupNotFoundError:
@@ -308,7 +308,7 @@ def reset_offsets(
     """Set the offsets of a group without members; None deletes an offset.
 
     Raises:
-        GroupNotEmptyError: it has members.
+        GroupNotEmptyError: the group has members.
         OffsetOutOfRangeError: an offset lies beyond the end of its partition.
         ClientError: as for ``at_coordinator``.
     """
@@ -339,11 +339,11 @@ def reset_offsets(
 
 
 def delete_group(session: Session, name: str, deadline: float, *, dry_run: bool) -> Operation[None]:
-    """Forget a group without members, and its offsets.
+    """Delete an empty group and its offsets.
 
     Raises:
-        GroupNotFoundError: there is none of this name.
-        GroupNotEmptyError: it has members.
+        GroupNotFoundError: the group does not exist.
+        GroupNotEmptyError: the group has members.
         ClientError: as for ``at_coordinator``.
     """
     name, dry_run = text_of("name", name), flag_of("validate_only", dry_run)
@@ -375,7 +375,7 @@ def _count_markers(
 def _timestamp_at(
     session: Session, where: TopicPartition, offset: int, deadline: float
 ) -> Operation[int | None]:
-    """The time of the first record from an offset on; None if it cannot be had."""
+    """The time of the first record from an offset on; None if unavailable."""
     try:
         for _ in range(_SKIPPED_MARKERS_MAX):
             request = FetchRequest(0, 1, 1, (FetchPartition(*where, offset, -1, 1),))
@@ -391,7 +391,7 @@ def _timestamp_at(
                         if place >= offset:
                             return time_ms
                 offset = header.next_offset
-    except (ClientError, BatchError):  # it was deleted meanwhile, say
+    except (ClientError, BatchError):  # for example, the topic was deleted
         pass
     return None
 

@@ -1,4 +1,4 @@
-"""Importing records of another cluster with their offsets. Generators, as in ``_operations``."""
+"""Operations that import records from another cluster, preserving their offsets."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _ASKS = -1
 
 @dataclass(frozen=True, slots=True)
 class ImportPosition:
-    """How far the import of a partition is; the log itself says so.
+    """The progress of a partition's import, derived from its log.
 
     Attributes:
         topic_id: the topic's id, 16 bytes. A re-created topic has a different one.
@@ -44,11 +44,11 @@ class ImportPosition:
 
 @dataclass(frozen=True, slots=True)
 class LogSlice:
-    """Batches of a partition as they lie in its log.
+    """Raw batches from a partition's log.
 
     Attributes:
         batches: concatenated batches; the first may begin before the offset asked for.
-        next_offset: where to read on.
+        next_offset: the offset for the next read.
         end_offset: where the committed records end.
     """
 
@@ -60,7 +60,7 @@ class LogSlice:
 def read_slice(
     session: Session, partition: TopicPartition, offset: int, bytes_max: int, deadline: float
 ) -> Operation[LogSlice]:
-    """Read whole batches, as they are."""
+    """Read whole batches without decoding them."""
     [partition] = partitions_of([partition])
     offset = whole_number("offset", offset, 0, INT_64_MAX)
     bytes_max = whole_number("bytes_max", bytes_max, 0, INT_32_MAX)
@@ -81,7 +81,7 @@ def read_slice(
 def import_position(
     session: Session, partition: TopicPartition, deadline: float
 ) -> Operation[ImportPosition]:
-    """Ask a partition's leader how far the import is."""
+    """Request the import position from a partition's leader."""
     return (yield from _ask(session, partition, b"", _ASKS, _ASKS, b"", -1, -1, deadline))
 
 
@@ -119,7 +119,7 @@ def import_batches(
 
 
 def _bytes_of(argument: str, value: Any) -> bytes:
-    """Take bytes over; a buffer is copied, because a retry sends it again."""
+    """Validate bytes; a buffer is copied, because a retry sends it again."""
     if not isinstance(value, bytes | bytearray | memoryview):
         raise InvalidArgumentError(argument, f"is {type(value).__name__}, not bytes")
     return bytes(value)
@@ -162,7 +162,7 @@ def _ask(
 
 
 def _check_batches(batches: bytes) -> None:
-    """Refuse damaged batches before a retry: a retry heals only damage from the network."""
+    """Reject corrupt batches before a retry, which only fixes corruption in transit."""
     try:
         for _, batch in iterate_batches(batches):
             check_batch(batch)

@@ -1,4 +1,4 @@
-"""Links between clusters, as operators see and change them. Operations, as elsewhere."""
+"""Operations that describe and change cluster links."""
 
 from __future__ import annotations
 
@@ -31,9 +31,9 @@ class LinkTopic:
             In a ``conflict``, another topic of this cluster has the name. A ``local`` topic was
             left alone by a reversal, because the new source lacks it.
         partition_count: how many partitions the copy has.
-        lag_records: offsets that the copy lacked at the source's last answer.
-        lag_bytes: bytes that the source had not sent at its last answer.
-        lag_ms: the copy holds everything that the source had committed so long ago.
+        lag_records: offsets that the copy lacked at the source's last response.
+        lag_bytes: bytes that the source had not sent at its last response.
+        lag_ms: the copy holds everything that the source had committed this many milliseconds ago.
         measured: False while ``lag_ms`` is an estimate, until a new leader has caught up once.
         problem: why the topic is not being copied; None while it is.
         cut_records: how many records a reversal has moved from the log into files.
@@ -92,7 +92,7 @@ def list_links(session: Session, deadline: float) -> Operation[list[LinkStatus]]
 
 
 def link_status(session: Session, name: str, deadline: float) -> Operation[LinkStatus]:
-    """One link."""
+    """Describe one link."""
     name = text_of("name", name)
     for link in (yield from list_links(session, deadline)):
         if link.name == name:
@@ -110,7 +110,7 @@ def alter_link(
     groups: str | Sequence[str] | None = None,
     profile: str | None = None,
 ) -> Operation[None]:
-    """Put one request about a link to the controller."""
+    """Send a link request to the controller."""
     request = AlterLinkRequest(
         action,
         text_of("name", name),
@@ -163,7 +163,7 @@ def _wait(
     holds: Callable[[LinkStatus, float], bool],
     timeout: float | None,
 ) -> Operation[LinkStatus]:
-    """Ask for a link until a condition holds; that also gets the seconds waited before asking."""
+    """Poll a link until a predicate holds; it also gets the seconds elapsed before the poll."""
     what, began = f"{subject} of link {name!r}", session.clock()
     try:
         while True:

@@ -1,4 +1,4 @@
-"""Plans, copies and their progress, settings of the cluster. Generators, as in ``_operations``."""
+"""Operations for rebalancing, broker replacement, copy progress and cluster settings."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class ReplicaCopy:
-    """How far one replica of a partition is.
+    """The catch-up progress of one replica.
 
     Attributes:
         partition: the replica's partition.
@@ -51,13 +51,13 @@ class ReplicaCopy:
 
     @property
     def seconds_left(self) -> float | None:
-        """How long it takes at this rate; None where nothing moves."""
+        """The estimated time left at the current rate; None if there is no progress."""
         return _seconds_left(self)
 
 
 @dataclass(frozen=True, slots=True)
 class CopyProgress:
-    """Everything that is copied in a cluster at the moment.
+    """The progress of all replica copies in a cluster.
 
     Attributes:
         copies: replicas that are not in sync yet, or that a reassignment adds.
@@ -75,7 +75,7 @@ class CopyProgress:
 
     @property
     def seconds_left(self) -> float | None:
-        """How long all of it takes at this rate; None where nothing moves."""
+        """The estimated time left for all copies; None if there is no progress."""
         return _seconds_left(self)
 
 
@@ -90,7 +90,7 @@ class ReplicaMove:
 
 @dataclass(frozen=True, slots=True)
 class ClusterSetting:
-    """A setting of the cluster. ``source``: ``cluster``, or ``broker`` where that decides."""
+    """A cluster setting. ``source`` is ``cluster``, or ``broker`` if the broker's value applies."""
 
     key: str
     value: str
@@ -126,7 +126,7 @@ def copy_progress(
         try:
             response = yield from ask_one(session, address, DescribeReplicasRequest(named), left_s)
         except (BrokerUnreachableError, ConnectionLostError):
-            continue  # it is going or gone, and leads nothing for long
+            continue  # the broker is stopping or down, and will lose its leaderships
         if response.error:
             raise error_for(response.error, f"broker {broker.node_id}", response.detail or "")
         throttle = response.throttle_bytes_per_s
@@ -180,7 +180,7 @@ def replace_broker(
 def alter_cluster(
     session: Session, settings: Mapping[str, object | None] | None, deadline: float
 ) -> Operation[tuple[ClusterSetting, ...]]:
-    """Set settings of the cluster, and give all of them."""
+    """Change cluster settings, and return all settings."""
     request = AlterClusterRequest(alteration_text(settings, "settings"))
     response = yield from at_controller(session, request, "the cluster", _code, deadline)
     return tuple(ClusterSetting(*each) for each in response.settings)

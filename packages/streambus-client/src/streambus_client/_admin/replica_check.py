@@ -1,4 +1,4 @@
-"""Comparing the replicas of a partition with each other. Generators, as in ``_operations``.
+"""The operation that compares a partition's replicas.
 
 Committed records must be identical on every replica: batches are copied unchanged. The comparison
 covers the committed range that all replicas hold, by digests. If two digests differ, the range is
@@ -49,9 +49,9 @@ class ReplicaDifference:
 def compare_replicas(
     session: Session, partition: TopicPartition, replicas: Sequence[int], deadline: float
 ) -> Operation[tuple[int, tuple[ReplicaDifference, ...]]]:
-    """Compare replicas; give the bytes that were compared, and the differences.
+    """Compare replicas; return the bytes that were compared, and the differences.
 
-    A replica that cannot be asked, or that is damaged, is a difference too.
+    A replica that is unreachable, or that is corrupt, is a difference too.
     """
     [partition] = partitions_of([partition])
     replicas = nodes_of(replicas)
@@ -59,7 +59,7 @@ def compare_replicas(
 
     def ask(node_id: int, start: int, stop: int, bytes_max: int) -> Operation[Any]:
         address = session.cluster.brokers.get(node_id)
-        problem = f"broker {node_id} does not live"
+        problem = f"broker {node_id} is not alive"
         if address is not None:
             request = ReplicaDigestRequest(
                 partition.topic, partition.partition, start, stop, bytes_max
@@ -107,7 +107,7 @@ def compare_replicas(
             continue
         found += [
             ReplicaDifference(
-                partition, node_id, f"holds another batch than broker {usual} there", start
+                partition, node_id, f"has a different batch from broker {usual}", start
             )
             for node_id in differ
         ]
@@ -131,14 +131,14 @@ def _other_epochs(
     usual, differ = _minority({each: _epochs(end, start, stop) for each, end in ends.items()})
     return [
         ReplicaDifference(
-            partition, node_id, f"tells other leader epochs than broker {usual}", start
+            partition, node_id, f"has different leader epochs from broker {usual}", start
         )
         for node_id in differ
     ]
 
 
 def _epochs(response: Any, start: int, stop: int) -> list[tuple[int, int]]:
-    """Epochs that have records there, with where they begin, but not before ``start``."""
+    """The leader epochs in an offset range, with their start offsets clamped to ``start``."""
     ordered = [*response.epochs]
     ends = [each.start_offset for each in ordered[1:]] + [stop]
     return (

@@ -1,4 +1,4 @@
-"""Requests to the cluster's schema registry: an operation of the administrator."""
+"""The operation that calls the cluster's schema registry."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _OK, _NOT_FOUND, _CONFLICT = 200, 404, 409
 def ask_schemas(
     session: Session, method: str, path: str, body: Any, deadline: float
 ) -> Operation[Any]:
-    """Put one call of the registry's REST API to any broker; give the JSON of its answer."""
+    """Send a registry REST call to any broker; return the JSON response."""
     if method not in METHODS:
         raise InvalidArgumentError("method", f"is {method!r:.60}; use {', '.join(METHODS)}")
     try:

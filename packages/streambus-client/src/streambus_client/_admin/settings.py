@@ -1,4 +1,4 @@
-"""Topic settings as they travel: text, whatever the caller wrote."""
+"""Converts topic settings to the strings that are sent on the wire."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ def config_text(config: Mapping[str, object] | None) -> dict[str, str]:
     """Write settings as text: booleans as true and false, sequences separated by commas.
 
     Raises:
-        InvalidArgumentError: they are no mapping with names as its keys.
+        InvalidArgumentError: the settings are not a mapping with string keys.
     """
     return {name: setting_text(value) for name, value in settings_of(config).items()}
 

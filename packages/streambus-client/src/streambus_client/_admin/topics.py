@@ -1,4 +1,4 @@
-"""The administrator's operations: topics, offsets, cluster. Generators, as in ``_operations``."""
+"""Operations on topics, their offsets and cluster metadata."""
 
 from __future__ import annotations
 
@@ -68,11 +68,11 @@ def create_topic(
     validate_only: bool,
     deadline: float,
 ) -> Operation[bool]:
-    """Create a topic, or say whether it could be; False if there is one and that is fine.
+    """Create a topic, or only validate; False if it already exists and that is allowed.
 
-    The topic's id is drawn here, so that an attempt whose answer was lost is not taken for somebody
-    else's topic. The id includes the time, because a seeded client repeats its random numbers. It
-    must not mistake an earlier run's topic for its own.
+    The topic's id is generated here, so that a retry after a lost response recognises its own
+    topic. The id includes the time, because a seeded client repeats its random numbers. It must not
+    mistake an earlier run's topic for its own.
     """
     check_topic(name)
     partitions = _count_of("partitions", partitions)
@@ -98,7 +98,7 @@ def create_topic(
 def delete_topic(
     session: Session, name: str, validate_only: bool, deadline: float
 ) -> Operation[None]:
-    """Delete a topic with all its records, or say whether it could be.
+    """Delete a topic with all its records, or only validate the request.
 
     The request names the topic's id, so a repeated or late attempt cannot delete a re-created
     topic. If the topic is unknown after an attempt with an unknown outcome, the deletion counts as
@@ -140,9 +140,9 @@ def alter_topic(
     validate_only: bool,
     deadline: float,
 ) -> Operation[None]:
-    """Change a topic, whole or not at all, or say whether it could be.
+    """Alter a topic atomically, or only validate the request.
 
-    Repeating the change after a lost answer has no further effect.
+    Repeating the change after a lost response has no further effect.
     """
     check_topic(name)
     count = -1 if partitions is None else _count_of("partitions", partitions)
@@ -167,7 +167,7 @@ def list_topics(session: Session, deadline: float) -> Operation[list[TopicListin
 
 
 def describe_topic(session: Session, name: str, deadline: float) -> Operation[TopicDescription]:
-    """Everything about one topic; an offset that no leader can tell is -1."""
+    """Describe a topic; unavailable offsets are -1."""
     topic = yield from _topic(session, name, deadline)
     settings, _ = yield from ask_any(session, DescribeTopicsRequest((name,)), deadline)
     described = _only(settings.topics, "the settings")
@@ -213,7 +213,7 @@ def min_in_sync(config: Mapping[str, str], replica_count: int) -> int:
 def topic_offsets(
     session: Session, name: str, time: Timestamp | None, deadline: float
 ) -> Operation[list[PartitionOffsets]]:
-    """The ends of every partition, and the offsets for a time."""
+    """Return each partition's start and end offsets, and optionally its offset for a time."""
     time_ms = None if time is None else time_query(time)
     topic = yield from _topic(session, name, deadline)
     where = [TopicPartition(name, number) for number in range(len(topic.partitions))]
@@ -300,13 +300,13 @@ def at_controller(
     *,
     repeatable: bool = False,
 ) -> Operation[Any]:
-    """Put a request to the controller, following it where it moves, until the deadline.
+    """Send a request to the controller, following controller changes until the deadline.
 
     Args:
         session: The client's session.
         request: The request, the same at every attempt.
         subject: The request's subject, for error messages.
-        code_of: Finds the code and the detail in an answer.
+        code_of: Finds the code and the detail in a response.
         deadline: When to give up, in seconds of the session's clock.
         done_code: The error code that means success if an earlier attempt may have taken effect.
         repeatable: Whether the request is idempotent: then the first attempts are short.
@@ -365,7 +365,7 @@ def _only_topic(response: Any) -> tuple[int, str | None]:
 def _only(entries: Sequence[Any], what: str) -> Any:
     if len(entries) != 1:
         raise ProtocolViolationError(
-            f"a broker answered {len(entries)} times about {what}, not once"
+            f"a broker returned {len(entries)} results for {what}; expected one"
         )
     return entries[0]
 

@@ -1,4 +1,4 @@
-"""Transactions as operators see them. Operations, as elsewhere."""
+"""Operations that list, describe and abort transactions."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class TransactionInfo:
     """One transaction.
 
     Attributes:
-        transaction_id: its number; never used again.
+        transaction_id: the transaction's id, which is never reused.
         state: ``open``, ``committed`` or ``aborted``.
         client: the address that its first records came from.
         began_ms: when it wrote first, milliseconds since 1970-01-01 UTC.
@@ -44,7 +44,7 @@ class TransactionInfo:
 
 
 def list_transactions(session: Session, deadline: float) -> Operation[list[TransactionInfo]]:
-    """All transactions that are open, or have ended and are not known to all their partitions.
+    """List the transactions that are open, or have ended but still lack markers.
 
     Raises:
         ClientError: a coordinator could not be reached before the deadline.
@@ -60,7 +60,7 @@ def describe_transaction(
     """Describe a transaction that is open, or that ended within the last hour.
 
     Raises:
-        TransactionNotFoundError: its coordinator knows of none with this number.
+        TransactionNotFoundError: the coordinator does not know this id.
         ClientError: the coordinator could not be reached before the deadline.
     """
     response: DescribeTransactionsResponse = yield from at_leader(
@@ -77,11 +77,11 @@ def describe_transaction(
 
 
 def abort_transaction(session: Session, number: int, deadline: float) -> Operation[None]:
-    """Abort a transaction whose program does not end it.
+    """Abort a hanging transaction.
 
     Raises:
-        TransactionNotFoundError: there is none with this number.
-        TransactionAbortedError: it was committed before.
+        TransactionNotFoundError: no transaction has this id.
+        TransactionAbortedError: the transaction is already committed.
         ClientError: the coordinator could not be reached before the deadline.
     """
     yield from describe_transaction(session, number, deadline)

@@ -1,4 +1,4 @@
-"""Users and their passwords: operations of the administrator, as in `_operations`."""
+"""Operations on users, passwords and join tokens."""
 
 from __future__ import annotations
 
@@ -23,7 +23,8 @@ class User(NamedTuple):
 
     Attributes:
         name: The name.
-        has_password: Whether there is a password; else the user shows a certificate.
+        has_password: Whether there is a password; otherwise the user authenticates with a
+            certificate.
         grants: The user's grants, such as ``write orders.*``.
     """
 
@@ -40,9 +41,9 @@ def new_password() -> str:
 def alter_user(
     session: Session, action: str, user: str, password: str | None, deadline: float
 ) -> Operation[list[User]]:
-    """Change a user, and give all of them.
+    """Change a user, and return all users.
 
-    The password stays here: brokers get its SCRAM keys. Deriving them takes some milliseconds.
+    The password is not sent: brokers get its SCRAM keys. Deriving them takes some milliseconds.
     """
     user = text_of("user", user)
     keys = () if password is None else _keys_of(password)
@@ -68,7 +69,7 @@ def _keys_of(password: str) -> tuple[PasswordKeys, ...]:
     from streambus_protocol.sasl import SCRAM_SHA_256, SCRAM_SHA_512, make_keys
 
     if type(password) is not str or not password:
-        raise InvalidArgumentError("password", "is empty, or no text")
+        raise InvalidArgumentError("password", "is empty or not a string")
     return tuple(
         PasswordKeys(mechanism, *make_keys(mechanism, password, secrets.token_bytes(_SALT_BYTES)))
         for mechanism in (SCRAM_SHA_256, SCRAM_SHA_512)

@@ -1,1 +1,1 @@
-"""The async shell: anyio, so that it runs on asyncio, uvloop and trio, and on a simulated loop."""
+"""The async I/O layer. It uses anyio, so it runs on asyncio, uvloop, trio and a simulated loop."""

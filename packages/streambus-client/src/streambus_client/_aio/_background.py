@@ -1,6 +1,6 @@
 """The tasks behind ``submit``: one for each leader that has batches, and one for upkeep.
 
-The same loops as in the blocking shell; all decisions are the sender's (``_sender``).
+The same loops as in the blocking I/O layer; ``_producer.sender`` makes all decisions.
 """
 
 from __future__ import annotations
@@ -36,9 +36,9 @@ class AsyncBackground:
 
     Args:
         core: the producer's pure core, which makes all decisions.
-        pool: the connections for batches; apart from those for single sends and metadata.
+        pool: the connections for batches, separate from those for single sends and metadata.
         tasks: the client's tasks.
-        carry_out: carries out operations.
+        carry_out: executes operations.
     """
 
     def __init__(
@@ -62,32 +62,32 @@ class AsyncBackground:
         self.work.notify()
 
     async def _repeat(self, step: Callable[..., Awaitable[None]], *arguments: object) -> None:
-        """Repeat a step until the client ends; should one fail, no future is left hanging."""
+        """Repeat a step until the client closes; if a step fails, fail all pending futures."""
         try:
             while True:
                 try:
                     await step(*arguments)
                 except Exception as error:  # noqa: BLE001 - a bug of ours, which must not be silent
-                    _log.exception("a step of a producer's background failed")
-                    failed = ClientError(f"the producer's background failed: {error!r}")
+                    _log.exception("the producer's background sender failed")
+                    failed = ClientError(f"the background sender failed: {error!r}")
                     self._finish(self._core.abandon(failed))
                     await anyio.sleep(_AFTER_BUG_S)
         except Exception:
-            raise  # out of a signal handler: this begins again
+            raise  # raised by a signal handler; the task is restarted
         except BaseException:
             self._tell_losses()
             raise
 
     def _tell_losses(self) -> None:
-        """The tasks end: with the client, or because its event loop does."""
+        """Log unacknowledged records when the client or its event loop shuts down."""
         left = sum(batch.count for batch in self._core.accumulator.pending())
         if left and not self._tasks.ending:
             _log.error(
-                "the event loop ends before %d submitted record(s) were acknowledged; they may be "
+                "the event loop ended before %d submitted record(s) were acknowledged; they may be "
                 "lost: await flush() or close() before the end",
                 left,
             )
-            self._core.accumulator.drain()  # told once
+            self._core.accumulator.drain()  # report only once
 
     async def _look_around(self) -> None:
         """Expire overdue batches, find leaders, and start a task for each leader."""
@@ -147,7 +147,7 @@ class AsyncBackground:
             except ClientError as error:
                 result = error
             except Exception as error:  # noqa: BLE001 - a bug of ours ends these batches alone
-                result = ClientError(f"the producer's background failed: {error!r}")
+                result = ClientError(f"the background sender failed: {error!r}")
         callbacks = core.sender.report(call, result, core.session.clock())
         self.work.notify()
         self._finish(callbacks)
@@ -166,7 +166,7 @@ class AsyncBackground:
         session = core.session
         address = session.cluster.brokers.get(call.node_id)
         if address is None:
-            raise ConnectionLostError(f"broker {call.node_id}", "it left the cluster")
+            raise ConnectionLostError(f"broker {call.node_id}", "the broker left the cluster")
         timeout_s = core.sender.patience_s(call, session.clock())
         connect_s = min(timeout_s, core.sender.connect_patience_s(call))
         look = core.sender.look(call)

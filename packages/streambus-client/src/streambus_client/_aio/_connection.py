@@ -1,10 +1,11 @@
 """One connection to one broker, with a task that reads it.
 
 Rules:
-    1. The connection's own task reads the answers, so cancelling a waiting caller does no harm.
+    1. The connection's own task reads the responses, so cancelling a waiting caller does no harm.
        Cancelling a caller during its write closes the connection.
-    2. Requests may overlap; each waits for its own answer.
-    3. Only what anyio's TCP streams offer is used, so that a simulated loop can carry it.
+    2. Requests may overlap; each waits for its own response.
+    3. Only what anyio's TCP streams offer is used, so that the connection works on a simulated
+       loop.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ _LOST = (OSError, anyio.EndOfStream, anyio.BrokenResourceError, anyio.ClosedReso
 
 
 class Reply:
-    """The answer to one request: not there, there, or never to come."""
+    """The response to one request: pending, received or failed."""
 
     __slots__ = ("_event", "answer", "error", "on_done")
 
@@ -60,11 +61,11 @@ class Reply:
 
     @property
     def done(self) -> bool:
-        """Whether it has ended."""
+        """Whether the request has completed."""
         return self.answer is not None or self.error is not None
 
     def end(self, response: Response | None, error: ClientError | None) -> None:
-        """End the connection, once, and fail the waiting calls."""
+        """Complete the request with a response or an error."""
         self.answer, self.error = response, error
         if self._event is not None:
             self._event.set()
@@ -72,13 +73,13 @@ class Reply:
             self.on_done()
 
     async def wait(self) -> None:
-        """Wait for the end."""
+        """Wait until the request completes."""
         if not self.done:
             self._event = anyio.Event()
             await self._event.wait()
 
     def message(self) -> Any:
-        """The message, or raise why there is none. Only after the end."""
+        """Return the response message or raise the error. Call only after completion."""
         if self.error is not None:
             raise self.error
         assert self.answer is not None
@@ -107,13 +108,13 @@ class AsyncConnection:
         self._stream: ByteStream | None = None
 
     async def open(self, timeout_s: float) -> None:
-        """Connect and shake hands, within ``timeout_s``; afterwards ``read`` has to run.
+        """Connect and complete the handshake within ``timeout_s``; ``read`` must run afterwards.
 
         Raises:
-            ConnectionLostError: it could not be opened, or not in time.
-            ProtocolViolationError: the other side is no broker.
+            ConnectionLostError: connecting failed or timed out.
+            ProtocolViolationError: the peer is not a StreamBus broker.
         """
-        reason, refused = "connecting took too long", ""
+        reason, refused = "the connection attempt timed out", ""
         endpoint: Any = None
         endpoints = self._session.endpoints
         try:
@@ -148,11 +149,11 @@ class AsyncConnection:
     async def _log_in(
         self, login: Security, ask: Callable[[tuple[Any, ...]], Awaitable[Response]]
     ) -> None:
-        """Prove who the client is.
+        """Authenticate the client.
 
         Args:
             login: Name and password.
-            ask: Carries a request out.
+            ask: Sends a request and returns its response.
         """
         from anyio.streams.tls import TLSAttribute
 
@@ -168,7 +169,7 @@ class AsyncConnection:
         self.session_s = steps.lasts_s
 
     async def _ask_first(self, message: tuple[Any, ...]) -> Response:
-        """Ask before `read` runs."""
+        """Send a request and read its response, before `read` has started."""
         assert self._stream is not None
         _, frame = self.core.request(message)
         await self._stream.send(frame)
@@ -178,7 +179,7 @@ class AsyncConnection:
         return responses[0]
 
     async def _ask_meanwhile(self, message: tuple[Any, ...]) -> Response:
-        """Ask among other requests."""
+        """Send a request while `read` is running."""
         reply = await self.begin(message)
         await reply.wait()
         if reply.answer is None:
@@ -186,18 +187,18 @@ class AsyncConnection:
         return reply.answer
 
     async def keep_session(self) -> None:
-        """Log in again, each time before the session ends."""
+        """Reauthenticate periodically, before the session expires."""
         login = self._session.options.login
         while login is not None and not self.closed and self.session_s < math.inf:
             await anyio.sleep(self.session_s)
             if not self.closed:
                 try:
                     await self._log_in(login, self._ask_meanwhile)
-                except ClientError as error:  # the next connection tells the program
+                except ClientError as error:  # the next connection reports the error
                     await self.close(str(error))
 
     async def _connect(self, deadline: float) -> Any:
-        """Connect to the first address of the name that accepts; gives the address."""
+        """Connect to the first resolved address that accepts, and return that address."""
         host, port = self.address
         found: list[tuple[Any, ...]] = [(None, None, None, None, (host, port))]
         if not _is_literal(host):
@@ -216,7 +217,7 @@ class AsyncConnection:
                     raise
             else:
                 return endpoint
-        raise OSError("the name has no address")
+        raise OSError("the host name resolves to no address")
 
     async def begin(
         self,
@@ -225,10 +226,10 @@ class AsyncConnection:
         answered: bool = True,
         on_done: Callable[[], None] | None = None,
     ) -> Reply:
-        """Send a request; its answer comes into the reply.
+        """Send a request; the returned reply receives its response.
 
         Raises:
-            ConnectionLostError: it could not be written.
+            ConnectionLostError: the write failed.
         """
         reply = Reply(on_done)
         correlation_id, frame = self.core.request(message, answered=answered)
@@ -236,7 +237,7 @@ class AsyncConnection:
             self._replies[correlation_id] = reply
         try:
             async with self._send_lock:
-                if self.closed or self._stream is None:  # also while the lock was waited for
+                if self.closed or self._stream is None:  # may have closed during the lock wait
                     raise anyio.ClosedResourceError
                 await self._stream.send(frame)
         except _LOST as error:
@@ -258,14 +259,14 @@ class AsyncConnection:
         gives_up: Callable[[], Awaitable[bool]] | None = None,
         overdue_s: float = OVERDUE_S,
     ) -> Any:
-        """Send a request and wait for its answer; None without ``answered``.
+        """Send a request and wait for its response; None without ``answered``.
 
-        The answer is overdue after ``overdue_s``. From then on, ``gives_up`` is called
+        The response is overdue after ``overdue_s``. From then on, ``gives_up`` is called
         periodically, and True ends the wait.
 
         Raises:
-            ConnectionLostError: before or while waiting.
-            RequestTimedOutError: no answer in time; the connection is closed.
+            ConnectionLostError: the connection was lost before the response arrived.
+            RequestTimedOutError: no response in time; the connection is closed.
             ClientError: the broker refused the request as a whole.
         """
         with anyio.move_on_after(timeout_s):
@@ -274,14 +275,14 @@ class AsyncConnection:
                 return None
             await self._watch(reply, gives_up, overdue_s)
             return reply.message()
-        await self.close("a request was not answered in time")
-        raise RequestTimedOutError(f"{self.name} did not answer within {timeout_s:.3g} s")
+        await self.close("a request timed out")
+        raise RequestTimedOutError(f"{self.name} did not respond within {timeout_s:.3g} s")
 
     async def _watch(
         self, reply: Reply, gives_up: Callable[[], Awaitable[bool]] | None, overdue_s: float
     ) -> None:
-        """Wait until an answer has come, or close the connection where it is given up."""
-        waits, what = self._session.waits, f"an answer of {self.name}"
+        """Wait for a response; close the connection if the request is abandoned."""
+        waits, what = self._session.waits, f"a response from {self.name}"
         looks = Looks(anyio.current_time() + overdue_s)
         try:
             while not reply.done:
@@ -290,7 +291,7 @@ class AsyncConnection:
                 if not reply.done:
                     waits.note(what, "it is overdue")
                     if gives_up is not None and await gives_up() and not reply.done:
-                        await self.close("it does not answer, and others lead")
+                        await self.close("the broker is unresponsive and no longer the leader")
                     looks.done(anyio.current_time())
         finally:
             waits.over(what)
@@ -306,7 +307,7 @@ class AsyncConnection:
             await anyio.aclose_forcefully(stream)
 
     async def read(self) -> None:
-        """Take in answers until the connection ends."""
+        """Read responses until the connection closes."""
         stream = self._stream
         try:
             while stream is not None and not self.closed:
@@ -348,7 +349,7 @@ async def _encrypt(stream: ByteStream, context: ssl.SSLContext, host: str) -> By
     Raises:
         OSError: The handshake failed.
     """
-    from anyio.streams.tls import TLSStream  # ssl takes its time
+    from anyio.streams.tls import TLSStream  # ssl is slow to import
 
     try:
         return await TLSStream.wrap(

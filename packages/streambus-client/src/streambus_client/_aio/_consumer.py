@@ -39,9 +39,9 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
     """Reads records from topics. For one task at a time.
 
     Records of one partition come in the order of their offsets; partitions take turns. The consumer
-    prefetches up to ``prefetch_bytes_max`` while the caller processes records. A broker that goes
-    away and comes back costs a pause, no record. A topic that is deleted and re-created is read
-    from its first record.
+    prefetches up to ``prefetch_bytes_max`` while the caller processes records. A temporary broker
+    outage delays records but loses none. A topic that is deleted and re-created is read from its
+    first record.
 
     With ``group`` the partitions are shared among all consumers that name it. The offsets of done
     records are committed, and a partition's next owner continues there. A record is done when the
@@ -51,7 +51,7 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
 
     Args:
         brokers: bootstrap servers: ``"host:port,host:port"``, or a sequence of such strings.
-        topics: a name or several, to read whole; None, to ``subscribe`` or ``assign`` later. In a
+        topics: one or more topics to subscribe to; None to ``subscribe`` or ``assign`` later. In a
             group also patterns, in which ``*`` stands for any characters.
         group: share the partitions with the other members of this group.
         member_name: a static name, unique among live members. A member that restarts within 10
@@ -65,30 +65,31 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
         on_revoked: called with a list of partitions before they go to another member, or as soon
             as their loss is known. Both may be async, and run within calls of this consumer.
         start: where to begin: "earliest", "latest", an offset, a ``Timestamp`` or an aware
-            ``datetime`` (the first record at or after it). In a group: where it has no offset yet.
+            ``datetime`` (the first record at or after it). In a group, it applies to partitions
+            without a committed offset.
         out_of_range: at an offset that the log does not have: "error" raises
             ``OffsetOutOfRangeError``; "earliest" and "latest" continue there.
-        fetch_wait_ms: how long a broker waits for ``fetch_bytes_min`` before it answers.
+        fetch_wait_ms: how long a broker waits for ``fetch_bytes_min`` before it responds.
         fetch_bytes_min: the broker holds a fetch until it has this many bytes.
         fetch_bytes_max: the size limit of one fetch response; one batch always fits.
         partition_bytes_max: the size limit for one partition in a fetch response.
         prefetch_bytes_max: how many bytes to fetch ahead; 0 fetches only within the caller's calls.
         request_timeout_ms: the time limit for one request, in addition to ``fetch_wait_ms``.
         connect_timeout_ms: the time limit for opening one connection.
-        retry_backoff_ms: the first pause after a failure; it doubles.
-        retry_backoff_ms_max: the longest pause between attempts.
+        retry_backoff_ms: the initial retry delay, doubled after each failure.
+        retry_backoff_ms_max: the maximum retry delay.
         metadata_age_ms_max: new partitions are noticed after this, at the latest.
         client_rack: this program's rack, matched against the brokers' ``rack``. Records are read
             from an in-sync replica in that rack, if there is one. Empty reads from leaders.
         isolation: "committed" leaves out records of transactions that are open or were aborted;
-            "uncommitted" reads them all, as soon as they are there.
-        client_id: how the brokers' logs name this client.
-        random: the source of randomness for jitter; give a seeded one to repeat a run.
+            "uncommitted" reads them all, as soon as they are available.
+        client_id: the client's name in the brokers' logs.
+        random: the source of randomness for jitter; seed it for reproducible runs.
         security: for an encrypted cluster, such as ``Security.from_profile()``; None connects
             without TLS.
 
     Raises:
-        InvalidArgumentError: a value cannot be used. Nothing is connected before the first call.
+        InvalidArgumentError: an argument is invalid. The client connects on its first call.
     """
 
     def __init__(
@@ -157,7 +158,7 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
     # --- What to read -----------------------------------------------------------------------------
 
     def subscribe(self, topics: str | Sequence[str]) -> None:
-        """Read these topics whole, and no others; partitions added later are noticed.
+        """Subscribe to exactly these topics, including partitions that are added later.
 
         Raises:
             InvalidArgumentError: no topic is named.
@@ -170,12 +171,12 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
         Partitions that were read before continue where they were.
 
         Raises:
-            InvalidArgumentError: this consumer is in a group, which decides that.
+            InvalidArgumentError: this consumer is in a group, which assigns its partitions.
         """
         self._assign(partitions)
 
     def assignment(self) -> list[TopicPartition]:
-        """The partitions that are read. Those of a subscription appear with the first poll."""
+        """The assigned partitions. Subscribed partitions appear after the first poll."""
         return list(self._core.fetcher.readers)
 
     async def seek(self, topic: str, partition: int, to: Start) -> None:
@@ -196,7 +197,7 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
         """For each partition the offset of the next record that the caller will get.
 
         Raises:
-            BrokerUnreachableError: starts have to be resolved first, and no broker answered.
+            BrokerUnreachableError: start positions must be resolved first, and no broker responded.
         """
         return await self._positions()
 
@@ -217,7 +218,7 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
         await self._set_paused(partitions, paused=False)
 
     async def earliest(self) -> dict[TopicPartition, int]:
-        """For each partition the offset of the first record kept.
+        """For each partition the offset of the first retained record.
 
         Raises:
             ClientError: brokers or topics could not be found.
@@ -225,7 +226,7 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
         return await self._offsets(EARLIEST)
 
     async def latest(self) -> dict[TopicPartition, int]:
-        """For each partition the offset that the next record will get: the end at this moment.
+        """Return each partition's end offset, which its next record will get.
 
         Raises:
             ClientError: brokers or topics could not be found.
@@ -233,7 +234,7 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
         return await self._offsets(LATEST)
 
     async def offsets_at(self, time: Start) -> dict[TopicPartition, int]:
-        """For each partition the first offset at or after a time; the end where there is none.
+        """Return each partition's first offset at or after a time, or else its end offset.
 
         Raises:
             InvalidArgumentError: not a time or an end.
@@ -248,27 +249,28 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
 
         Args:
             max_records: the most records to return, 1 or more.
-            timeout: seconds to wait if there is none; 0 only looks. A request for metadata that is
-                in flight may take some seconds beyond that.
+            timeout: seconds to wait if no record is available; 0 does not wait. A request for
+                metadata that is in flight may take some seconds beyond that.
 
         Returns:
-            Records of one or several partitions; an empty list when the time is over.
+            Records of one or several partitions; an empty list on timeout.
 
         Raises:
             OffsetOutOfRangeError: see ``out_of_range``.
             TopicNotFoundError, PartitionNotFoundError: a topic or a partition to read does not
                 exist.
-            BrokerUnreachableError: no broker has ever been reached. Later losses only cost time.
-                A member of a group waits instead, and says so in the log and in ``health``.
-            ProtocolViolationError: a batch is damaged. The position stays before it.
+            BrokerUnreachableError: no broker has ever been reached. Later outages only delay
+                records. A member of a group waits instead, and says so in the log and in
+                ``health``.
+            ProtocolViolationError: a batch is corrupt. The position stays before it.
         """
         records_max = whole_number(
-            "max_records", max_records, 1, INT_64_MAX, "to wait so many seconds, name it timeout="
+            "max_records", max_records, 1, INT_64_MAX, "to set a wait in seconds, pass timeout="
         )
         return await self._poll(records_max, duration("timeout", timeout, zero=True))
 
     def batches(self, timeout: float | None = None) -> AsyncIterator[RecordColumns]:
-        """Go through the records a batch at a time, as columns: the fast way.
+        """Iterate over batches of records as columns, the fastest way to consume.
 
         Args:
             timeout: end after this many seconds without a record; None never ends.
@@ -293,7 +295,7 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
 
         A record is done when its handler has returned. Other records are handled meanwhile. Records
         that are done beyond a slow one are not delivered again. A topic that is deleted meanwhile
-        is a warning in the log, and is read again when it is re-created.
+        causes a warning, and is read again when it is re-created.
 
         With ``commit="manual"`` only ``done`` or ``commit`` finishes a handled record.
 
@@ -304,12 +306,12 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
                 those of one "partition", or "none".
             retry: how often a handler that raised is called again; None for never.
             dead_letters: a topic for records whose handler raised each time, with the reason in
-                their headers; None to end with that error instead. Each is stored and done in one
-                transaction: a worker that is killed leaves it there once, or not at all.
+                their headers; None to end with that error instead. The write and the offset commit
+                are one transaction, so a killed worker cannot duplicate a dead letter.
 
         Raises:
             Exception: the handler's error from its last attempt. Its record is not done.
-            InvalidArgumentError: a value cannot be used, or this consumer is in no group.
+            InvalidArgumentError: an argument is invalid, or this consumer is not in a group.
             ClientError: as for ``poll``.
         """
         count = whole_number("workers", workers, 1, WORKERS_MAX)
@@ -322,14 +324,14 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
         return AsyncDeadLetters(self, topic)
 
     def stop(self) -> None:
-        """Make ``run`` return once the records in hand are finished; from any thread or signal.
+        """Make ``run`` return after the current records. Safe from any thread or signal handler.
 
-        If no ``run`` is under way, the next one returns at once.
+        If no ``run`` is in progress, the next one returns at once.
         """
         self._stop()
 
     async def commit(self, timeout: float | None = None) -> None:
-        """Mark all records handed out so far as done, and wait until that is committed.
+        """Mark all records delivered so far as done, and wait until that is committed.
 
         During ``run`` it commits only the records whose handlers have returned; with
         ``commit="manual"`` also the record of the handler that calls it.
@@ -338,8 +340,8 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
             timeout: seconds; the request timeout by default.
 
         Raises:
-            PartitionLostError: some of them belong to other members by now; the rest is stored.
-            InvalidArgumentError: this consumer is in no group.
+            PartitionLostError: some partitions were reassigned; the others are committed.
+            InvalidArgumentError: this consumer is not in a group.
             ClientError: the commit was not stored in time; the next commit includes these offsets.
         """
         await self._commit(timeout_of(timeout))
@@ -348,8 +350,8 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
         """Mark one record as done, regardless of earlier ones; committed within a second.
 
         Raises:
-            PartitionLostError: another member reads its partition by now, and will get it again.
-            InvalidArgumentError: this consumer is in no group.
+            PartitionLostError: the partition was reassigned; its new owner gets the record again.
+            InvalidArgumentError: this consumer is not in a group.
         """
         self._done(record)
 
@@ -357,7 +359,7 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
         """The group's committed offset for each partition.
 
         Raises:
-            InvalidArgumentError: this consumer is in no group.
+            InvalidArgumentError: this consumer is not in a group.
             ClientError: the coordinator could not be reached.
         """
         return await self._committed()

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 
 class Flight:
-    """A fetch in flight, as in the blocking shell."""
+    """A fetch in flight, as in the blocking I/O layer."""
 
     __slots__ = ("arrival", "call", "connection", "looks", "reply")
 
@@ -54,7 +54,7 @@ class Flight:
 
 
 class AsyncFetchingClient(AsyncClient):
-    """Sends fetches within the caller's calls; answers come in beside them.
+    """Sends fetches during the caller's calls; responses are received in the background.
 
     Args:
         client_options: the options that all clients have.
@@ -119,7 +119,7 @@ class AsyncFetchingClient(AsyncClient):
             await self._ask_ahead()
             fetcher.undo.clear()
             try:
-                return fetcher.take_records(records_max)  # no await behind it: it may be cancelled
+                return fetcher.take_records(records_max)  # no later await: it may be cancelled
             except BaseException as error:
                 self._taking_failed(error)
                 raise
@@ -130,12 +130,12 @@ class AsyncFetchingClient(AsyncClient):
         try:
             fetcher.answered(call, response, now)
         except BaseException as error:
-            fetcher.undo.clear()  # records handed out earlier have reached the caller
+            fetcher.undo.clear()  # records delivered earlier have reached the caller
             self._taking_failed(error)
             raise
 
     def _taking_failed(self, error: BaseException) -> None:
-        """Begin again where the caller is, if a signal handler's exception came amid taking."""
+        """Rewind to the last delivered position after an exception from a signal handler."""
         if not isinstance(error, ClientError):
             self._flights.clear()
             self._core.fetcher.recover()
@@ -144,7 +144,7 @@ class AsyncFetchingClient(AsyncClient):
         return _Batches(self, timeout)
 
     def __aiter__(self) -> Self:
-        """Go through the records, for ever. After ``break``, poll or iterate on: none is lost."""
+        """Iterate over records indefinitely. No record is lost by ``break``."""
         return self
 
     async def __anext__(self) -> Record:
@@ -189,7 +189,7 @@ class AsyncFetchingClient(AsyncClient):
             await self._send_due()
 
     async def _wait(self, timeout_s: float) -> bool:
-        """Ask and receive until there is a record or the time is over."""
+        """Fetch until a record is available or the timeout expires."""
         fetcher = self._core.fetcher
         deadline = self._session.clock() + timeout_s
         while True:
@@ -217,12 +217,12 @@ class AsyncFetchingClient(AsyncClient):
                 return False
 
     def _raise_unreachable(self) -> None:
-        """Raise if no broker was ever reached; a loss after that is waited out."""
+        """Raise if no broker was ever reached; later outages are retried."""
         if self._unreachable is not None:
             raise self._unreachable
 
     def _patience_s(self, left_s: float) -> float:
-        """How long one wait may be: something else may become due earlier."""
+        """The limit for one wait, shortened if other work becomes due earlier."""
         now = self._session.clock()
         due = self._core.fetcher.next_due(now)
         wait_s = left_s if due is None else max(min(left_s, due - now), 0.001)
@@ -280,12 +280,12 @@ class AsyncFetchingClient(AsyncClient):
             self._core.fetcher.failed(call, error, self._session.clock())
 
     async def _connect_and_send(self, call: FetchCall) -> None:
-        """Connect first: the caller need not stay for it."""
+        """Connect and send in the background, independently of the caller."""
         try:
             fetcher, session = self._core.fetcher, self._session
             address = session.cluster.brokers.get(call.node_id)
             if address is None:
-                raise ConnectionLostError(f"broker {call.node_id}", "it left the cluster")
+                raise ConnectionLostError(f"broker {call.node_id}", "the broker left the cluster")
             timeout_s = fetcher.connect_timeout_s(call.node_id)
             connection = await self._fetch_pool.connect(
                 address, min(timeout_s, session.options.request_timeout_s)
@@ -328,16 +328,16 @@ class AsyncFetchingClient(AsyncClient):
         for flight in overdue:
             flight.looks.done(now)
             if not flight.reply.done and fetcher.has_moved(flight.call, now):
-                await flight.connection.close("it does not answer")
+                await flight.connection.close("the broker is unresponsive")
 
     def _collect(self) -> None:
-        """Take in every answer that has come."""
+        """Process all responses that have arrived."""
         now = self._session.clock()
         for node, flight in list(self._flights.items()):
             if not flight.reply.done:
                 if not flight.arrival.is_late(now):
                     continue
-                late = RequestTimedOutError(f"{flight.connection.name} did not answer a fetch")
+                late = RequestTimedOutError(f"{flight.connection.name} did not respond to a fetch")
                 flight.reply.end(None, late)
                 flight.connection.closed = True
                 self._tasks.start(flight.connection.close, str(late))
@@ -346,7 +346,7 @@ class AsyncFetchingClient(AsyncClient):
                 response = flight.reply.message()
             except ClientError as error:
                 self._core.fetcher.failed(flight.call, error, now)
-            except BaseException:  # out of a signal handler
+            except BaseException:  # raised by a signal handler
                 self._interrupted((flight.call,))
                 raise
             else:

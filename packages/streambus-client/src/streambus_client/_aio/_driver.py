@@ -1,4 +1,4 @@
-"""Carries out operations for the async clients, and is their common base."""
+"""The operation runner and the base class of the async clients."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _log = logging.getLogger("streambus_client")
 
 
 class AsyncRunner:
-    """Carries out the operations of one client.
+    """Executes the operations of one client.
 
     Background tasks hold the runner, never the client. So a client that is dropped is collected.
 
@@ -51,13 +51,13 @@ class AsyncRunner:
         self._pool = pool
 
     def check_open(self) -> None:
-        """Begin with the first call; refuse those after the end, or from elsewhere."""
+        """Bind to the loop on first use; reject calls if closed or from another loop or process."""
         if self.closed:
             raise ClientClosedError(f"this {self._name} is closed")
         loop = current_loop()
         if self.home is None:
             self.home, self.process = loop, os.getpid()
-            if isinstance(loop, asyncio.AbstractEventLoop):  # asked twice for each record
+            if isinstance(loop, asyncio.AbstractEventLoop):  # checked twice per record
                 self._session.clock = loop.time
         elif self.process != os.getpid():
             raise OtherProcessError(
@@ -69,7 +69,7 @@ class AsyncRunner:
             )
 
     async def run(self, operation: Operation[T], pool: AsyncConnectionPool | None = None) -> T:
-        """Carry out an operation in the caller's task: perform what it yields until it returns."""
+        """Execute an operation in the caller's task: perform what it yields until it returns."""
         self.check_open()
         try:
             return await self._perform(operation, pool or self._pool)
@@ -157,9 +157,9 @@ class AsyncClient:
         raise unpicklable(self)
 
     async def start(self) -> Self:
-        """Open the client in this event loop, where ``async with`` is not at hand.
+        """Open the client in this event loop, as an alternative to ``async with``.
 
-        The first call does it, too. ``close`` may be called from another task.
+        The first call also opens the client. ``close`` may be called from another task.
 
         Raises:
             ClientClosedError: it was closed before, or belongs to another event loop.
@@ -182,11 +182,11 @@ class AsyncClient:
             await self._end()
 
     async def close(self) -> None:
-        """Close the connections; any number of times. Later calls raise ``ClientClosedError``."""
+        """Close the connections. Idempotent. Later calls raise ``ClientClosedError``."""
         await self._end()
 
     async def _leave(self, exc_type: type[BaseException] | None) -> None:
-        """The work on leaving the block, before the client shuts down."""
+        """Hook that runs on leaving the block, before the client shuts down."""
 
     async def _end(self) -> None:
         self._runner.closed = True

@@ -1,4 +1,4 @@
-"""Futures of records submitted to the async producer: awaited, and light."""
+"""Lightweight awaitable futures for records submitted to the async producer."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 class AsyncSendFuture(Submitted):
     """The outcome of one submitted record. Made by ``AsyncProducer.submit``; awaitable.
 
-    Every future ends: with the record's place, or with the error that kept it from being written.
+    Every future completes, with either the record's metadata or an error.
     """
 
     __slots__ = ()
@@ -29,13 +29,13 @@ class AsyncSendFuture(Submitted):
         return self.result().__await__()
 
     async def result(self, timeout: float | None = None) -> RecordMetadata:
-        """Wait for the record's place.
+        """Wait for the record's partition and offset.
 
         Args:
-            timeout: seconds; None waits until it ends, which the delivery deadline bounds.
+            timeout: seconds; None waits for completion, at most until the delivery deadline.
 
         Raises:
-            TimeoutError: it has not ended in time; its delivery continues.
+            TimeoutError: the record is still pending; its delivery continues.
             ClientError: why the record was not acknowledged.
         """
         error = await self.exception(timeout)
@@ -44,10 +44,10 @@ class AsyncSendFuture(Submitted):
         return self._metadata()
 
     async def exception(self, timeout: float | None = None) -> Exception | None:
-        """Wait, and give the error, or None if the record was acknowledged.
+        """Wait for completion; return the error, or None if the record was acknowledged.
 
         Raises:
-            TimeoutError: it has not ended in time.
+            TimeoutError: the record is still pending.
         """
         outcome = self._outcome
         if not outcome.done:
@@ -57,7 +57,7 @@ class AsyncSendFuture(Submitted):
         return outcome.error_of(self._index)
 
     def add_done_callback(self, callback: Callable[[AsyncSendFuture], object]) -> None:
-        """Call ``callback`` with this future when it ends; at once if it has ended.
+        """Call ``callback`` with this future on completion; immediately if already complete.
 
         A callback must neither block nor raise.
 
@@ -90,13 +90,13 @@ class AsyncSendManyFuture:
         return all(outcome.done for outcome, _, _, _ in self._parts)
 
     async def result(self, timeout: float | None = None) -> list[RecordRange]:
-        """Wait for the places of all records: runs of consecutive offsets, in submitted order.
+        """Wait for all records; return their ranges of consecutive offsets, in submission order.
 
         Args:
-            timeout: seconds, for all together; None waits until they end.
+            timeout: seconds, for all together; None waits until all complete.
 
         Raises:
-            TimeoutError: not all have ended in time; their delivery continues.
+            TimeoutError: some records are still pending; their delivery continues.
             ClientError: why the first failed batch was not acknowledged; others may have been.
         """
         error = await self.exception(timeout)
@@ -105,10 +105,10 @@ class AsyncSendManyFuture:
         return ranges_of(self._parts)
 
     async def exception(self, timeout: float | None = None) -> Exception | None:
-        """Wait for all, and give the first error, or None if all were acknowledged.
+        """Wait for all, and return the first error, or None if all were acknowledged.
 
         Raises:
-            TimeoutError: not all have ended in time.
+            TimeoutError: some records are still pending.
         """
         first: Exception | None = None
         with anyio.fail_after(timeout_of(timeout)):
@@ -120,6 +120,6 @@ class AsyncSendManyFuture:
 
 
 async def wait_for(outcome: Outcome, done: Signal) -> None:
-    """Wait until a batch has ended."""
+    """Wait until a batch has completed."""
     while not outcome.done:
         await done.wait()

@@ -1,8 +1,8 @@
-"""The async consumer as a member of a group: two tasks beside the program's own.
+"""The two background tasks of an async group member.
 
-One sends heartbeats, so that a slow program is not taken for a dead one. The other commits the
-finished records each second. All decisions are those of the blocking shell (``_grouping``).
-Callbacks run in the program's task, within its calls.
+One sends heartbeats, so that a slow program's session does not expire. The other commits the
+finished records each second. ``_group.core`` makes all decisions. Callbacks run in the program's
+task, within its calls.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ _ALONE_S_MAX, _TURN_S = 0.1, 0.001
 _AFTER_BUG_S = 0.5
 _log = logging.getLogger("streambus_client")
 CHECK_S = 0.1
-"""How often a program that waits for records looks whether its partitions are still the same."""
+"""How often a consumer that waits for records checks for assignment changes."""
 WORK_CHECK_S = 0.02
 """The check interval while workers wait for a retry."""
 
@@ -102,7 +102,7 @@ class AsyncHeartbeats:
             except ClientClosedError:
                 return
             except Exception:  # noqa: BLE001 - a bug of ours, or out of a signal handler
-                _log.exception("a step of a group member's background failed")
+                _log.exception("a background heartbeat or commit failed")
                 await anyio.sleep(_AFTER_BUG_S)
 
     async def _beat(self) -> None:
@@ -118,9 +118,9 @@ class AsyncHeartbeats:
     # --- Records ----------------------------------------------------------------------------------
 
     async def next(self, take: Callable[[float], T | None], timeout: float | None) -> T | None:
-        """Finish the records in hand, and wait for more; None on timeout.
+        """Finish the records in progress, and wait for more; None on timeout.
 
-        Nothing is awaited after something was taken: a cancelled call loses no record.
+        Nothing is awaited after records are taken: a cancelled call loses no record.
         """
         client, group = self._client, self.group
         clock = client._session.clock
@@ -128,7 +128,7 @@ class AsyncHeartbeats:
         group.asks(clock())
         self.start()
         await self._give_turn()
-        looked = False  # even without time, requests leave and answers are taken in
+        looked = False  # send and receive once, even with a zero timeout
         while True:
             client._check_open()
             await self._follow()
@@ -167,14 +167,14 @@ class AsyncHeartbeats:
                 return record
 
     async def _give_turn(self) -> None:
-        """Let the event loop run, now and then."""
+        """Yield to the event loop periodically."""
         now = self._session.clock()
         if now >= self._turn_at:
             self._turn_at = now + _ALONE_S_MAX
             await anyio.sleep(_TURN_S)
 
     async def _follow(self) -> None:
-        """Take up and give back partitions, and tell the program."""
+        """Apply assignments and revocations, and run the callbacks."""
         group = self.group
         if group.has_news():
             group.raise_failure()
@@ -188,16 +188,16 @@ class AsyncHeartbeats:
     # --- Workers ----------------------------------------------------------------------------------
 
     def stop(self) -> None:
-        """Make ``work`` return once the records in hand are finished."""
+        """Make ``work`` return once the records in progress are finished."""
         self._stopped = True
 
     def check_not_running(self) -> None:
-        """Refuse to hand out records beside ``work``."""
+        """Reject polling while ``work`` is running."""
         if self._running:
             raise busy_running()
 
     def check_may_seek(self) -> None:
-        """Refuse a seek beside ``work``, except in its callbacks."""
+        """Reject a seek while ``work`` is running, except from its callbacks."""
         if self._running and anyio.get_current_task().id != self._feeder:
             raise busy_running()
 
@@ -278,18 +278,18 @@ class _WorkerTasks:
         self._ending = False
 
     def put(self, tasks: list[Task]) -> None:
-        """Give the workers more."""
+        """Queue records for the workers."""
         if tasks:
             self._ready += tasks
             self._more.notify()
 
     def end(self) -> None:
-        """Begin no further record."""
+        """Stop the workers from starting further records."""
         self._ending = True
         self._more.notify()
 
     async def work(self, give_turn: Callable[[], Awaitable[None]]) -> None:
-        """One worker."""
+        """Run one worker's loop."""
         membership = self._group.membership
         while not self._ending:
             if not self._ready or not membership.may_read(self.clock()):
@@ -311,7 +311,7 @@ class _WorkerTasks:
             await give_turn()
 
     async def _try(self, task: Task) -> bool:
-        """Whether a record is done with."""
+        """Run the handler on a record; return whether the record is finished."""
         HANDLING.set((task.claim, task.record.offset))
         try:
             result = self._handle(task.record)

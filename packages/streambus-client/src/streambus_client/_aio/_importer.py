@@ -18,25 +18,24 @@ if TYPE_CHECKING:
 
 
 class AsyncImporter(AsyncClient):
-    """Copies records of another cluster into topics here, at the offsets that they had there.
+    """Imports records from another cluster, preserving their offsets.
 
     For the tasks of one event loop. Use it in an ``async with`` block, or ``await close()`` it.
 
     A topic that is imported has the setting ``importing``. Producers cannot write to it until that
     setting is removed. The log's end is the checkpoint: an importer that was killed asks
-    ``position``, and continues there. Every call is tried again until ``request_timeout_ms`` is
-    over.
+    ``position``, and continues there. Every call is retried until ``request_timeout_ms`` is over.
 
     Args:
         brokers: ``"host:port,host:port"``, or a sequence of such strings; any of the cluster.
         request_timeout_ms: the time limit of one call, retries included.
-        client_id: how the brokers' logs name this client.
-        random: the source of jitter; pass a seeded one to repeat a run.
+        client_id: the client's name in the brokers' logs.
+        random: the source of jitter; seed it for reproducible runs.
         security: for an encrypted cluster, such as ``Security.from_profile()``; None connects
             without TLS.
 
     Raises:
-        InvalidArgumentError: a value cannot be used. Nothing is connected before the first call.
+        InvalidArgumentError: an argument is invalid. The client connects on its first call.
     """
 
     def __init__(
@@ -64,7 +63,7 @@ class AsyncImporter(AsyncClient):
         Raises:
             TopicNotFoundError, PartitionNotFoundError: the topic or the partition does not exist.
             NotAllowedError: the caller may not operate the cluster.
-            BrokerUnreachableError: no broker answered in time.
+            BrokerUnreachableError: no broker responded in time.
         """
         return await self._run(import_position(self._session, partition, self._deadline()))
 
@@ -88,10 +87,10 @@ class AsyncImporter(AsyncClient):
 
         Args:
             partition: the target partition; its log must end at ``start``.
-            batches: one behind the other, each from ``streambus_protocol.detach_batch``, or for
+            batches: concatenated batches, each from ``streambus_protocol.detach_batch``, or for
                 Kafka's from ``streambus_protocol.kafka.detach_record_batch``; 15 MiB at most.
             start: the position at which to continue, from ``position`` or the last call.
-            end: where the log ends afterwards: behind the last batch, or later if the source has no
+            end: where the log ends afterwards: after the last batch, or later if the source has no
                 records there.
             log_start: drop records before this offset, as the source has done; -1 drops none.
             source_epoch: leader epoch of the source before ``end``; -1 for none.
@@ -106,9 +105,9 @@ class AsyncImporter(AsyncClient):
                 re-created. Nothing was appended.
             TopicNotFoundError, PartitionNotFoundError: the topic or the partition does not exist.
             NotAllowedError: the caller may not operate the cluster.
-            InvalidArgumentError: a batch is damaged. Nothing was appended.
+            InvalidArgumentError: a batch is corrupt. Nothing was appended.
             BrokerError: the topic is not importing, or a batch cannot be imported.
-            BrokerUnreachableError: no broker answered in time.
+            BrokerUnreachableError: no broker responded in time.
         """
         return await self._run(
             import_batches(
@@ -129,18 +128,18 @@ class AsyncImporter(AsyncClient):
     async def read(
         self, partition: TopicPartition, offset: int, *, bytes_max: int = 8 * 1024 * 1024
     ) -> LogSlice:
-        """Read batches as they lie in the log, to compare or to copy them.
+        """Read raw batches from the log, to compare or copy them.
 
         Args:
             partition: the partition to read, of any topic.
             offset: where to begin.
-            bytes_max: stop before a batch that would exceed it; the first one always comes.
+            bytes_max: stop before a batch that would exceed it; the first batch is always returned.
 
         Raises:
-            OffsetOutOfRangeError: the log begins behind ``offset``, or ends before it.
+            OffsetOutOfRangeError: the log begins after ``offset``, or ends before it.
             TopicNotFoundError, PartitionNotFoundError: the topic or the partition does not exist.
             NotAllowedError: the caller may not read the topic.
-            BrokerUnreachableError: no broker answered in time.
+            BrokerUnreachableError: no broker responded in time.
         """
         return await self._run(
             read_slice(self._session, partition, offset, bytes_max, self._deadline())

@@ -33,7 +33,7 @@ class AsyncLinkClient(AsyncClient):
         random: the source of jitter.
 
     Raises:
-        InvalidArgumentError: a value cannot be used. Nothing is connected before the first call.
+        InvalidArgumentError: an argument is invalid. The client connects on its first call.
     """
 
     def __init__(
@@ -49,7 +49,7 @@ class AsyncLinkClient(AsyncClient):
             )
         )
         self._session.cluster.cluster_id = cluster_id or None
-        self._session.waits = Waits(self._session.clock, lambda _: None)  # the broker has its log
+        self._session.waits = Waits(self._session.clock, lambda _: None)  # the broker logs these
 
     async def ask(
         self,
@@ -58,16 +58,16 @@ class AsyncLinkClient(AsyncClient):
         timeout_s: float,
         address: str | None = None,
     ) -> _ResponseT:
-        """Send a request, and give its answer.
+        """Send a request, and return its response.
 
         Args:
-            request: a message that may be sent twice.
-            response: the type of the answer.
+            request: an idempotent request.
+            response: the type of the response.
             timeout_s: how long to wait, in seconds.
             address: the broker to ask, once; None tries the brokers in turn.
 
         Raises:
-            ClientError: no answer came in time, or the broker refused the request as a whole.
+            ClientError: no response came in time, or the broker refused the request as a whole.
         """
         self._check_open()
         try:

@@ -1,6 +1,6 @@
 """The async consumer's behaviour as a member of a group.
 
-Without a group everything is the fetching client's, unchanged.
+Without a group, all calls pass through to the fetching client.
 """
 
 from __future__ import annotations
@@ -61,9 +61,9 @@ class AsyncMemberClient(AsyncFetchingClient):
     async def close(self) -> None:
         """Commit the done records, leave the group, and close the connections. Idempotent.
 
-        During ``run`` the workers first finish the records in hand; then ``run`` returns. Another
-        task waits for that, for the request timeout at most. A call from a record's handler returns
-        at once, and ``run`` closes the consumer.
+        During ``run`` the workers first finish the records in progress; then ``run`` returns.
+        Another task waits for that, for the request timeout at most. A call from a record's handler
+        returns at once, and ``run`` closes the consumer.
         """
         if self._member is not None and self._member.runs_here():
             self._closes_after_run = True

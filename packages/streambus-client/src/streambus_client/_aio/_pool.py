@@ -41,7 +41,7 @@ class AsyncConnectionPool:
         return None if connection is None or connection.closed else connection
 
     async def connect(self, address: Address, timeout_s: float) -> AsyncConnection:
-        """Give the open connection to an address.
+        """Return the open connection to an address.
 
         If the caller is cancelled, the connection attempt continues for the next caller.
 
@@ -50,7 +50,7 @@ class AsyncConnectionPool:
             timeout_s: seconds for connecting, at most the client's connect timeout.
 
         Raises:
-            ConnectionLostError: it could not be opened, or the pool is closed.
+            ConnectionLostError: the connection could not be opened, or the pool is closed.
         """
         connection = self.ready(address)
         if connection is not None:
@@ -59,7 +59,7 @@ class AsyncConnectionPool:
         may_log_in_s = 0.0 if self._session.options.login is None else LOGIN_S
         with anyio.move_on_after(timeout_s + may_log_in_s):
             return await self._tasks.share((self, address), partial(self._open, address, timeout_s))
-        raise ConnectionLostError(str(address), "connecting took too long")
+        raise ConnectionLostError(str(address), "the connection attempt timed out")
 
     async def _open(self, address: Address, timeout_s: float) -> AsyncConnection:
         session = self._session
@@ -87,7 +87,7 @@ class AsyncConnectionPool:
         raise ConnectionLostError(str(address), "the client was closed")
 
     async def call(self, call: Call, gives_up: Callable[[], Awaitable[bool]] | None = None) -> Any:
-        """Carry out a call on its address's connection; ``gives_up`` carries out its look."""
+        """Send a call on its address's connection; ``gives_up`` runs its leader check."""
         connection = await self.connect(call.address, min(call.timeout_s, call.connect_s))
         try:
             return await connection.call(

@@ -40,14 +40,13 @@ class AsyncProducer(AsyncSendingClient):
     their futures fail, and the log counts them. ``sys.exit`` flushes for 10 seconds first.
 
     With ``acks="all"`` the producer is idempotent: a batch that it retries after a lost connection
-    or a new leader is written once, in order. Without, a retry may write twice; ``retries_max=0``
-    rules that out, at the price of failures that the caller has to judge.
+    or a new leader is written once, in order. Otherwise a retry may create duplicates;
+    ``retries_max=0`` rules that out, at the price of failures that the caller must handle.
 
     Args:
         brokers: bootstrap servers: ``"host:port,host:port"``, or a sequence of such strings.
-        acks: when a send is answered. 1: written by the leader, not yet synced to disk. "all":
-            durable on the in-sync replicas. 0: not answered at all; offsets are -1 and losses go
-            unnoticed.
+        acks: when a send is acknowledged. 1: written by the leader, not yet synced to disk. "all":
+            durable on the in-sync replicas. 0: never; offsets are -1 and losses go unnoticed.
         compression: the codec for batches: "none", "gzip", "snappy", "lz4" or "zstd".
         partitioner: "xxhash", "murmur2" (agrees with Java Kafka), "crc32" (agrees with
             librdkafka), "round_robin", "sticky", or a function (topic, key, partition count) to a
@@ -57,28 +56,27 @@ class AsyncProducer(AsyncSendingClient):
         buffer_bytes_max: the limit on submitted, unacknowledged bytes; beyond it ``submit`` waits.
         delivery_timeout_ms: the time from the call until a record fails, retries included.
         retries_max: attempts after the first; None: until the delivery deadline.
-        idempotent: whether batches are numbered, so that a retry neither doubles nor reorders;
-            None: with ``acks="all"``, which it needs.
+        idempotent: whether batches carry sequence numbers, so that retries neither duplicate nor
+            reorder. Requires ``acks="all"``; None enables it in that case.
         request_timeout_ms: the time limit for one request; also how long brokers may wait for
             replicas.
         connect_timeout_ms: the time limit for opening one connection.
-        retry_backoff_ms: the first pause between attempts; it doubles.
-        retry_backoff_ms_max: the longest pause between attempts.
-        metadata_age_ms_max: leaders are asked for again after this, at the latest; with ``acks=0``
-            after a second.
-        client_id: how the brokers' logs name this client.
+        retry_backoff_ms: the initial retry delay, doubled after each failure.
+        retry_backoff_ms_max: the maximum retry delay.
+        metadata_age_ms_max: the maximum age of cached metadata; at most a second with ``acks=0``.
+        client_id: the client's name in the brokers' logs.
         tracing: enable OpenTelemetry. Each ``send`` gets a span, whose context goes to the broker
             in the frame and to consumers in the header ``traceparent``. ``submit`` puts the context
             of the caller's span into that header. Needs ``streambus-client[tracing]``.
-        random: the source of randomness for jitter and sticky partitions; give a seeded one to
-            repeat a run.
+        random: the source of randomness for jitter and sticky partitions; seed it for reproducible
+            runs.
         security: for an encrypted cluster, such as ``Security.from_profile()``; None connects
             without TLS.
         now_ms: the wall clock, in milliseconds since 1970-01-01 UTC. It gives default timestamps.
             A transaction that has been open for six days by this clock is not committed.
 
     Raises:
-        InvalidArgumentError: a value cannot be used. Nothing is connected before the first call.
+        InvalidArgumentError: an argument is invalid. The client connects on its first call.
     """
 
     def __init__(
@@ -150,7 +148,7 @@ class AsyncProducer(AsyncSendingClient):
             topic: the topic to write to; it must exist.
             value: None is a record without a value, which differs from an empty one.
             key: decides the partition; None leaves it to the partitioner.
-            partition: overrules the partitioner.
+            partition: overrides the partitioner.
             headers: pairs of a name and bytes or None, in the order to be kept; or a dict.
             timestamp_ms: milliseconds since 1970-01-01 UTC; now by default.
 
@@ -184,18 +182,18 @@ class AsyncProducer(AsyncSendingClient):
         headers: Headers | None = None,
         timestamp_ms: int | None = None,
     ) -> AsyncSendFuture:
-        """Hand one record to the background, which sends it in a batch.
+        """Queue one record to be sent in a batch in the background.
 
-        Waits while the buffer is full, never fails for it. While full batches are waiting, a call
-        lets the background run now and then, for a millisecond at most. The arguments are those of
-        ``send``.
+        Waits while the buffer is full instead of failing. While full batches are waiting, a call
+        periodically yields to the background sender, for a millisecond at most. The arguments are
+        those of ``send``.
 
         Returns:
-            A future of the record's place.
+            A future of the record's partition and offset.
 
         Raises:
-            InvalidArgumentError, TopicNotFoundError, PartitionNotFoundError,
-                RecordTooLargeError: found before the record was taken over; nothing was submitted.
+            InvalidArgumentError, TopicNotFoundError, PartitionNotFoundError, RecordTooLargeError:
+                found before the record was queued; nothing was submitted.
         """
         if self._plain_sends.block is not None:
             self._plain_sends.check(topic)
@@ -216,22 +214,22 @@ class AsyncProducer(AsyncSendingClient):
         partition: int | None = None,
         timestamp_ms: int | None = None,
     ) -> AsyncSendManyFuture:
-        """Hand whole columns to the background.
+        """Queue columns of records to be sent in the background.
 
         Args:
             topic: the topic to write to; it must exist.
             values: one for each record.
             keys: one for each value, or None for no keys; then whole batches go to one partition
                 each.
-            partition: overrules the partitioner for all of them.
+            partition: overrides the partitioner for all records.
             timestamp_ms: the timestamp of all the records; now by default.
 
         Returns:
-            A future of the places of all records.
+            A future of the offset ranges of all records.
 
         Raises:
-            InvalidArgumentError, TopicNotFoundError, PartitionNotFoundError,
-                RecordTooLargeError: found before any record was taken over; nothing was submitted.
+            InvalidArgumentError, TopicNotFoundError, PartitionNotFoundError, RecordTooLargeError:
+                found before any record was queued; nothing was submitted.
         """
         if self._plain_sends.block is not None:
             self._plain_sends.check(topic)
@@ -240,29 +238,29 @@ class AsyncProducer(AsyncSendingClient):
     def transaction(
         self, consumer: AsyncConsumer | None = None, *, records: Iterable[Record] | None = None
     ) -> AsyncTransaction:
-        """Begin a transaction, for an ``async with`` block: its records count together, or not.
+        """Begin a transaction, for an ``async with`` block: its records are written atomically.
 
         It is committed at the end of the block, and aborted by an exception. Readers see its
         records once it is committed; a program that dies leaves none. Only the transaction's own
         ``send`` adds records: a send of the producer inside the block logs a warning.
 
         Args:
-            consumer: a member of a group. The records that it hands out within the block are
+            consumer: a member of a group. The records that it delivers within the block are
                 committed with the transaction, and delivered again if the transaction is aborted.
-                So each record counts once. Failures that reading again can fix are not raised then:
-                the next block gets the same records.
-            records: the consumer's records to commit, where they were read before the block. By
+                This gives exactly-once processing. Failures that reading again can fix are not
+                raised then: the next block gets the same records.
+            records: the consumer's records to commit, if they were read before the block. By
                 default, a block inside a loop over a poll commits the records that the loop has
                 reached, and any other block the whole last poll; several records log a warning.
 
         Raises:
-            InvalidArgumentError: the consumer is in no group, or ``records`` are not records.
+            InvalidArgumentError: the consumer is not in a group, or ``records`` are not records.
             PartitionLostError: on entering, if one of ``records`` is from an earlier poll, and its
                 partition belongs to another member by now.
             TransactionStateError: on entering, while another transaction of this producer, or of
                 the consumer, is open, or if one of ``records`` is done already.
-            ClientError: on leaving, when it could not be committed. None of its records count,
-                except after ``TransactionUncertainError``: all of them may.
+            ClientError: on leaving, when it could not be committed. Its records are discarded,
+                except that after ``TransactionUncertainError`` they may all be committed.
         """
         from streambus_client._aio._transactions import new_transaction  # slow to import
 
@@ -276,8 +274,8 @@ class AsyncProducer(AsyncSendingClient):
 
         Raises:
             TimeoutError: some records are still pending; sending continues.
-            ClientError: a submitted record failed, and no future of its batch was asked about it;
-                raised for the first of them. All others have ended too.
+            ClientError: a submitted record failed, and the error was not retrieved from a future of
+                its batch. The first such error is raised once all records have completed.
         """
         await self._flush(timeout_of(timeout))
 
@@ -286,7 +284,7 @@ class AsyncProducer(AsyncSendingClient):
 
         Raises:
             TopicNotFoundError: there is no such topic.
-            BrokerUnreachableError: no broker answered before the delivery deadline.
+            BrokerUnreachableError: no broker responded before the delivery deadline.
         """
         return await self._partition_count(topic)
 
@@ -295,7 +293,7 @@ class AsyncProducer(AsyncSendingClient):
         return self._health()
 
     async def close(self, timeout: float | None = None) -> None:
-        """Flush, end the background, and close the connections; any number of times.
+        """Flush, stop the background sender, and close the connections. Idempotent.
 
         Args:
             timeout: seconds to flush for; records still pending then are abandoned, and their

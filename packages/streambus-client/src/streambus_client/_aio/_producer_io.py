@@ -217,10 +217,10 @@ class AsyncSendingClient(AsyncClient):
         pinned: bool,
         until: float = 0.0,
     ) -> AsyncSendFuture:
-        """Put a checked record into its batch; waits while there is no room.
+        """Append a validated record to its batch, waiting for buffer space.
 
-        Records that come before ``until`` may follow it the short way. ``check`` is called after
-        the last wait, and refuses the record by raising.
+        Records that come before ``until`` may use the fast path. ``check`` is called after the last
+        wait, and refuses the record by raising.
         """
         background = self._background
         if self._core.gives_way(where):
@@ -303,7 +303,7 @@ class AsyncSendingClient(AsyncClient):
         return self._known_count(topic, None) or await self._fresh_count(topic)
 
     def _known_count(self, topic: str, partition: int | None) -> int | None:
-        """The partition count, if it need not be asked for: a named partition may be new."""
+        """The cached partition count, unless a refresh is needed, as for a new partition."""
         route = self._session.cluster.topics.get(topic)
         if route is None or self._session.clock() > self._core.fresh_until(topic):
             return None
@@ -311,7 +311,7 @@ class AsyncSendingClient(AsyncClient):
         return count if (partition or 0) < count else None
 
     async def _fresh_count(self, topic: str, partition: int | None = None) -> int:
-        """The partition count, from metadata that is not older than it may be."""
+        """The partition count, refreshing the metadata if it has expired."""
         count = await self._share((topic, "metadata"), partial(self._learn_count, topic))
         if (partition or 0) < count:
             return count
@@ -327,7 +327,7 @@ class AsyncSendingClient(AsyncClient):
         if not route.stale:
             with anyio.move_on_after(OVERDUE_S), contextlib.suppress(BrokerUnreachableError):
                 return await self._fresh_count(topic)
-            cluster.mark_stale(topic)  # the background asks before it sends
+            cluster.mark_stale(topic)  # the sender refreshes it before sending
         return len(route.partitions)
 
     async def _learn_count(self, topic: str) -> int:
@@ -356,7 +356,7 @@ class AsyncSendingClient(AsyncClient):
         if exc_type is None:
             await self._close(None)
         elif issubclass(exc_type, Exception | SystemExit):
-            with contextlib.suppress(ClientError):  # the block's own error is the one to be seen
+            with contextlib.suppress(ClientError):  # do not mask the block's own error
                 await self._close(EXIT_S if issubclass(exc_type, SystemExit) else None)
 
     async def _shut(self) -> None:

@@ -11,7 +11,7 @@ class Signal:
     """A condition without a lock, for the tasks of one loop.
 
     A task that checks its state and then waits, without an await in between, misses nothing. Every
-    batch and every answer passes through a signal, so on asyncio a waiter is a bare future and a
+    batch and every response passes through a signal, so on asyncio a waiter is a bare future and a
     timer. An event in a cancel scope costs three times as much.
     """
 
@@ -24,7 +24,8 @@ class Signal:
     def notify(self) -> None:
         """Wake every task that waits now.
 
-        Waiters stay known until they run: where this is cut off, the next call wakes the others.
+        Waiters stay registered until they run: if this call is interrupted, the next call wakes the
+        others.
         """
         for waiter in list(self._waiters) if self._waiters else ():
             _end(waiter, True)
@@ -33,7 +34,7 @@ class Signal:
             self._event = None
 
     async def wait(self, timeout_s: float | None = None) -> bool:
-        """Wait for the next ``notify``; False when the time is over first."""
+        """Wait for the next ``notify``; False on timeout."""
         try:
             loop = asyncio.get_running_loop()
         except RuntimeError:

@@ -26,7 +26,7 @@ _ownerless: set[Tasks] = set()  # a loop holds its tasks weakly
 
 
 def current_loop() -> object:
-    """The event loop that runs here; the same object for as long as it does."""
+    """An object that identifies the running event loop for its lifetime."""
     try:
         return asyncio.get_running_loop()
     except RuntimeError:
@@ -59,7 +59,7 @@ class Work:
     Attributes:
         begun: whether its function was called; then it is not called again.
         kept: whether the job runs until the client ends; such a job is restarted after a failure.
-        ended: set once that is so.
+        ended: set when the job has finished.
         scope: the task's cancel scope, once it has begun.
     """
 
@@ -76,7 +76,7 @@ class Work:
 
 
 class _SharedCall(Generic[T]):
-    """Something that one or several callers wait for."""
+    """A job whose result one or more callers await."""
 
     def __init__(self) -> None:
         self.work: Work | None = None
@@ -107,7 +107,7 @@ class Tasks:
         return work
 
     def runs(self, work: Work) -> bool:
-        """Whether this has not ended yet."""
+        """Whether the job is still running."""
         return work in self._works
 
     def keep(
@@ -116,7 +116,7 @@ class Tasks:
         function: Callable[..., Coroutine[Any, Any, None]],
         *arguments: object,
     ) -> None:
-        """See that one task runs ``function(*arguments)``, however often this is asked.
+        """Ensure that exactly one task runs ``function(*arguments)``.
 
         The check uses the running tasks, so the next call repeats an interrupted start.
         """
@@ -132,7 +132,7 @@ class Tasks:
         try:
             self._spawn(work)
         except BaseException:
-            self._works.pop(work, None)  # there may be a task all the same: it ends at once
+            self._works.pop(work, None)  # a task that was already created exits immediately
             raise
 
     def _spawn(self, work: Work) -> None:
@@ -152,7 +152,7 @@ class Tasks:
         self._held.pop(task, None)
         if work in self._works and not (task.cancelled() or work.begun or self.ending):
             if task.exception() is not None:
-                _log.error("a task of the client begins again", exc_info=task.exception())
+                _log.error("restarting a failed client task", exc_info=task.exception())
             self._begin(work)
         else:
             self._finish(work)
@@ -196,7 +196,7 @@ class Tasks:
             shared_call: _SharedCall[T] | None = self._shared_calls.get(key)
             if (
                 shared_call is None or shared_call.work not in self._works
-            ):  # a signal handler has cut it off
+            ):  # interrupted by a signal handler
                 shared_call = self._shared_calls[key] = _SharedCall()
                 shared_call.work = self.start(self._do, key, shared_call, function)
             assert shared_call.work is not None

@@ -1,4 +1,4 @@
-"""Transactions of the async producer: their records have a background of their own."""
+"""Transactions of the async producer, which use a separate background sender."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ class AsyncTransactingClient(AsyncSendingClient):
     """Sends the records of one producer's transactions.
 
     Args:
-        producer: whose transactions these are.
+        producer: the owning producer.
     """
 
     def __init__(self, producer: AsyncSendingClient) -> None:
@@ -61,7 +61,7 @@ class AsyncTransactingClient(AsyncSendingClient):
 
     async def _wait_for_room(self, size_bytes: int) -> None:
         if not self._core.accumulator.has_room(size_bytes):
-            self._core.accumulator.close_all()  # nothing is held back where there is no room
+            self._core.accumulator.close_all()  # the buffer is full: send the held batches
         await super()._wait_for_room(size_bytes)
 
     async def commit(
@@ -112,7 +112,7 @@ class AsyncTransactingClient(AsyncSendingClient):
 
 
 class AsyncTransaction:
-    """Records that count together, or not at all; from ``AsyncProducer.transaction``.
+    """A set of records that is committed atomically; from ``AsyncProducer.transaction``.
 
     Attributes:
         committed: whether it is committed; None while it is open, or if the outcome is unknown.
@@ -143,7 +143,7 @@ class AsyncTransaction:
         self._producer._check_open()
         client._check_open()
         if self._state != _NOT_BEGUN:
-            raise TransactionStateError("a transaction is used once: begin another")
+            raise TransactionStateError("a transaction can only be used once: begin a new one")
         group = None if consumer is None else consumer._of_group().group
         client.transactions.begin("" if group is None else group.options.group)
         if group is not None:
@@ -215,7 +215,7 @@ class AsyncTransaction:
                 consumption = self._consumption
                 if consumption is None or not (consumption.repeats and repeats(error)):
                     raise
-                _log.warning("a transaction is repeated, as its records come again: %s", error)
+                _log.warning("a transaction failed; its input records will come again: %s", error)
             else:
                 self.committed = True
                 if self._consumption is not None:
@@ -224,11 +224,11 @@ class AsyncTransaction:
             self._client.transactions.ended()
 
     async def _abort(self, error: BaseException | None = None) -> None:
-        """Abort. After an error in the middle of the commit that may come too late."""
+        """Abort the transaction. After an error during the commit, this may be too late."""
         self.committed = None if self._client.transactions.may_be_committed(error) else False
         try:
             with contextlib.suppress(ClientClosedError), anyio.CancelScope(shield=True):
-                await self._client.abort()  # else its coordinator does
+                await self._client.abort()  # otherwise the coordinator aborts it
         finally:
             if self._consumption is not None:
                 self._consumption.end(self.committed, self._client._session.clock())
@@ -248,10 +248,10 @@ def new_transaction(
 
 
 class AsyncDeadLetters(AsyncSendingClient):
-    """Sends records that a consumer's workers gave up to another topic.
+    """Sends records whose retries are exhausted to the dead letter topic.
 
     Args:
-        consumer: whose workers.
+        consumer: the consumer that runs the workers.
         topic: the dead letter topic.
     """
 
@@ -263,10 +263,10 @@ class AsyncDeadLetters(AsyncSendingClient):
         self._one_by_one = anyio.Lock()
 
     async def dead_letter(self, task: Task, error: BaseException) -> None:
-        """Store a record, and have it count as read with that.
+        """Write the record to the dead letter topic and commit its offset, atomically.
 
         Raises:
-            ClientError: it could not be stored, and comes again.
+            ClientError: the write failed; the record will be redelivered.
         """
         consumer, headers = self._consumer, dead_letter_headers(task, error)
         consume = partial(DeadLetterInput, task=task)

@@ -1,1 +1,1 @@
-"""The blocking shell: sockets in the caller's thread, one background pair of threads for submit."""
+"""The blocking I/O layer: sockets in the caller's thread, background threads for ``submit``."""

@@ -95,22 +95,22 @@ class Admin(Client):
 
     Thread-safe. Use it in a ``with`` block, or ``close`` it.
 
-    Every call is retried, at whichever broker is in charge, until ``request_timeout_ms`` is over;
-    then it raises the last error. A call that was interrupted may have taken effect.
+    Every call is retried, at the responsible broker, until ``request_timeout_ms`` expires; then it
+    raises the last error. A call that was interrupted may have taken effect.
 
     Args:
         brokers: bootstrap servers: ``"host:port,host:port"``, or a sequence of such strings.
         request_timeout_ms: the time limit for one call, retries included.
         connect_timeout_ms: the time limit for opening one connection.
-        retry_backoff_ms: the first pause between attempts; it doubles.
-        retry_backoff_ms_max: the longest pause between attempts.
-        client_id: how the brokers' logs name this client.
-        random: the source of randomness for jitter; give a seeded one to repeat a run.
+        retry_backoff_ms: the initial retry delay, doubled after each failure.
+        retry_backoff_ms_max: the maximum retry delay.
+        client_id: the client's name in the brokers' logs.
+        random: the source of randomness for jitter; seed it for reproducible runs.
         security: for an encrypted cluster, such as ``Security.from_profile()``; None connects
             without TLS.
 
     Raises:
-        InvalidArgumentError: a value cannot be used. Nothing is connected before the first call.
+        InvalidArgumentError: an argument is invalid. The client connects on its first call.
     """
 
     def __init__(
@@ -165,7 +165,7 @@ class Admin(Client):
             TopicExistsError: a topic of this name exists.
             InvalidTopicError: name, partitions or replication factor are not acceptable.
             InvalidSettingError: a setting is unknown or out of range.
-            BrokerUnreachableError: no broker answered in time.
+            BrokerUnreachableError: no broker responded in time.
         """
         return self._run(
             create_topic(
@@ -184,16 +184,16 @@ class Admin(Client):
         """List all topics, by name.
 
         Raises:
-            BrokerUnreachableError: no broker answered in time.
+            BrokerUnreachableError: no broker responded in time.
         """
         return self._run(list_topics(self._session, self._deadline()))
 
     def describe_topic(self, name: str) -> TopicDescription:
-        """Give everything about one topic: partitions, replicas, offsets, settings.
+        """Describe a topic's partitions, replicas, offsets and settings.
 
         Raises:
             TopicNotFoundError: there is no such topic.
-            BrokerUnreachableError: no broker answered in time.
+            BrokerUnreachableError: no broker responded in time.
         """
         return self._run(describe_topic(self._session, name, self._deadline()))
 
@@ -205,11 +205,11 @@ class Admin(Client):
         config: Mapping[str, object | None] | None = None,
         validate_only: bool = False,
     ) -> None:
-        """Change a topic, whole or not at all.
+        """Alter a topic atomically.
 
         Args:
             name: an existing topic.
-            partitions: how many it shall have, never fewer than now; None keeps them. Keyed
+            partitions: the new partition count, which cannot decrease; None keeps the count. Keyed
                 records written from then on may go to other partitions than before.
             config: settings to change; None as a value goes back to the default.
             validate_only: only check the request: raise the same errors, but change nothing.
@@ -218,7 +218,7 @@ class Admin(Client):
             TopicNotFoundError: there is no such topic.
             InvalidTopicError: fewer partitions than now.
             InvalidSettingError: a setting is unknown or out of range.
-            BrokerUnreachableError: no broker answered in time.
+            BrokerUnreachableError: no broker responded in time.
         """
         self._run(
             alter_topic(
@@ -240,24 +240,24 @@ class Admin(Client):
 
         Raises:
             TopicNotFoundError: there is no such topic.
-            BrokerUnreachableError: no broker answered in time.
+            BrokerUnreachableError: no broker responded in time.
         """
         self._run(delete_topic(self._session, name, validate_only, self._deadline()))
 
     def offsets(self, name: str, *, time: Timestamp | None = None) -> list[PartitionOffsets]:
-        """Give the ends of every partition of a topic, and the offsets for a time.
+        """Return each partition's start and end offsets, and optionally its offset for a time.
 
         Raises:
             TopicNotFoundError: there is no such topic.
-            BrokerUnreachableError: no broker answered in time.
+            BrokerUnreachableError: no broker responded in time.
         """
         return self._run(topic_offsets(self._session, name, time, self._deadline()))
 
     def cluster(self) -> ClusterInfo:
-        """Give the cluster as one broker sees it.
+        """Return one broker's view of the cluster.
 
         Raises:
-            BrokerUnreachableError: no broker answered in time.
+            BrokerUnreachableError: no broker responded in time.
         """
         return self._run(cluster_info(self._session, self._deadline()))
 
@@ -265,12 +265,12 @@ class Admin(Client):
         """Ask every broker for its health; a silent broker is reported as not live.
 
         Raises:
-            BrokerUnreachableError: no broker answered in time.
+            BrokerUnreachableError: no broker responded in time.
         """
         return self._run(broker_health(self._session, self._deadline()))
 
     def cluster_health(self, topics: Sequence[str] | None = None) -> ClusterHealth:
-        """Find out whether clients can write and read, and whether one broker may fail.
+        """Check whether clients can write and read, and would survive the loss of one broker.
 
         One responding broker is enough. A broker that is silent for three seconds counts as down.
         Without the grant ``monitor``, only the caller's own topics are assessed.
@@ -285,10 +285,10 @@ class Admin(Client):
         return self._run(cluster_health(self._session, topics, self._deadline()))
 
     def describe_cluster(self) -> ClusterDescription:
-        """Give members and partitions that need attention, as the controller sees them.
+        """Return the controller's view of the members and of partitions that need attention.
 
         Raises:
-            BrokerUnreachableError: no broker answered in time.
+            BrokerUnreachableError: no broker responded in time.
         """
         return self._run(describe_cluster(self._session, self._deadline()))
 
@@ -304,8 +304,8 @@ class Admin(Client):
                 installed release.
 
         Raises:
-            BrokerError: it cannot be done; the error says why.
-            BrokerUnreachableError: no broker answered in time.
+            BrokerError: the change was rejected; the message says why.
+            BrokerUnreachableError: no broker responded in time.
         """
         self._run(alter_member(self._session, node_id, action, self._deadline()))
 
@@ -319,7 +319,7 @@ class Admin(Client):
         Raises:
             TopicNotFoundError, PartitionNotFoundError: the topic or the partition does not exist.
             BrokerError: a broker is unknown, or nothing is in progress that could be cancelled.
-            BrokerUnreachableError: no broker answered in time.
+            BrokerUnreachableError: no broker responded in time.
         """
         self._run(reassign(self._session, moves, self._deadline()))
 
@@ -329,23 +329,24 @@ class Admin(Client):
         Raises:
             TopicNotFoundError: there is no such topic.
             BrokerError: there are not enough brokers.
-            BrokerUnreachableError: no broker answered in time.
+            BrokerUnreachableError: no broker responded in time.
         """
         self._run(set_replication_factor(self._session, topic, factor, self._deadline()))
 
     def elect_leaders(
         self, partitions: Iterable[TopicPartition] | None = None, *, unclean: bool = False
     ) -> Election:
-        """Give partitions back to their preferred leaders, where those are in sync.
+        """Move leadership to the preferred replicas, if they are in sync.
 
         Args:
             partitions: the partitions to elect leaders for; None for all.
-            unclean: for partitions without a leader, take the fullest live replica, although it
-                was not in sync. Acknowledged records may be lost; the warnings name the partitions.
+            unclean: for partitions without a leader, elect the live replica with the longest log,
+                although it was not in sync. Acknowledged records may be lost; the warnings name the
+                partitions.
 
         Raises:
             TopicNotFoundError, PartitionNotFoundError: the topic or the partition does not exist.
-            BrokerUnreachableError: no broker answered in time.
+            BrokerUnreachableError: no broker responded in time.
         """
         return self._run(elect_leaders(self._session, partitions, unclean, self._deadline()))
 
@@ -357,7 +358,7 @@ class Admin(Client):
                 sync.
 
         Raises:
-            BrokerUnreachableError: no broker answered in time.
+            BrokerUnreachableError: no broker responded in time.
         """
         return self._run(copy_progress(self._session, partitions, self._deadline()))
 
@@ -371,7 +372,7 @@ class Admin(Client):
             leaders_only: move no replica.
 
         Raises:
-            BrokerUnreachableError: no broker answered in time.
+            BrokerUnreachableError: no broker responded in time.
         """
         return self._run(rebalance(self._session, dry_run, leaders_only, self._deadline()))
 
@@ -384,13 +385,13 @@ class Admin(Client):
         progress.
 
         Args:
-            old_id: the broker that goes, alive or dead.
+            old_id: the broker to replace, alive or dead.
             new_id: the broker that takes its replicas, its leaderships and its vote.
             dry_run: only report the planned moves.
 
         Raises:
-            BrokerError: it cannot be done; the error says why.
-            BrokerUnreachableError: no broker answered in time.
+            BrokerError: the change was rejected; the message says why.
+            BrokerUnreachableError: no broker responded in time.
         """
         action = "plan" if flag_of("dry_run", dry_run) else "begin"
         return self._run(replace_broker(self._session, action, old_id, new_id, self._deadline()))
@@ -400,7 +401,7 @@ class Admin(Client):
 
         Raises:
             BrokerError: the broker is not being replaced.
-            BrokerUnreachableError: no broker answered in time.
+            BrokerUnreachableError: no broker responded in time.
         """
         return self._run(replace_broker(self._session, "cancel", old_id, -1, self._deadline()))
 
@@ -410,14 +411,14 @@ class Admin(Client):
         """Change cluster-wide settings; return all of them.
 
         Args:
-            settings: ``default_replication_factor``, ``default_partitions``,
-                a topic default such as ``default_retention_ms``,
-                ``replication_throttle_bytes_per_s`` or ``finalize_upgrade_after_ms``; None as a
-                value leaves it to the brokers. ``level`` can only be raised, and never taken back.
+            settings: ``default_replication_factor``, ``default_partitions``, a topic default such
+                as ``default_retention_ms``, ``replication_throttle_bytes_per_s`` or
+                ``finalize_upgrade_after_ms``; None as a value leaves it to the brokers. ``level``,
+                the cluster version, can only be raised.
 
         Raises:
             InvalidSettingError: a setting is unknown or out of range.
-            BrokerUnreachableError: no broker answered in time.
+            BrokerUnreachableError: no broker responded in time.
         """
         return self._run(alter_cluster(self._session, settings, self._deadline()))
 
@@ -426,7 +427,7 @@ class Admin(Client):
     ) -> tuple[int, tuple[ReplicaDifference, ...]]:
         """Compare the committed records of a partition's replicas, byte by byte.
 
-        Reads all of it from the brokers' disks, in small pieces.
+        Reads the whole partition from the brokers' disks, in small ranges.
 
         Args:
             partition: the partition to compare.
@@ -440,7 +441,7 @@ class Admin(Client):
     # --- Groups -----------------------------------------------------------------------------------
 
     def list_groups(self) -> list[GroupListing]:
-        """All groups, by name.
+        """List all consumer groups, sorted by name.
 
         Raises:
             ClientError: a coordinator could not be reached.
@@ -448,10 +449,10 @@ class Admin(Client):
         return self._run(list_groups(self._session, self._deadline()))
 
     def describe_group(self, name: str) -> GroupInfo:
-        """Members of a group, and how far it is: lag in records and in time.
+        """Describe a group's members, offsets, and lag in records and in time.
 
         Raises:
-            GroupNotFoundError: there is none of this name.
+            GroupNotFoundError: the group does not exist.
             ClientError: its coordinator could not be reached.
         """
         return self._run(describe_group(self._session, name, wall_clock_ms(), self._deadline()))
@@ -463,15 +464,15 @@ class Admin(Client):
         *,
         validate_only: bool = False,
     ) -> None:
-        """Set the offsets of a group without members, all of them or none.
+        """Atomically set the offsets of an empty group.
 
         Args:
             name: the group's name; a group that does not exist yet will start at these offsets.
             offsets: for each partition, the next offset to read; None deletes its offset.
-            validate_only: only say whether it could be done.
+            validate_only: only check the request; change nothing.
 
         Raises:
-            GroupNotEmptyError: it has members: stop them first.
+            GroupNotEmptyError: the group has members: stop them first.
             OffsetOutOfRangeError: an offset lies beyond the end of its partition.
             TopicNotFoundError, PartitionNotFoundError: there is no such partition.
             ClientError: its coordinator could not be reached.
@@ -481,11 +482,11 @@ class Admin(Client):
         )
 
     def delete_group(self, name: str, *, validate_only: bool = False) -> None:
-        """Forget a group without members, and its offsets.
+        """Delete an empty group and its offsets.
 
         Raises:
-            GroupNotFoundError: there is none of this name.
-            GroupNotEmptyError: it has members: stop them first.
+            GroupNotFoundError: the group does not exist.
+            GroupNotEmptyError: the group has members: stop them first.
             ClientError: its coordinator could not be reached.
         """
         self._run(delete_group(self._session, name, self._deadline(), dry_run=validate_only))
@@ -496,8 +497,8 @@ class Admin(Client):
         """List all users who have a password or a grant, by name.
 
         Raises:
-            NotAllowedError: the caller is no administrator.
-            BrokerUnreachableError: no broker answered in time.
+            NotAllowedError: the caller is not an administrator.
+            BrokerUnreachableError: no broker responded in time.
         """
         return self._run(alter_user(self._session, "list", "", None, self._deadline()))
 
@@ -510,8 +511,8 @@ class Admin(Client):
 
         Raises:
             BrokerError: the name is taken or invalid.
-            NotAllowedError: the caller is no administrator.
-            BrokerUnreachableError: no broker answered in time.
+            NotAllowedError: the caller is not an administrator.
+            BrokerUnreachableError: no broker responded in time.
         """
         self._run(alter_user(self._session, "add", user, password, self._deadline()))
 
@@ -524,22 +525,22 @@ class Admin(Client):
 
         Raises:
             BrokerError: there is no user of this name with a password.
-            NotAllowedError: the caller is no administrator.
-            BrokerUnreachableError: no broker answered in time.
+            NotAllowedError: the caller is not an administrator.
+            BrokerUnreachableError: no broker responded in time.
         """
         self._run(alter_user(self._session, "password", user, password, self._deadline()))
 
     def new_join_token(self, brokers: Sequence[int], *, lasts_s: float = 1800) -> str:
-        """Make a token with which new brokers join an encrypted cluster, each once.
+        """Create a token that lets each listed broker join a TLS cluster once.
 
         Args:
             brokers: the node ids of the new brokers.
             lasts_s: how long the token is valid, in seconds; up to a week.
 
         Raises:
-            BrokerError: there is a broker of such a number, or the cluster has no certificates.
-            NotAllowedError: the caller is no administrator.
-            BrokerUnreachableError: no broker answered in time.
+            BrokerError: a node id is already in use, or the cluster has no certificates.
+            NotAllowedError: the caller is not an administrator.
+            BrokerUnreachableError: no broker responded in time.
         """
         return self._run(new_join_token(self._session, brokers, lasts_s, self._deadline()))
 
@@ -551,8 +552,8 @@ class Admin(Client):
 
         Raises:
             BrokerError: there is no user of this name.
-            NotAllowedError: the caller is no administrator.
-            BrokerUnreachableError: no broker answered in time.
+            NotAllowedError: the caller is not an administrator.
+            BrokerUnreachableError: no broker responded in time.
         """
         self._run(alter_user(self._session, "remove", user, None, self._deadline()))
 
@@ -564,13 +565,13 @@ class Admin(Client):
         Args:
             user: the user's name; ``role:NAME`` for a role, empty to change nothing.
             add: such as ``["write orders.*", "read group:billing"]``; see the security guide.
-            remove: grants to take back, written in the same way.
+            remove: grants to revoke, in the same syntax.
 
         Raises:
             BrokerError: a grant is invalid, or a grant to remove does not exist. Nothing is
                 changed.
-            NotAllowedError: the caller is no administrator.
-            BrokerUnreachableError: no broker answered in time.
+            NotAllowedError: the caller is not an administrator.
+            BrokerUnreachableError: no broker responded in time.
         """
         return self._run(alter_grants(self._session, user, add, remove, self._deadline()))
 
@@ -583,17 +584,17 @@ class Admin(Client):
             holder: a user's name, ``role:NAME``, or ``*`` for all users without their own limits;
                 empty to change nothing.
             limits: ``bytes_in_per_s``, ``bytes_out_per_s``, ``handler_percent`` or
-                ``changes_per_min``; -1 for no limit, None takes one back.
+                ``changes_per_min``; -1 for no limit, None removes the setting.
 
         Raises:
             InvalidSettingError: a limit is unknown or out of range. Nothing is changed.
             NotAllowedError: the caller may not operate the cluster.
-            BrokerUnreachableError: no broker answered in time.
+            BrokerUnreachableError: no broker responded in time.
         """
         return self._run(alter_quota(self._session, holder, limits, self._deadline()))
 
     def revoke_certificates(self, name: str, kind: Literal["user", "broker"] = "user") -> None:
-        """Refuse every certificate that a user or a broker has by now, and end its connections.
+        """Revoke all current certificates of a user or broker, and close its connections.
 
         Certificates issued later are valid.
 
@@ -602,9 +603,9 @@ class Admin(Client):
             kind: whether ``name`` is a user or a broker.
 
         Raises:
-            BrokerError: there can be no such certificate.
-            NotAllowedError: the caller is no administrator.
-            BrokerUnreachableError: no broker answered in time.
+            BrokerError: the name is not valid for a certificate.
+            NotAllowedError: the caller is not an administrator.
+            BrokerUnreachableError: no broker responded in time.
         """
         self._run(revoke_certificates(self._session, name, kind, self._deadline()))
 
@@ -615,9 +616,9 @@ class Admin(Client):
             last: how many entries to return.
 
         Raises:
-            NotAllowedError: the caller has no grant ``audit``.
+            NotAllowedError: the caller lacks the ``audit`` grant.
             BrokerError: the cluster has no certificates, and keeps no such log.
-            BrokerUnreachableError: a broker did not answer in time.
+            BrokerUnreachableError: a broker did not respond in time.
         """
         count = whole_number("last", last, 1, 1_000_000)
         return self._run(read_audit(self._session, count, self._deadline()))
@@ -626,9 +627,9 @@ class Admin(Client):
         """Read each broker's whole audit log, and verify that it is complete and unchanged.
 
         Raises:
-            NotAllowedError: the caller has no grant ``audit``.
+            NotAllowedError: the caller lacks the ``audit`` grant.
             BrokerError: the cluster has no certificates, and keeps no such log.
-            BrokerUnreachableError: a broker did not answer in time.
+            BrokerUnreachableError: a broker did not respond in time.
         """
         return self._run(verify_audit(self._session, self._deadline()))
 
@@ -646,18 +647,18 @@ class Admin(Client):
         """Describe a transaction that is open, or that ended within the last hour.
 
         Raises:
-            TransactionNotFoundError: there is none with this number.
+            TransactionNotFoundError: no transaction has this id.
             ClientError: its coordinator could not be reached.
         """
         number = whole_number("transaction_id", transaction_id, 0, INT_64_MAX)
         return self._run(describe_transaction(self._session, number, self._deadline()))
 
     def abort_transaction(self, transaction_id: int) -> None:
-        """Abort a transaction whose program does not end it: its records are never read.
+        """Abort a hanging transaction, discarding its records.
 
         Raises:
-            TransactionNotFoundError: there is none with this number.
-            TransactionAbortedError: it was committed before.
+            TransactionNotFoundError: no transaction has this id.
+            TransactionAbortedError: the transaction is already committed.
             ClientError: its coordinator could not be reached.
         """
         number = whole_number("transaction_id", transaction_id, 0, INT_64_MAX)
@@ -671,7 +672,7 @@ class Admin(Client):
         path: str,
         body: Mapping[str, Any] | None = None,
     ) -> Any:
-        """Make a call of the schema registry's REST API, over this client's own connection.
+        """Call the schema registry's REST API over this client's own connection.
 
         So neither the address of the HTTP port nor another login is needed. Serializers of
         Confluent's clients take ``http://HOST:PORT`` instead, that port's address.
@@ -682,14 +683,14 @@ class Admin(Client):
             body: a JSON object.
 
         Returns:
-            The JSON of the answer.
+            The JSON of the response.
 
         Raises:
             SchemaNotFoundError: there is no such schema, subject or version.
-            IncompatibleSchemaError: a schema does not fit the earlier ones.
+            IncompatibleSchemaError: the schema is incompatible with earlier versions.
             SchemaRegistryError: the registry refuses the request for another reason.
             NotAllowedError: the caller may not do this with the subject.
-            BrokerUnreachableError: no broker answered in time.
+            BrokerUnreachableError: no broker responded in time.
         """
         return self._run(ask_schemas(self._session, method, path, body, self._deadline()))
 
@@ -700,24 +701,24 @@ class Admin(Client):
 
         Raises:
             NotAllowedError: the caller may not operate the cluster.
-            BrokerUnreachableError: no controller answered in time.
+            BrokerUnreachableError: no controller responded in time.
         """
         return self._run(alter_backup(self._session, "status", "", None, None, self._deadline()))
 
     def start_backup(
         self, url: str, *, keep_ms: int | None = None, throttle_bytes_per_s: int | None = None
     ) -> BackupStatus:
-        """Make the brokers save all committed records continuously.
+        """Start a continuous backup of all committed records.
 
         Args:
             url: a folder that all brokers share, ``s3://BUCKET/PREFIX``, ``gs://…`` or ``az://…``.
-            keep_ms: how far back one has to be able to restore; None for to the beginning.
+            keep_ms: how long restore points are retained; None for no limit.
             throttle_bytes_per_s: each broker's limit, in bytes per second; None for no limit.
 
         Raises:
-            BrokerError: nothing can be written there, or another cluster does.
+            BrokerError: the location is not writable, or another cluster uses it.
             NotAllowedError: the caller may not operate the cluster.
-            BrokerUnreachableError: no controller answered in time.
+            BrokerUnreachableError: no controller responded in time.
         """
         operation = alter_backup(
             self._session, "start", url, keep_ms, throttle_bytes_per_s, self._deadline()
@@ -729,14 +730,14 @@ class Admin(Client):
 
         Raises:
             NotAllowedError: the caller may not operate the cluster.
-            BrokerUnreachableError: no controller answered in time.
+            BrokerUnreachableError: no controller responded in time.
         """
         return self._run(alter_backup(self._session, "stop", "", None, None, self._deadline()))
 
     def begin_restore(self, metadata: bytes) -> None:
         """Restore saved metadata into an empty cluster; ``Importer`` then brings the records.
 
-        Its topics accept only imports until ``end_restore``. A call that was cut off may be
+        Its topics accept only imports until ``end_restore``. A call that was interrupted may be
         repeated.
 
         Args:
@@ -744,20 +745,20 @@ class Admin(Client):
 
         Raises:
             BrokerError: this cluster has had topics of its own.
-            NotAllowedError: the caller is no administrator.
-            BrokerUnreachableError: no controller answered in time.
+            NotAllowedError: the caller is not an administrator.
+            BrokerUnreachableError: no controller responded in time.
         """
         self._run(restore_metadata(self._session, "begin", metadata, self._deadline()))
 
     def end_restore(self, metadata: bytes) -> None:
-        """Open the restored topics for everybody.
+        """Finish a restore, and open the restored topics to clients.
 
         Args:
             metadata: the metadata that was passed to ``begin_restore``.
 
         Raises:
-            NotAllowedError: the caller is no administrator.
-            BrokerUnreachableError: no controller answered in time.
+            NotAllowedError: the caller is not an administrator.
+            BrokerUnreachableError: no controller responded in time.
         """
         self._run(restore_metadata(self._session, "end", metadata, self._deadline()))
 
@@ -772,35 +773,35 @@ class Admin(Client):
         groups: str | Sequence[str] = "*",
         profile: str = "",
     ) -> None:
-        """Begin to copy topics of another cluster, with their offsets. The call may be repeated.
+        """Start replicating another cluster's topics, preserving offsets. Idempotent.
 
         Args:
             name: 1 to 100 letters, digits, ``.``, ``_`` or ``-``.
             source: addresses of the other cluster, as this cluster's brokers reach it.
             topics: names, in which ``*`` stands for any text. Later topics are copied, too.
-            groups: the groups whose offsets follow, as such patterns; ``[]`` for none.
+            groups: the groups whose offsets are replicated, as patterns; ``[]`` for none.
             profile: for a secured source, the name of a folder in each broker's ``link_profiles``.
 
         Raises:
             BrokerError: the source cannot be used, a topic's name is taken here, or the link exists
                 with other settings. Nothing was changed.
-            NotAllowedError: the caller is no administrator.
-            BrokerUnreachableError: no controller answered in time.
+            NotAllowedError: the caller is not an administrator.
+            BrokerUnreachableError: no controller responded in time.
         """
         settings = source, topics, groups, profile
         self._run(alter_link(self._session, self._deadline(), "create", name, *settings))
 
     def list_links(self) -> list[LinkStatus]:
-        """Give every link with its topics and their lag, sorted by name.
+        """Return every link with its topics and their lag, sorted by name.
 
         Raises:
             NotAllowedError: the caller may not monitor the cluster.
-            BrokerUnreachableError: no broker answered in time.
+            BrokerUnreachableError: no broker responded in time.
         """
         return self._run(list_links(self._session, self._deadline()))
 
     def link_status(self, name: str) -> LinkStatus:
-        """Give one link with its topics and their lag.
+        """Return one link with its topics and their lag.
 
         Raises:
             LinkNotFoundError: there is no such link.
@@ -811,7 +812,7 @@ class Admin(Client):
     def wait_for_link(self, name: str, *, timeout: float | None = 300.0) -> LinkStatus:
         """Wait until the copies hold every record that their sources had committed at this call.
 
-        It returns early where waiting cannot help, because a topic has stopped or is promoted: see
+        It returns early if waiting cannot help, because a topic has stopped or is promoted: see
         ``problems`` and ``state`` of the result.
 
         Args:
@@ -819,7 +820,7 @@ class Admin(Client):
             timeout: seconds to wait; None for no limit.
 
         Raises:
-            RequestTimedOutError: the time is over.
+            RequestTimedOutError: the timeout expired.
             LinkNotFoundError, NotAllowedError, BrokerUnreachableError: as for ``link_status``.
         """
         return self._run(wait_for_link(self._session, name, timeout))
@@ -852,7 +853,7 @@ class Admin(Client):
     def promote_link(
         self, name: str, *, now: bool = False, timeout: float | None = 300.0
     ) -> LinkStatus:
-        """End the copying, and open the copies to producers. The call may be repeated.
+        """Stop replicating, and make the mirrored topics writable. Idempotent.
 
         By default the link closes the source's topics to producers, and copies all that is left.
 
@@ -862,11 +863,11 @@ class Admin(Client):
             timeout: seconds to wait; None for no limit.
 
         Raises:
-            RequestTimedOutError: the time is over. The brokers continue with the promotion.
-            BrokerError: the source is away or a copy has stopped, and ``now`` is not set.
+            RequestTimedOutError: the timeout expired. The brokers continue with the promotion.
+            BrokerError: the source is unreachable or a copy has stopped, and ``now`` is not set.
             LinkNotFoundError: there is no such link.
             NotAllowedError: the caller may not operate the cluster.
-            BrokerUnreachableError: no controller answered in time.
+            BrokerUnreachableError: no controller responded in time.
         """
         return self._run(promote_link(self._session, name, timeout, now=now))
 

@@ -1,7 +1,7 @@
 """The threads behind ``submit``: one for each leader that has batches, and one for upkeep.
 
 Each loop looks, under the producer's lock, for something that is due, does its request without the
-lock, and reports. All decisions are the sender's (``_sender``).
+lock, and reports. ``_producer.sender`` makes all decisions.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 _JOIN_S = 2.0
 _AFTER_BUG_S = 0.5
-"""A step that failed for a bug of ours is repeated after this: the next may succeed."""
+"""The delay before retrying a step that raised an unexpected exception."""
 _log = logging.getLogger("streambus_client")
 
 
@@ -45,7 +45,7 @@ class Background:
 
     Attributes:
         work: notified when a batch may have become due.
-        ended: notified when batches have ended, which also makes room in the buffer.
+        ended: notified when batches have completed, which also makes room in the buffer.
     """
 
     def __init__(self, core: ProducerCore, runner: Runner) -> None:
@@ -70,7 +70,7 @@ class Background:
         self.work.notify()
 
     def batch_changed(self) -> None:
-        """A batch was opened or closed: the threads have to find out when it is due."""
+        """Wake the threads to reschedule after a batch was opened or closed."""
         self.rouse()
 
     def give_way(self, where: TopicPartition) -> None:
@@ -104,7 +104,7 @@ class Background:
         return threading.current_thread() in self._threads.values()
 
     def retire(self) -> None:
-        """End once everything that was submitted has ended. Takes no lock."""
+        """Stop once all submitted records have completed. Takes no lock."""
         self._retired = True
         self.work.notify()
 
@@ -142,7 +142,7 @@ class Background:
         thread.start()
 
     def _repeat(self, key: int | None, step: Callable[..., bool], *arguments: object) -> None:
-        """Repeat a step until it gives False; should one fail, no future is left hanging."""
+        """Repeat a step until it returns False; if a step fails, fail all pending futures."""
         waiter = threading.Lock()
         me = threading.current_thread()
         while self._threads.get(key) is me:  # a start that was interrupted may have been repeated
@@ -151,8 +151,8 @@ class Background:
                     self.work.dismiss(waiter)
                     return
             except Exception as error:  # noqa: BLE001 - a bug of ours, which must not be silent
-                _log.exception("a step of a producer's background failed")
-                failed = ClientError(f"the producer's background failed: {error!r}")
+                _log.exception("the producer's background sender failed")
+                failed = ClientError(f"the background sender failed: {error!r}")
                 with self._lock:
                     callbacks = self._core.abandon(failed)
                 self._finish(callbacks)
@@ -161,7 +161,7 @@ class Background:
                 time.sleep(_AFTER_BUG_S)
 
     def _rest(self, waiter: threading.Lock, pause_s: float | None) -> bool:
-        """Wait for work, after the waiter was enrolled; False where there will be none."""
+        """Wait for work on a registered waiter; False if no more work will come."""
         if self._stopping:
             return False
         if self._retired and self._core.accumulator.empty:
@@ -234,14 +234,14 @@ class Background:
         try:
             result = self._deliver(call)
         except Exception as error:  # noqa: BLE001 - a bug of ours ends these batches, and no others
-            result = ClientError(f"the producer's background failed: {error!r}")
+            result = ClientError(f"the background sender failed: {error!r}")
         callbacks = self._report(call, result)
         self.work.notify()
         self._finish(callbacks)
         return True
 
     def _deliver(self, call: ProduceCall) -> CallResult:
-        """Carry a call out; give its answer, or why it failed. None where there is neither."""
+        """Send a call; return its response or error, or None if there is neither."""
         try:
             return self._exchange(call) if self._encode(call) else None
         except ClientError as error:
@@ -264,12 +264,12 @@ class Background:
         return bool(call.batches)
 
     def _exchange(self, call: ProduceCall) -> ProduceResponse | None:
-        """One request and its answer; meanwhile the batch behind it is encoded."""
+        """Send a request, and encode the next batch while awaiting the response."""
         core, answered = self._core, self._core.options.acks != 0
         pool = self._runner.pool.for_requests(answered=answered)
         address = core.session.cluster.brokers.get(call.node_id)
         if address is None:
-            raise ConnectionLostError(f"broker {call.node_id}", "it left the cluster")
+            raise ConnectionLostError(f"broker {call.node_id}", "the broker left the cluster")
         timeout_s = core.sender.patience_s(call, core.session.clock())
         connection = pool.take(address, min(timeout_s, core.sender.connect_patience_s(call)))
         request = call.request(core.options.acks, core.ack_timeout_ms)
@@ -280,7 +280,7 @@ class Background:
         with self._lock:
             follower = core.sender.encode_ahead(call)
         if follower is not None:
-            with contextlib.suppress(ClientError):  # its own turn will find and report it
+            with contextlib.suppress(ClientError):  # reported when that batch is sent
                 encode_pending(follower, core.options.codec)
         look = core.sender.look(call)
         gives_up = None if look is None else partial(self._runner.look, look)

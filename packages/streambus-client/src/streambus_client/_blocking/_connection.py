@@ -5,8 +5,8 @@ Rules:
        request costs one ``send`` and one ``recv`` and nothing else. Windows lacks ``MSG_DONTWAIT``
        and uses Python's timeouts, where sending and receiving share one value.
     2. One thread at a time uses a connection: ``_pool`` lends it.
-    3. Whatever interrupts a request, Ctrl-C included, closes the connection: its answer could
-       otherwise be taken for another's. The next request opens a new one.
+    3. Whatever interrupts a request, Ctrl-C included, closes the connection: its response could
+       otherwise be mistaken for that of a later request. The next request opens a new one.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ if TYPE_CHECKING:
 
 RECEIVE_BYTES_MIN = 16 * 1024
 RECEIVE_BYTES_MAX = 1024 * 1024
-"""How much is asked for at once: little, so that little is allocated, until answers are large."""
+"""The read size starts small to limit allocation, and grows for large responses."""
 IDLE_S = 0.5
 """A connection that was idle for longer is checked before use; no broker closes one sooner."""
 _SHORT_RESPONSE_BYTES = 4096
@@ -77,16 +77,16 @@ class BlockingConnection:
         self._spin = Spin() if may_spin() else None
 
     def open(self, timeout_s: float, endpoints: Endpoints) -> None:
-        """Connect and shake hands, within ``timeout_s``.
+        """Connect and complete the handshake within ``timeout_s``.
 
         Args:
-            timeout_s: seconds.
-            endpoints: which addresses of the broker's name do not answer.
+            timeout_s: the time limit, in seconds.
+            endpoints: which addresses of the broker's name do not respond.
 
         Raises:
-            ConnectionLostError: it could not be opened, or was shut meanwhile.
+            ConnectionLostError: the connection could not be opened, or was shut meanwhile.
             RequestTimedOutError: the handshake was not answered in time.
-            ProtocolViolationError: the other side is no broker.
+            ProtocolViolationError: the peer is not a StreamBus broker.
         """
         deadline = time.monotonic() + timeout_s
         endpoint: Any = None
@@ -121,7 +121,7 @@ class BlockingConnection:
         endpoints.answered(endpoint)
 
     def _connect(self, deadline: float, endpoints: Endpoints) -> Any:
-        """Connect to the first address of the name that accepts; gives the address."""
+        """Connect to the first resolved address that accepts, and return that address."""
         found = endpoints.ordered(socket.getaddrinfo(*self.address, type=socket.SOCK_STREAM))
         for left, (family, kind, protocol, _, endpoint) in zip(
             range(len(found), 0, -1), found, strict=True
@@ -141,17 +141,17 @@ class BlockingConnection:
                     raise
             else:
                 return endpoint
-        raise OSError("the name has no address")
+        raise OSError("the host name resolves to no address")
 
     def _encrypt(self, context: ssl.SSLContext, deadline: float) -> None:
         """Upgrade the connection to TLS."""
-        from streambus_client._blocking._tls import TlsSocket  # ssl takes its time
+        from streambus_client._blocking._tls import TlsSocket  # ssl is slow to import
 
         self.socket = secured = TlsSocket(self.socket, context, self.address.host)
         secured.shake_hands(deadline)
 
     def _log_in(self, login: Security, deadline: float) -> None:
-        """Prove who the client is."""
+        """Authenticate the client."""
         from streambus_client._blocking._tls import TlsSocket
         from streambus_client._network.login import LoginSteps
 
@@ -172,15 +172,15 @@ class BlockingConnection:
         """
         if not self.closed and time.monotonic() - self.idle_since > IDLE_S:
             with contextlib.suppress(ConnectionLostError):
-                if self.receive_bytes(0.0) is not None:  # no request is waiting for an answer
+                if self.receive_bytes(0.0) is not None:  # no request is waiting for a response
                     self.close()
         return not self.closed
 
     def begin(self, message: tuple[Any, ...], *, answered: bool = True) -> int:
-        """Send a request; ``finish`` waits for its answer, unless there will be none.
+        """Send a request; ``finish`` waits for its response, unless there will be none.
 
         Raises:
-            ConnectionLostError: it could not be written; the connection is closed.
+            ConnectionLostError: the write failed; the connection is closed.
         """
         try:
             correlation_id, frame = self.core.request(message, answered=answered)
@@ -198,17 +198,17 @@ class BlockingConnection:
         *,
         overdue_s: float = OVERDUE_S,
     ) -> Response:
-        """Wait for the answer to a request that was begun: a message, or the broker's refusal.
+        """Wait for the response to a sent request: a message or the broker's error.
 
         Args:
             correlation_id: of the request.
-            timeout_s: seconds.
-            gives_up: called periodically while the answer is overdue; True ends the wait.
-            overdue_s: in how many seconds that is first.
+            timeout_s: the time limit, in seconds.
+            gives_up: called periodically while the response is overdue; True ends the wait.
+            overdue_s: seconds until the first such call.
 
         Raises:
             ConnectionLostError: the connection ended; it is closed.
-            RequestTimedOutError: no answer in time; the connection is closed.
+            RequestTimedOutError: no response in time; the connection is closed.
         """
         now = time.monotonic()
         watch = None if gives_up is None else (Looks(now + overdue_s), gives_up)
@@ -219,12 +219,12 @@ class BlockingConnection:
             raise
 
     def exchange(self, frame: bytes, timeout_s: float) -> bytes | None:
-        """Send a prepared request and give the first bytes of its answer.
+        """Send a prepared request and return the first bytes of its response.
 
-        Two system calls, and while the broker is expected to answer at once some looks in between.
+        Takes two system calls, plus a brief busy poll if an immediate response is likely.
 
         Returns:
-            None when the time is over; the answer may still come.
+            None on timeout; the response may still come.
 
         Raises:
             ConnectionLostError: the connection ended; it is closed.
@@ -256,7 +256,7 @@ class BlockingConnection:
         return data
 
     def finish_with(self, data: bytes, correlation_id: int, timeout_s: float) -> Response:
-        """As ``finish``, where the first bytes of the answer were already read."""
+        """As ``finish``, when the first bytes of the response were already read."""
         try:
             responses = self.core.receive(data)
             if responses:
@@ -270,7 +270,7 @@ class BlockingConnection:
         """Write all of ``frame``.
 
         Raises:
-            ConnectionLostError: it could not be written; the connection is closed.
+            ConnectionLostError: the write failed; the connection is closed.
         """
         try:
             if not _DONT_WAIT:  # the timeout of the last receive may be as short as 0
@@ -309,7 +309,7 @@ class BlockingConnection:
         return data
 
     def receive(self, timeout_s: float) -> list[Response]:
-        """Read once and give the answers that are now whole; empty when the time is over."""
+        """Read once and return the completed responses; empty on timeout."""
         data = self.receive_bytes(timeout_s)
         if data is None:
             return []
@@ -328,12 +328,12 @@ class BlockingConnection:
             raise
 
     def close(self) -> None:
-        """Close the socket; any number of times."""
+        """Close the socket. Idempotent."""
         self.closed = True
         self._close_socket()
 
     def _close_socket(self) -> None:
-        with contextlib.suppress(OSError, AttributeError):  # none may have been made yet
+        with contextlib.suppress(OSError, AttributeError):  # the socket may not exist yet
             self.socket.close()
 
     def shut(self) -> None:
@@ -362,7 +362,7 @@ class BlockingConnection:
         deadline: float,
         watch: tuple[Looks, Callable[[], bool]] | None = None,
     ) -> Response:
-        """Receive until an answer is whole, or the time is over, or it is given up."""
+        """Receive until a response is complete, times out or is abandoned."""
         until = deadline if watch is None else min(watch[0].at, deadline)
         while True:
             # In whole milliseconds: most requests then find their timeout set already.
@@ -372,18 +372,20 @@ class BlockingConnection:
             now = time.monotonic()
             if now >= deadline:
                 self.close()
-                raise RequestTimedOutError(f"{self.name} did not answer in time")
+                raise RequestTimedOutError(f"{self.name} did not respond in time")
             if watch is not None and now >= until:
                 looks, gives_up = watch
                 if gives_up():
                     self.close()
-                    raise RequestTimedOutError(f"{self.name} does not answer, and others lead")
+                    raise RequestTimedOutError(
+                        f"{self.name} is unresponsive and no longer the leader"
+                    )
                 looks.done(time.monotonic())
                 until = min(looks.at, deadline)
 
     def _expected(self, responses: list[Response], correlation_id: int) -> Response:
         if len(responses) != 1 or responses[0].correlation_id != correlation_id:
-            raise ProtocolViolationError(f"{self.name} sent more answers than were asked for")
+            raise ProtocolViolationError(f"{self.name} sent more responses than requested")
         return responses[0]
 
     def _set_timeout(self, timeout_s: float) -> None:
@@ -395,6 +397,6 @@ class BlockingConnection:
 
 
 def _timeval(seconds: float) -> bytes:
-    """A kernel timeout; 0 would be none at all."""
+    """Encode a kernel timeout; never 0, which would disable the timeout."""
     micros = max(int(seconds * 1_000_000), 1000)
     return _TIMEVAL.pack(micros // 1_000_000, micros % 1_000_000)

@@ -40,7 +40,7 @@ T = TypeVar("T")
 
 
 class FetchingClient(Client):
-    """Sends fetches and receives their answers within the caller's own calls.
+    """Sends fetches and receives their responses within the caller's own calls.
 
     Args:
         client_options: the client's options.
@@ -69,7 +69,7 @@ class FetchingClient(Client):
         self._inside = False
 
     def _begin_in_child(self) -> None:
-        """After a fork: both processes read on from where this consumer was."""
+        """After a fork, both processes continue from this consumer's positions."""
         core = self._core
         core.fetcher.end_run()
         super()._begin_in_child()
@@ -151,7 +151,7 @@ class FetchingClient(Client):
                 yield columns
 
     def __iter__(self) -> Iterator[Record]:
-        """Go through the records, for ever. After ``break``, poll or iterate on: none is lost."""
+        """Iterate over records indefinitely. No record is lost by ``break``."""
         patience_s = self._session.options.request_timeout_s
         while True:
             if not self._whole(partial(self._have_records, patience_s)):
@@ -166,7 +166,7 @@ class FetchingClient(Client):
                 yield from run
 
     def _have_records(self, patience_s: float) -> bool:
-        """Wait until there are records, and ask for those behind them."""
+        """Wait until records are available, and prefetch the following records."""
         if self._core.fetcher.has_records() or self._wait(patience_s):
             self._ask_ahead()
             return True
@@ -205,14 +205,14 @@ class FetchingClient(Client):
     def _ask_ahead(self) -> None:
         """Prefetch the next records while the caller processes these.
 
-        At the end of a lone partition there is nothing to prefetch. Asking would only delay the
-        records in hand, and keep the next call from using its prepared request.
+        At the end of a single partition there is nothing to prefetch. Asking would only delay the
+        records in progress, and keep the next call from using its prepared request.
         """
         if self._options.prefetch_bytes_max and not self._core.fetcher.is_at_the_end():
             self._send_due()
 
     def _wait(self, timeout: float) -> bool:
-        """Ask and receive until there is a record or the time is over."""
+        """Fetch until a record is available or the timeout expires."""
         fetcher, clock = self._core.fetcher, time.monotonic
         deadline = clock() + timeout
         if timeout > 0 and not self._flights:
@@ -259,9 +259,9 @@ class FetchingClient(Client):
         timeout_s: float,
         take: Callable[[PartitionReader, int, bytes], Record | None],
     ) -> Record | None:
-        """Fetch a lone partition by a prepared request, and give what ``take`` makes of the answer.
+        """Fetch a single partition by a prebuilt request; return the result of ``take``.
 
-        If the answer is late or unusual, the request stays in flight and takes the general path.
+        If the response is late or unusual, the request stays in flight and takes the general path.
         """
         connection, reader = quick.connection, quick.reader
         timeout_s = min(timeout_s, self._core.fetcher.overdue_s)
@@ -283,7 +283,7 @@ class FetchingClient(Client):
         return None
 
     def _prepare_fast_fetch(self, now: float) -> FastFetch | None:
-        """Prepare a lone partition's request, if there is one, and a connection to its broker."""
+        """Prepare a single partition's request, if there is one, and a connection to its broker."""
         self._quick = None
         fetcher, cluster = self._core.fetcher, self._session.cluster
         reader = fetcher.lone_reader()
@@ -305,7 +305,7 @@ class FetchingClient(Client):
         return self._quick
 
     def _raise_unreachable(self) -> None:
-        """Raise if no broker was ever reached; a loss after that is waited out."""
+        """Raise if no broker was ever reached; later outages are retried."""
         if self._unreachable is not None:
             raise self._unreachable
 
@@ -331,7 +331,7 @@ class FetchingClient(Client):
             flight.looks.done(now)
             if fetcher.has_moved(flight.call, now):
                 flight.connection.close()
-                moved = ConnectionLostError(flight.connection.name, "it does not answer")
+                moved = ConnectionLostError(flight.connection.name, "the broker is unresponsive")
                 del self._flights[flight.call.node_id]
                 fetcher.failed(flight.call, moved, now)
 
@@ -372,7 +372,7 @@ class FetchingClient(Client):
             self._flight(call, connection, time.monotonic())
 
     def _flight(self, call: FetchCall, connection: BlockingConnection, began: float) -> Flight:
-        """Note that a request is in flight since a time."""
+        """Record an in-flight request and its send time."""
         fetcher = self._core.fetcher
         arrival = Arrival(connection.core, began, fetcher.patience_s(call.node_id))
         flight = Flight(call, connection, began + fetcher.overdue_s, arrival)
@@ -390,14 +390,14 @@ class FetchingClient(Client):
             self._arrived(flight, partial(flight.connection.receive, timeout_s))
 
     def _arrived(self, flight: Flight, receive: Callable[[], list[Response]]) -> None:
-        """Take in what ``receive`` gives of a flight: nothing yet, the answer, or its end."""
+        """Process the result of ``receive`` for a fetch: nothing yet, a response or an error."""
         node, fetcher = flight.call.node_id, self._core.fetcher
         try:
             responses = receive()
             now = time.monotonic()
             if not responses and flight.arrival.is_late(now):
                 flight.connection.close()
-                raise RequestTimedOutError(f"{flight.connection.name} did not answer a fetch")
+                raise RequestTimedOutError(f"{flight.connection.name} did not respond to a fetch")
         except ClientError as error:
             del self._flights[node]
             if isinstance(error, ConnectionLostError | RequestTimedOutError):
@@ -418,7 +418,7 @@ class FetchingClient(Client):
         session = self._session
         address = session.cluster.brokers.get(node)
         if address is None:
-            raise ConnectionLostError(f"broker {node}", "it left the cluster")
+            raise ConnectionLostError(f"broker {node}", "the broker left the cluster")
         if (
             connection is None
             or connection.closed

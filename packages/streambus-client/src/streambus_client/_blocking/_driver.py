@@ -1,4 +1,4 @@
-"""Carries out operations for the blocking clients, and is their common base."""
+"""The operation runner and the base class of the blocking clients."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ _log = logging.getLogger("streambus_client")
 
 
 class Runner:
-    """Carries out the operations of one client, each in the thread that asks for it.
+    """Executes the operations of one client, each in the thread that asks for it.
 
     Attributes:
         session: The client's session.
-        lock: Guards the session, and all that the client decides by it.
+        lock: Guards the session and all client state that depends on it.
         pool: Its connections.
     """
 
@@ -90,11 +90,11 @@ class Runner:
             return list(threads.map(run, operations))
 
     def look(self, look: Look) -> bool:
-        """Find out whether an answer that is overdue need not be waited for."""
+        """Run a leader check; return whether to abandon the overdue request."""
         return self.run(look())
 
     def deadline(self, timeout_s: float | None = None) -> float:
-        """So many seconds from now; the request timeout by default."""
+        """The deadline for a timeout in seconds; the request timeout by default."""
         if timeout_s is None:
             timeout_s = self.session.options.request_timeout_s
         return time.monotonic() + timeout_s
@@ -118,7 +118,7 @@ class Client:
         self._finalizer = _finalizers.end_when_dropped(self, self._pool, self._threads())
 
     def _begin(self) -> None:
-        """Make all that belongs to this process alone."""
+        """Create the per-process state."""
         self._runner = Runner(self._client_options)
         self._session, self._lock = self._runner.session, self._runner.lock
         self._pool = self._runner.pool
@@ -150,12 +150,12 @@ class Client:
         self.close()
 
     def close(self) -> None:
-        """Close the connections; any number of times. Later calls raise ``ClientClosedError``."""
+        """Close the connections. Idempotent. Later calls raise ``ClientClosedError``."""
         self._closed = True
         self._pool.close()
 
     def _run(self, operation: Operation[T]) -> T:
-        """Carry out an operation in the calling thread."""
+        """Execute an operation in the calling thread."""
         self._check_open()
         return self._runner.run(operation)
 

@@ -1,4 +1,4 @@
-"""The prepared state for single sends to one partition, reused until it becomes stale."""
+"""The fast path of ``send``: per-partition prepared state, reused until it becomes stale."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ class FastPath:
 
 
 class FastPaths:
-    """All lanes of one producer.
+    """All fast paths of one producer.
 
     Args:
         runner: The producer's runner.
@@ -65,8 +65,8 @@ class FastPaths:
 
     Attributes:
         pool: The connections that carry the records.
-        single: The lanes of topics with one partition, by topic: there is nothing to choose.
-        expire_at: When the metadata behind all lanes is too old; monotonic, seconds.
+        single: The fast paths of topics with one partition, by topic: there is nothing to choose.
+        expire_at: When the metadata behind all fast paths is too old; monotonic, seconds.
     """
 
     def __init__(self, runner: Runner, core: ProducerCore) -> None:
@@ -79,12 +79,12 @@ class FastPaths:
         self.expire_at = 0.0
 
     def clear(self) -> None:
-        """Drop all lanes; each is prepared again when needed. Call under the client's lock."""
+        """Drop all fast paths; they are rebuilt on demand. Call under the client's lock."""
         self._fast_paths.clear()
         self.single.clear()
 
     def find(self, topic: str, key: bytes | None, partition: int | None) -> FastPath:
-        """Choose the partition of a record and find or prepare its lane.
+        """Choose the partition of a record and find or prepare its fast path.
 
         Raises:
             ClientError: there is no such topic or partition, or no broker was reached in time.
@@ -106,7 +106,7 @@ class FastPaths:
         return fast_path
 
     def connection(self, fast_path: FastPath) -> BlockingConnection | None:
-        """Take a connection to the leader, or None where the general path has to find one."""
+        """Take a connection to the leader, or None if the general path has to find one."""
         try:
             connection = fast_path.idle.pop()
             if connection.is_usable():
@@ -128,18 +128,18 @@ class FastPaths:
         correlation_id: int,
         timeout_s: float,
     ) -> Response:
-        """Wait for an answer that is overdue, and see who leads by now, where it may be given up.
+        """Wait for an overdue response, checking for a new leader if a retry is allowed.
 
         The connection goes back to the pool.
 
         Args:
-            fast_path: the lane of the request.
+            fast_path: the fast path of the request.
             connection: where it was sent.
             correlation_id: the request's correlation id.
-            timeout_s: how long the answer may take in all; seconds.
+            timeout_s: how long the response may take in all; seconds.
 
         Raises:
-            ClientError: no answer came.
+            ClientError: no response came.
         """
         gives_up, left_s = None, 0.0
         options = self._core.options
@@ -156,7 +156,7 @@ class FastPaths:
         address = self._runner.run(leader(self._session, where, self._deadline()))
         backoff = self._session.backoff()
         deadline = self._deadline()
-        # Another broker may lead by the time that a silent leader is given up.
+        # Leadership may have moved by the time an unresponsive leader times out.
         failures = 0
         while True:
             hurry_s = math.inf if options.retries_max == 0 else connect_patience_s(failures)
@@ -188,14 +188,14 @@ class FastPaths:
         return FastPath(where, address, pool.idle(address), template, topic_id)
 
     def _doubt(self, where: TopicPartition, address: Address) -> None:
-        """A leader could not be reached: the next attempt first asks other brokers who leads."""
+        """Mark a leader as unreachable, so that the next attempt refreshes metadata first."""
         with self._runner.lock:
             self.clear()
             self._session.cluster.mark_stale(where.topic)
             self._session.cluster.note_response(address, came=False)
 
     def _renew(self, topic: str) -> None:
-        """Refresh the metadata, and drop all lanes."""
+        """Refresh the metadata, and drop all fast paths."""
         self._runner.run(refresh(self._session, [topic], self._deadline()))
         with self._runner.lock:
             self.clear()

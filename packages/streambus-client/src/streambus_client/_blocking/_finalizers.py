@@ -26,17 +26,17 @@ class _Client(Protocol):
 
 
 class Connections(Protocol):
-    """The connections of a client: each is closed when nobody has it any more."""
+    """A client's connections; each closes when it is garbage collected."""
 
     def used(self) -> bool:
-        """Whether one is open."""
+        """Whether any connection is open."""
 
 
 class Threads(Protocol):
     """The threads behind a producer, with the records that were submitted."""
 
     def retire(self) -> None:
-        """End, once everything that was submitted has ended. Takes no lock."""
+        """Stop once all submitted records have completed. Takes no lock."""
 
     def finish(self, deadline: float) -> None:
         """Send submitted records until the deadline, then report any losses."""

@@ -1,4 +1,4 @@
-"""Futures of submitted records: light, because there is one for each record."""
+"""Futures of submitted records; lightweight, because each record has its own."""
 
 from __future__ import annotations
 
@@ -19,19 +19,19 @@ if TYPE_CHECKING:
 class SendFuture(Submitted):
     """The outcome of one submitted record. Made by ``Producer.submit``.
 
-    Every future ends: with the record's place, or with the error that kept it from being written.
+    Every future completes, with either the record's metadata or an error.
     """
 
     __slots__ = ()
 
     def result(self, timeout: float | None = None) -> RecordMetadata:
-        """Wait for the record's place.
+        """Wait for the record's partition and offset.
 
         Args:
-            timeout: seconds; None waits until it ends, which the delivery deadline bounds.
+            timeout: seconds; None waits for completion, at most until the delivery deadline.
 
         Raises:
-            TimeoutError: it has not ended in time; its delivery continues.
+            TimeoutError: the record is still pending; its delivery continues.
             ClientError: why the record was not acknowledged.
         """
         error = self.exception(timeout)
@@ -40,19 +40,20 @@ class SendFuture(Submitted):
         return self._metadata()
 
     def exception(self, timeout: float | None = None) -> Exception | None:
-        """Wait, and give the error, or None if the record was acknowledged.
+        """Wait for completion; return the error, or None if the record was acknowledged.
 
         Raises:
-            TimeoutError: it has not ended in time.
+            TimeoutError: the record is still pending.
         """
         wait_for(self._outcome, self._ended, timeout_of(timeout))
         self._outcome.observed = True
         return self._outcome.error_of(self._index)
 
     def add_done_callback(self, callback: Callable[[SendFuture], object]) -> None:
-        """Call ``callback`` with this future when it ends, in the background thread.
+        """Call ``callback`` with this future on completion, in the background thread.
 
-        At once, in this thread, if it has ended. A callback must neither block nor raise.
+        If the future is already complete, the callback runs immediately in this thread. A callback
+        must neither block nor raise.
 
         Raises:
             InvalidArgumentError: the callback is not a plain function.
@@ -80,13 +81,13 @@ class SendManyFuture:
         return all(outcome.done for outcome, _, _, _ in self._parts)
 
     def result(self, timeout: float | None = None) -> list[RecordRange]:
-        """Wait for the places of all records: runs of consecutive offsets, in submitted order.
+        """Wait for all records; return their ranges of consecutive offsets, in submission order.
 
         Args:
-            timeout: seconds, for all together; None waits until they end.
+            timeout: seconds, for all together; None waits until all complete.
 
         Raises:
-            TimeoutError: not all have ended in time; their delivery continues.
+            TimeoutError: some records are still pending; their delivery continues.
             ClientError: why the first failed batch was not acknowledged; others may have been.
         """
         error = self.exception(timeout)
@@ -95,10 +96,10 @@ class SendManyFuture:
         return ranges_of(self._parts)
 
     def exception(self, timeout: float | None = None) -> Exception | None:
-        """Wait for all, and give the first error, or None if all were acknowledged.
+        """Wait for all, and return the first error, or None if all were acknowledged.
 
         Raises:
-            TimeoutError: not all have ended in time.
+            TimeoutError: some records are still pending.
         """
         first: Exception | None = None
         timeout = timeout_of(timeout)
@@ -112,15 +113,15 @@ class SendManyFuture:
 
 
 def wait_for(outcome: Outcome, done: Signal, timeout: float | None) -> None:
-    """Block until a batch has ended.
+    """Block until a batch has completed.
 
     Raises:
-        TimeoutError: it has not in time.
+        TimeoutError: the batch is still pending.
     """
     if not outcome.done and not done.wait_for(lambda: outcome.done, timeout):
         raise TimeoutError("the record is not acknowledged yet")
 
 
 def _ignore(result: object) -> None:
-    """Callbacks may return what they like."""
+    """Discard a callback's return value."""
     del result

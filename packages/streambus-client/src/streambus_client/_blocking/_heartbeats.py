@@ -1,7 +1,7 @@
 """The threads of a blocking consumer that is a member of a group.
 
-One sends heartbeats, so that a slow program is not taken for a dead one; the other commits the done
-records each second. Neither makes decisions (``_grouping``), and both end with the consumer.
+One sends heartbeats, so that a slow program's session does not expire; the other commits the done
+records each second. Neither makes decisions (``_group.core``), and both end with the consumer.
 """
 
 from __future__ import annotations
@@ -38,8 +38,8 @@ class Heartbeats:
 
     Attributes:
         group: the state that the threads share with the program.
-        lock: guards it.
-        run: carries out an operation in the calling thread.
+        lock: guards ``group``.
+        run: executes an operation in the calling thread.
     """
 
     def __init__(self, runner: Runner, core: ConsumerCore, options: GroupOptions) -> None:
@@ -66,7 +66,7 @@ class Heartbeats:
                 thread.start()
 
     def part(self) -> None:
-        """Commit the done records, and leave the group; any number of times."""
+        """Commit the done records, and leave the group. Idempotent."""
         if self._threads and not self._parted:
             self._ending.set()
             self._runner.run(self.group.part())
@@ -75,22 +75,22 @@ class Heartbeats:
     def join(self) -> None:
         """Wait for the threads; their connections are closed already."""
         if owned(self._runner.lock):
-            return  # closed by a signal handler amid a step: they end once that is over
+            return  # closed by a signal handler during a step; the threads exit afterwards
         for thread in self._threads.values():
             if thread.ident is not None:
                 thread.join(_JOIN_S)
 
     def retire(self) -> None:
-        """End without a word: the consumer was dropped. Takes no lock."""
+        """Stop without leaving the group: the consumer was garbage collected. Takes no lock."""
         self._ending.set()
 
     def finish(self, deadline: float) -> None:
-        """The program ends: nobody has closed the consumer."""
+        """At process exit, commit and leave for a consumer that was not closed."""
         if time.monotonic() < deadline:
             self.part()
 
     def wait(self, seconds: float) -> None:
-        """Wait until something has changed for this member, at most so long."""
+        """Wait until this member's state changes or the timeout expires."""
         group = self.group
         self._changed.wait_for(group.has_news, seconds)
 

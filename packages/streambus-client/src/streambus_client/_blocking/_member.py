@@ -1,7 +1,7 @@
 """The blocking consumer's behaviour as a member of a group.
 
-Callbacks run in the program's thread, within its calls. Without a group everything is the fetching
-client's, unchanged.
+Callbacks run in the program's thread, within its calls. Without a group, all calls pass through to
+the fetching client.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ T = TypeVar("T")
 WORK_CHECK_S = 0.02
 """The check interval while workers wait for a retry."""
 CHECK_S = 0.1
-"""How often a program that waits for records looks whether its partitions are still the same."""
+"""How often a consumer that waits for records checks for assignment changes."""
 
 
 class DeadLetterSink(Protocol):
@@ -103,9 +103,9 @@ class MemberClient(FetchingClient):
     def close(self) -> None:
         """Commit the done records, leave the group, and close the connections. Idempotent.
 
-        During ``run`` the workers first finish the records in hand; then ``run`` returns. Another
-        thread waits for that, for the request timeout at most. A call from a record's handler or
-        from a signal handler returns at once, and ``run`` closes the consumer.
+        During ``run`` the workers first finish the records in progress; then ``run`` returns.
+        Another thread waits for that, for the request timeout at most. A call from a record's
+        handler or from a signal handler returns at once, and ``run`` closes the consumer.
         """
         self._closing = True
         running = self._running
@@ -172,7 +172,7 @@ class MemberClient(FetchingClient):
             yield columns
 
     def __iter__(self) -> Iterator[Record]:
-        """Go through the records, for ever.
+        """Iterate over records indefinitely.
 
         In a group a record is done when the next one is asked for. After ``break``, or an
         exception, the last one is not: the partition's next owner gets it, unless this consumer
@@ -202,14 +202,14 @@ class MemberClient(FetchingClient):
     def _next(
         self, member: Heartbeats, take: Callable[[float], T | None], timeout: float | None
     ) -> T | None:
-        """Finish the records in hand, and wait for more; None on timeout."""
+        """Finish the records in progress, and wait for more; None on timeout."""
         group, clock = member.group, time.monotonic
         deadline = math.inf if timeout is None else clock() + timeout
         with self._lock:
             group.asks(clock())
         if group.membership.topics:
             member.start()
-        looked = False  # even without time, requests leave and answers are taken in
+        looked = False  # send and receive once, even with a zero timeout
         while True:
             self._check_open()
             self._follow(member)
@@ -233,7 +233,7 @@ class MemberClient(FetchingClient):
                 member.wait(left_s)
 
     def _follow(self, member: Heartbeats) -> None:
-        """Take up and give back partitions, and tell the program."""
+        """Apply assignments and revocations, and run the callbacks."""
         group = member.group
         if not group.has_news():
             return
@@ -246,7 +246,7 @@ class MemberClient(FetchingClient):
         self._tell(group.options.on_assigned, group.assigned)
 
     def _tell(self, call: OnPartitions | None, untold: list[TopicPartition]) -> None:
-        """Call back outside of this client's own call: the program may use it in there."""
+        """Run a callback outside the current call's guard, so that it may use the consumer."""
         partitions = list(untold)
         if call is not None and partitions:
             self._inside = False

@@ -1,4 +1,4 @@
-"""Fetches of the blocking consumer: one in flight, and one prepared to be repeated."""
+"""The blocking consumer's in-flight fetches and its prebuilt fast path fetch."""
 
 from __future__ import annotations
 
@@ -24,9 +24,9 @@ class Flight:
 
     Attributes:
         call: The request.
-        connection: Where the answer comes.
+        connection: The connection that carries the request.
         looks: When to check whether the fetch belongs to another broker by now.
-        arrival: Until when the answer is waited for.
+        arrival: The response's idle timeout.
     """
 
     __slots__ = ("arrival", "call", "connection", "looks")
@@ -41,7 +41,7 @@ class Flight:
 
 
 def readable(flights: Sequence[Flight], timeout_s: float) -> list[Flight]:
-    """Wait for the first answers; return each readable or overdue flight once."""
+    """Wait for the first responses; return each readable or overdue flight once."""
     numbers = [flight.connection.socket.fileno() for flight in flights]  # -1: it was closed
     ready = _wait_readable(numbers, timeout_s)
     now = time.monotonic()
@@ -67,14 +67,14 @@ def _wait_readable(numbers: list[int], timeout_s: float) -> set[int]:
 
 
 class FastFetch:
-    """The prepared request of a lone partition, valid while nothing of the cluster changes.
+    """The prepared request of a single partition, valid while nothing of the cluster changes.
 
     Attributes:
         reader: The partition.
         node: The broker that is asked.
         connection: The connection to that broker.
         template: The request.
-        answer: Reads the plain answer.
+        answer: Reads the plain response.
     """
 
     __slots__ = ("_changes", "_until", "answer", "connection", "node", "reader", "template")

@@ -1,15 +1,15 @@
 """The open connections of one client: lent to one request at a time.
 
 Rules:
-    1. A request takes a connection out, and gives it back once its answer was read whole. If an
+    1. A request takes a connection out, and gives it back once its response was read whole. If an
        exception keeps a connection from being returned, garbage collection closes it. So no lock is
        held while a broker is waited for.
     2. At most `CONNECTIONS_MAX` connections lead to one address; further requests wait.
-    3. When a connection turns out to be dead, the idle connections beside it are closed too: the
-       same firewall may have forgotten them.
-    4. A broker that keeps failing is left alone for a moment (``_circuit``).
-    5. Requests without an answer (``acks=0``) have a pool of their own. Only their connection keeps
-       them in order, so no other request may take it or close it.
+    3. When a connection turns out to be dead, the idle connections to that address are closed too:
+       the same firewall may have forgotten them.
+    4. A broker that keeps failing is skipped briefly (``_circuit``).
+    5. Requests without a response (``acks=0``) have a pool of their own. Only their connection
+       keeps them in order, so no other request may take it or close it.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 CONNECTIONS_MAX = 4
 _LOOK_S = 0.1
-"""How often a request that waits for a connection looks whether one was lost on the way."""
+"""How often a request that waits for a connection checks whether a lent one was dropped."""
 
 
 class ConnectionPool:
@@ -59,18 +59,18 @@ class ConnectionPool:
         self._troubled = session.circuits.troubled
 
     def for_requests(self, *, answered: bool) -> ConnectionPool:
-        """The pool for requests with an answer, or the pool for those without: rule 5."""
+        """The pool for requests with a response, or the pool for those without: rule 5."""
         return self if answered or self._one_way is None else self._one_way
 
     def idle(self, address: Address) -> list[BlockingConnection]:
-        """The connections to an address that nobody uses: ``pop`` takes one, if it is usable.
+        """The idle connections to an address; callers ``pop`` one and check that it is usable.
 
         The list is the same one for as long as the pool lives.
         """
         return self._idle[address]
 
     def give_back(self, connection: BlockingConnection) -> None:
-        """Let others use a connection whose last answer was read whole."""
+        """Return a connection to the pool after its last response was fully read."""
         if self._troubled:
             self._session.circuits.answered(connection.address)
         connection.idle_since = time.monotonic()
@@ -87,7 +87,7 @@ class ConnectionPool:
             timeout_s: seconds for connecting, at most the client's connect timeout.
 
         Raises:
-            ConnectionLostError: it could not be opened, or the pool is closed.
+            ConnectionLostError: the connection could not be opened, or the pool is closed.
             RequestTimedOutError: all connections are in use, and remained so.
         """
         timeout_s = min(timeout_s, self._session.options.connect_timeout_s)
@@ -109,15 +109,15 @@ class ConnectionPool:
                 return connection
             left_s = deadline - time.monotonic()
             if left_s <= 0:
-                raise RequestTimedOutError(f"{address} has not answered other requests")
+                raise RequestTimedOutError(f"{address} has not responded to earlier requests")
             self._wait(address, min(left_s, _LOOK_S))
 
     def call(self, call: Call, gives_up: Callable[[], bool] | None = None) -> Any:
-        """Carry out a call; ``gives_up`` carries out its look.
+        """Send a call; ``gives_up`` runs its leader check.
 
         Raises:
-            ConnectionLostError: before or while waiting.
-            RequestTimedOutError: no answer in time.
+            ConnectionLostError: the connection was lost before the response arrived.
+            RequestTimedOutError: no response in time.
             ClientError: the broker refused the request as a whole.
         """
         connection = self.take(call.address, min(call.timeout_s, call.connect_s))
@@ -150,7 +150,7 @@ class ConnectionPool:
 
         The pool has the connection.
         """
-        waits, what = self._session.waits, f"an answer of {connection.name}"
+        waits, what = self._session.waits, f"a response from {connection.name}"
 
         def overdue() -> bool:
             waits.note(what, "it is overdue")
@@ -225,14 +225,14 @@ class ConnectionPool:
         waiter.acquire()
         self._waiting.append(waiter)
         try:
-            if not self.idle(address):  # none came between the last look and this line
+            if not self.idle(address):  # none was returned since the last check
                 waiter.acquire(timeout=timeout_s)
         finally:
             with contextlib.suppress(ValueError):  # it was released
                 self._waiting.remove(waiter)
 
     def _admit(self, address: Address) -> BlockingConnection | None:
-        """A connection to be opened, or None where there are enough of this address."""
+        """Reserve a new, unopened connection; None if the address is at its limit."""
         session = self._session
         with self._lock:
             if self.closed:

@@ -100,7 +100,7 @@ class SendingClient(Client):
         self._background = Background(self._core, self._runner)
         self._fast_paths = FastPaths(self._runner, self._core)
         self._sequencers: list[Sequencer] = []  # idle sequencers
-        self._submitted = False  # since the background was last empty; then send goes behind it
+        self._submitted = False  # since the buffer was last empty; `send` must keep the order
 
         self._transacting: SendingClient | None = None  # set by `new_transaction`
 
@@ -202,7 +202,7 @@ class SendingClient(Client):
         timestamp_ms: int,
         sequencer: Sequencer | None,
     ) -> int:
-        """Send on the lane; take the general path if that does not succeed at once."""
+        """Send on the fast path; take the general path if that does not succeed at once."""
         codec = self._options.codec
         stamp: ProducerStamp | None = None
         connection = None if self._submitted else self._fast_paths.connection(fast_path)
@@ -229,7 +229,7 @@ class SendingClient(Client):
             except BrokerError as error:
                 if sequencer is None or error.code not in SEQUENCE_CODES:
                     raise
-                # A first attempt: so it is not in the log.
+                # This was the first attempt, so the batch is not in the log.
                 sequencer.refused(fast_path.where, error.code)
                 offset = stamp = None
             if offset is not None:
@@ -239,7 +239,7 @@ class SendingClient(Client):
     def _exchange(
         self, fast_path: FastPath, connection: BlockingConnection, frame: bytes, correlation_id: int
     ) -> int | None:
-        """Send a batch on its lane; None if it has to be retried on the general path.
+        """Send a batch on its fast path; None if it has to be retried on the general path.
 
         Raises:
             ClientError: a final refusal, or a failure while no retries are allowed.
@@ -278,7 +278,7 @@ class SendingClient(Client):
             return None
         code, detail = produced_code(response.message)
         if not code:
-            time.sleep(response.message.throttle_ms / 1000)  # over the user's quota: it has to wait
+            time.sleep(response.message.throttle_ms / 1000)  # over the user's quota
             found: int = response.message.partitions[0].base_offset
             return found
         self._failed(error_for(code, str(fast_path.where), detail or ""), fast_path)
@@ -289,7 +289,7 @@ class SendingClient(Client):
             self._fast_paths.clear()
             if error.code in OUTDATED_CODES:
                 self._session.cluster.forget(fast_path.where.topic)
-                return  # the general path shows whether it is so
+                return  # the general path confirms the error
             self._session.cluster.mark_stale(fast_path.where.topic)
         if not error.retriable or self._options.retries_max == 0:
             raise error
@@ -377,9 +377,9 @@ class SendingClient(Client):
         size_bytes: int,
         until: float = 0.0,
     ) -> SendFuture:
-        """Put a checked record into its batch; waits while there is no room.
+        """Append a validated record to its batch, waiting for buffer space.
 
-        Records that come before ``until`` may follow it the short way.
+        Records that come before ``until`` may use the fast path.
         """
         core, background, pinned = self._core, self._background, partition is not None
         count = self._count_for_batches(topic, partition)
@@ -491,11 +491,10 @@ class SendingClient(Client):
     def _close(self, timeout: float | None) -> None:
         amid_transaction = self._transacting is not None and owned(self._transacting._lock)
         if amid_transaction or owned(self._lock) or self._background.runs_here():
-            # The interrupted call, or the batch that calls back, has to continue before all can
-            # end.
+            # Close in another thread: the interrupted call or running callback must return first.
             _thread.start_new_thread(self._close_beside, (timeout,))
             return
-        self._closed = True  # whatever comes from now on is refused, and not abandoned
+        self._closed = True  # later records are rejected rather than abandoned
         try:
             with contextlib.suppress(TimeoutError):
                 self._flush(timeout)
@@ -515,7 +514,7 @@ class SendingClient(Client):
         if exc_type is None:
             self._close(None)
         elif issubclass(exc_type, Exception | SystemExit):
-            with contextlib.suppress(ClientError):  # the block's own error is the one to be seen
+            with contextlib.suppress(ClientError):  # do not mask the block's own error
                 self._close(EXIT_S if issubclass(exc_type, SystemExit) else None)
         else:
             self._abandon()

@@ -66,7 +66,7 @@ class Signal:
         """
         if owned(self.lock) and not holds():
             raise ClientError(
-                "this call waits for what its own thread is in the middle of: a signal handler has "
+                "this call would deadlock: a signal handler has "
                 "interrupted the client; wait after the handler has returned"
             )
         deadline = None if timeout_s is None else time.monotonic() + timeout_s

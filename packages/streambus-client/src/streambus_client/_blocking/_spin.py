@@ -1,15 +1,15 @@
-"""Whether to look for an answer a few times before sleeping until it comes.
+"""Busy polling for a response before blocking in the kernel.
 
 A core that falls asleep takes 20 to 80 µs to wake, longer than a broker on the same machine takes
-to answer. So a connection that waits for one answer spins briefly before it sleeps, as the locks of
-operating systems do. An echo between two virtual cores took 27 instead of 45 µs a round trip. CPU
-time did not rise, because sleeping and waking cost as much.
+to respond. So a connection that waits for one response spins briefly before it sleeps, as the locks
+of operating systems do. An echo between two virtual cores took 27 instead of 45 µs a round trip.
+CPU time did not rise, because sleeping and waking cost as much.
 
 Rules:
     1. Bounded: at most `SPIN_S`, then the kernel waits.
-    2. Never where this process has one core only: looking would keep the broker from answering.
-    3. Given up for the next `REST_REQUESTS` requests whenever it was in vain: a distant broker, or
-       a broker that syncs first, cannot answer so soon.
+    2. Disabled if this process has only one core: spinning would delay the broker.
+    3. Skipped for the next `REST_REQUESTS` requests after a miss: a distant broker, or a broker
+       that syncs first, cannot respond so soon.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ _DONT_WAIT = getattr(socket, "MSG_DONTWAIT", 0)
 
 
 class Spin:
-    """The state of one connection, where `may_spin`.
+    """The busy poll state of one connection; used only if `may_spin`.
 
     Attributes:
-        rest: Requests for which it is not tried; counted down by ``receive``.
+        rest: The number of requests left to skip; counted down by ``receive``.
     """
 
     __slots__ = ("rest",)
@@ -56,7 +56,7 @@ class Spin:
 
 
 def may_spin() -> bool:
-    """Whether rule 2 allows it here, and the system has what it takes."""
+    """Whether rule 2 allows spinning, and the platform supports it."""
     if hasattr(os, "sched_getaffinity"):
         cores = len(os.sched_getaffinity(0))
     else:

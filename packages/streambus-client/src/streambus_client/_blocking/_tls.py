@@ -1,7 +1,7 @@
 """A TLS socket with the interface of a plain socket.
 
 ``ssl.SSLSocket`` takes neither MSG_DONTWAIT nor the kernel's timeouts. It also keeps decrypted
-bytes for itself, where ``poll`` does not see them. Here ``recv`` always gives all that has come.
+bytes for itself, where ``poll`` does not see them. Here ``recv`` always returns all received data.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ class TlsSocket(SelfClosingSocket):
     """A TLS socket on memory buffers.
 
     Args:
-        plain: Connected; it is taken over.
+        plain: A connected socket, which this object takes ownership of.
         context: The client's TLS context.
         host: The name that the broker's certificate must have.
     """
@@ -49,7 +49,7 @@ class TlsSocket(SelfClosingSocket):
             except ssl.SSLWantReadError:
                 self._flush()
             except ssl.SSLError as error:
-                self._flush()  # the broker's log says why, too
+                self._flush()  # send the alert, so that the broker logs the reason
                 raise ConnectionError(tls_reason(error)) from error
             else:
                 self._flush()
@@ -65,12 +65,12 @@ class TlsSocket(SelfClosingSocket):
         return self._tls.getpeercert(binary_form=True) or b""
 
     def sendall(self, data: bytes, flags: int = 0) -> None:  # type: ignore[override]  # bytes are all we send
-        """Encrypt and write all of it."""
+        """Encrypt and write all the data."""
         self._tls.write(data)
         super().sendall(self._outgoing.read(), flags)
 
     def recv(self, bytes_max: int, flags: int = 0) -> bytes:  # noqa: ARG002 - the interface's
-        """Give everything that has come, at least a byte; empty at the end.
+        """Return all received data, at least one byte; empty at end of stream.
 
         Args:
             bytes_max: Ignored: ``poll`` would not see decrypted bytes that were left over.
@@ -90,7 +90,7 @@ class TlsSocket(SelfClosingSocket):
             except ssl.SSLError as error:
                 raise ConnectionError(tls_reason(error)) from error
             else:
-                return b"".join(pieces)  # the broker has said goodbye
+                return b"".join(pieces)  # the broker sent close_notify
             if pieces:
                 return pieces[0] if len(pieces) == 1 else b"".join(pieces)
 

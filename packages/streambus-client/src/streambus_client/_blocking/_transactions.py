@@ -1,4 +1,4 @@
-"""Transactions of the blocking producer: their records have a background of their own."""
+"""Transactions of the blocking producer, which use a separate background sender."""
 
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ class TransactingClient(SendingClient):
     """Sends the records of one producer's transactions.
 
     Args:
-        producer: whose transactions these are.
+        producer: the owning producer.
     """
 
     def __init__(self, producer: SendingClient) -> None:
@@ -117,7 +117,7 @@ class TransactingClient(SendingClient):
 
     def _wait_for_room(self, size_bytes: int) -> None:
         with self._lock:
-            self._core.accumulator.close_all()  # nothing is held back where there is no room
+            self._core.accumulator.close_all()  # the buffer is full: send the held batches
         super()._wait_for_room(size_bytes)
 
     def commit(self, member: Heartbeats | None, consumption: Consumption | None) -> None:
@@ -152,7 +152,7 @@ class TransactingClient(SendingClient):
 
 
 class Transaction:
-    """Records that count together, or not at all; from ``Producer.transaction``.
+    """A set of records that is committed atomically; from ``Producer.transaction``.
 
     Attributes:
         committed: whether it is committed; None while it is open, or if the outcome is unknown.
@@ -181,7 +181,7 @@ class Transaction:
         client = self._client
         client._check_open()
         if self._thread is not None:
-            raise TransactionStateError("a transaction is used once: begin another")
+            raise TransactionStateError("a transaction can only be used once: begin a new one")
         member = None if self._consumer is None else self._consumer._of_group()
         self._member = member
         try:
@@ -247,7 +247,7 @@ class Transaction:
                         self._abort()
                 finally:
                     self._release()
-        except BaseException:  # a signal handler's exception may have cut the release off
+        except BaseException:  # a signal handler may have interrupted the release
             self._release()
             raise
         return None
@@ -261,19 +261,19 @@ class Transaction:
             self._abort(error)
             if consumption is None or not (consumption.repeats and repeats(error)):
                 raise
-            _log.warning("a transaction is repeated, as its records come again: %s", error)
+            _log.warning("a transaction failed; its input records will come again: %s", error)
         else:
             self._settle(self.committed)
 
     def _abort(self, error: BaseException | None = None) -> None:
-        """Abort. After an error in the middle of the commit that may come too late."""
+        """Abort the transaction. After an error during the commit, this may be too late."""
         self.committed = None if self._core.may_be_committed(error) else False
         self._client.abort()
         self._decided = True
         self._settle(self.committed)
 
     def _settle(self, committed: bool | None) -> None:
-        """Tell the consumer the outcome; with None it asks the coordinator where to go on."""
+        """Report the outcome to the consumer; with None, the coordinator decides the offset."""
         consumption = self._consumption
         if self._member is not None and consumption is not None:
             with self._member.lock:
@@ -281,7 +281,7 @@ class Transaction:
             self._consumption = None
 
     def _release(self) -> None:
-        """Free producer and consumer, also where a signal handler's exception cut a step off."""
+        """Release producer and consumer, even if a signal handler interrupted a step."""
         if not self._owns:
             return
         self._client._plain_sends.leave()
@@ -309,10 +309,10 @@ def new_transaction(
 
 
 class DeadLetters(SendingClient):
-    """Sends records that a consumer's workers gave up to another topic.
+    """Sends records whose retries are exhausted to the dead letter topic.
 
     Args:
-        consumer: whose workers.
+        consumer: the consumer that runs the workers.
         topic: the dead letter topic.
     """
 
@@ -323,10 +323,10 @@ class DeadLetters(SendingClient):
         self._one_by_one = threading.Lock()
 
     def dead_letter(self, task: Task, error: BaseException) -> None:
-        """Store a record, and have it count as read with that.
+        """Write the record to the dead letter topic and commit its offset, atomically.
 
         Raises:
-            ClientError: it could not be stored, and comes again.
+            ClientError: the write failed; the record will be redelivered.
         """
         consumer = self._consumer
         member, headers = consumer._of_group(), dead_letter_headers(task, error)

@@ -1,4 +1,4 @@
-"""The worker threads behind ``Consumer.run``; ``_workers`` schedules their records."""
+"""The worker threads behind ``Consumer.run``; ``_group.workers`` schedules their records."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class WorkerThreads:
         group: the member, to which workers report finished records.
         lock: guards both.
         handle: the program's function.
-        dead_letter: stores a record that was given up; None where that ends everything.
+        dead_letter: stores a record whose retries are exhausted; None stops the run instead.
 
     Attributes:
         caller: the thread that called ``run``.
@@ -62,7 +62,7 @@ class WorkerThreads:
         ]
 
     def start(self) -> None:
-        """Begin; ``end`` has to follow, also where this was cut off."""
+        """Start the threads; ``end`` must follow, even if this call is interrupted."""
         for thread in self._threads:
             thread.start()
 
@@ -74,7 +74,7 @@ class WorkerThreads:
             self._ready.put(task)
 
     def end(self) -> None:
-        """Begin no further record, and wait for those in hand."""
+        """Start no further records, and wait for those in progress."""
         self._ending = True
         for _ in self._threads:
             self._ready.put(None)
@@ -93,10 +93,10 @@ class WorkerThreads:
                 self._ready.put(following)
 
     def _do(self, task: Task) -> Task | None:
-        """Handle a record; give the next one of its lane."""
+        """Handle a record; return the next record with the same ordering key."""
         group, lock, claim = self._group, self._lock, task.claim
         while not group.membership.may_read(time.monotonic()) and not self._ending:
-            time.sleep(_LOOK_S)  # cut off: the partition may be somebody else's by now
+            time.sleep(_LOOK_S)  # disconnected: the partition may have been reassigned
         with lock:
             if self._ending:
                 return None
@@ -117,7 +117,7 @@ class WorkerThreads:
             return self._workers.finished(task)
 
     def _try(self, task: Task) -> bool:
-        """Whether a record is done with."""
+        """Run the handler on a record; return whether the record is finished."""
         HANDLING.set((task.claim, task.record.offset))
         try:
             result = self._handle(task.record)

@@ -1,6 +1,6 @@
 """The decisions that both consumers share: subscription, start positions, seeks and fetches.
 
-Pure apart from the operations, which are generators as in ``_operations``.
+Pure apart from the operations, which are generators as in ``_network.operations``.
 """
 
 from __future__ import annotations
@@ -76,7 +76,8 @@ class ConsumerCore:
         """The reader of an assigned partition.
 
         Raises:
-            InvalidArgumentError: it is not assigned (a subscription is, after the first poll).
+            InvalidArgumentError: the partition is not assigned (subscribed partitions are, after
+                the first poll).
         """
         reader = self.fetcher.readers.get(TopicPartition(topic, partition))
         if reader is None:
@@ -86,7 +87,7 @@ class ConsumerCore:
         return reader
 
     def seek(self, topic: str, partition: int, to: Start) -> None:
-        """Continue reading a partition elsewhere."""
+        """Move a partition's position."""
         check_start(to)
         reader = self.reader(topic, partition)
         if isinstance(to, int) and not isinstance(to, Timestamp):
@@ -98,13 +99,13 @@ class ConsumerCore:
     def set_paused(
         self, partitions: Sequence[TopicPartition | tuple[str, int]], *, paused: bool
     ) -> None:
-        """Pause or resume partitions, all or none of them; without any, all that are assigned."""
+        """Pause or resume partitions atomically; by default, all assigned partitions."""
         readers = [self.reader(*where) for where in partitions]
         for reader in readers or self.fetcher.readers.values():
             reader.paused = paused
 
     def go_on_from(self, other: ConsumerCore) -> None:
-        """Read what another core reads, from the positions that its callers have reached."""
+        """Adopt another core's subscription and delivered positions."""
         self.topics = other.topics
         self._known_counts = dict(other._known_counts)
         self.fetcher.go_on_from(other.fetcher)
@@ -122,7 +123,7 @@ class ConsumerCore:
             known = [cluster.topics[topic] for topic in self.topics if topic in cluster.topics]
             age_s_max = cluster.age_s_max(self.session.options.metadata_age_s_max)
             self._settled_until = min((each.fetched_at for each in known), default=now) + age_s_max
-            if len(known) < len(self.topics):  # a missing one is looked for again
+            if len(known) < len(self.topics):  # look up missing topics again
                 self._settled_until = min(self._settled_until, fetcher.next_due(now) or now)
             return False
         return bool(fetcher.unresolved(now) or fetcher.topics_without_leader(now))
@@ -179,7 +180,7 @@ class ConsumerCore:
         topic_id = self.session.cluster.topic_id(topic)
         if known.topic_id:
             self.session.warn(
-                f"topic {topic!r} was deleted and made again: it is read from its first record"
+                f"topic {topic!r} was deleted and re-created: reading from its first record"
             )
             if self.membership is not None:
                 self.membership.topic_recreated(topic)
@@ -199,7 +200,7 @@ class ConsumerCore:
         yield from look_around(session, silent, topics)
 
     def _judge(self, topics: Iterable[str]) -> None:
-        """Tell pauses from failures after metadata was asked for."""
+        """After a metadata refresh, separate retriable errors from errors for the caller."""
         for topic in topics:
             failure = self._failure_of(topic)
             if failure is None:
@@ -225,7 +226,7 @@ class ConsumerCore:
         return None
 
     def _counts_differ(self) -> bool:
-        """Whether a subscribed topic has other partitions than are read."""
+        """Whether a subscribed topic's partitions differ from the assigned partitions."""
         counts = {topic: self.session.cluster.partition_count(topic) for topic in self.topics}
         return any(
             count is not None and count != self._known_counts.get(topic)
@@ -271,7 +272,7 @@ class ConsumerCore:
             if error.retriable or len(topics) == 1:
                 fetcher.metadata_failed(topics, error, session.clock())
                 return
-            # One of them is refused for good: the others are not to suffer for it.
+            # One topic failed permanently, which must not block the others.
             for topic in topics:
                 some = {where: query for where, query in queries.items() if where.topic == topic}
                 try:
@@ -284,12 +285,12 @@ class ConsumerCore:
 
 
 def names_of(topics: str | Sequence[str]) -> tuple[str, ...]:
-    """The topics that a program has named, each once.
+    """Validate and deduplicate topic names.
 
     Raises:
         InvalidArgumentError: there are none.
     """
-    given: Any = topics  # whatever a caller without a type checker wrote
+    given: Any = topics  # callers without a type checker can pass anything
     single = isinstance(given, str) or not isinstance(given, Iterable)
     names = (given,) if single else tuple(given)
     if not names or not all(type(name) is str and name for name in names):
@@ -300,7 +301,7 @@ def names_of(topics: str | Sequence[str]) -> tuple[str, ...]:
 
 
 def query_for(start: Start | None) -> int | None:
-    """The ListOffsets time for a start; None where the start is an offset already."""
+    """The ListOffsets time for a start; None if the start is an offset already."""
     if start == "earliest":
         return EARLIEST
     if start == "latest":
@@ -316,7 +317,7 @@ def time_query(time: Start) -> int:
     """The ListOffsets time for a time or an end.
 
     Raises:
-        InvalidArgumentError: it is neither.
+        InvalidArgumentError: the value is neither.
     """
     check_start(time)
     query = query_for(time)
@@ -328,7 +329,7 @@ def time_query(time: Start) -> int:
 def offsets_for(
     session: Session, queries: dict[TopicPartition, int], deadline: float
 ) -> Operation[dict[TopicPartition, int]]:
-    """As ``list_offsets``; where no record is as late as asked, the end of the log."""
+    """As ``list_offsets``, but return the log end offset if no record is late enough."""
     found = yield from list_offsets(session, queries, deadline)
     late = [where for where, offset in found.items() if offset < 0]
     if late:

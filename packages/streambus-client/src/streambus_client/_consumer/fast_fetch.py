@@ -1,4 +1,4 @@
-"""The fetch of one partition in as few steps as there are: its frame, prepared but for the offset.
+"""The fast path for single-partition fetches: a prebuilt frame that lacks only the offset.
 
 A consumer that asks for one record at a time waits for every step, so these are measured against a
 bare TCP echo.
@@ -41,7 +41,7 @@ class FetchTemplate:
         self._length = _FRAME_OVERHEAD + len(self._head) + _OFFSET.size + len(tail)
 
     def frame(self, correlation_id: int, offset: int) -> bytes:
-        """Put header and request together."""
+        """Build the frame for an offset."""
         return b"".join(
             (
                 _FRAME.pack(self._length, _FETCH, self._version, 0, correlation_id),

@@ -1,7 +1,7 @@
-"""Hands out fetched records: a batch, some records, or one, the partitions in turns. Pure.
+"""Delivers fetched records singly, in lists or as batches, rotating over partitions. Pure.
 
-A batch is opened, and its checksum verified, when its records are taken. Control batches hold none:
-the position moves on behind them, so that it reaches the end of the log.
+A batch is opened, and its checksum verified, when its records are taken. Control batches hold no
+records: the position advances past them, so that it reaches the end of the log.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _make: Any = partial(tuple.__new__, Record)  # half the time of the constructor,
 
 
 class OpenBatch:
-    """A decoded batch and how far it was handed out.
+    """A decoded batch and the delivery position within it.
 
     Attributes:
         index: the index of the next record.
@@ -67,7 +67,7 @@ class OpenBatch:
         return self._columns.header.next_offset
 
     def rest(self, where: TopicPartition) -> RecordColumns:
-        """All that was not handed out."""
+        """Take all undelivered records."""
         columns, index = self._columns, self.index
         keys: Any = columns.keys
         headers = None
@@ -96,20 +96,20 @@ class OpenBatch:
         )
 
     def one(self, where: TopicPartition) -> Record:
-        """The next one."""
+        """Take the next record."""
         place = self._make_next(where)
         self.index += 1
         return self._made[place]
 
     def ahead(self, where: TopicPartition) -> list[Record]:
-        """The next ones, which are not handed out yet; ``index`` stays where it is."""
+        """Peek at the next records without advancing ``index``."""
         place = self._make_next(where)
         return self._made[place:]
 
     def _make_next(self, where: TopicPartition) -> int:
-        """See that the next record is made; returns its place in ``_made``.
+        """Ensure that the next record is built; return its index in ``_made``.
 
-        Some hundred are made at once, which costs a fraction, and they are soon garbage.
+        Records are built a few hundred at a time, which is much cheaper and keeps them short-lived.
         """
         index = self.index
         place = index - self._made_from
@@ -120,7 +120,7 @@ class OpenBatch:
         return place
 
     def records(self, where: TopicPartition, records_max: int) -> list[Record]:
-        """The next ones, ``records_max`` at most."""
+        """Take up to ``records_max`` records."""
         columns, first = self._columns, self.index
         last = min(first + records_max, len(self._offsets))
         self.index = last
@@ -142,11 +142,11 @@ class OpenBatch:
 
 
 class _Run(NamedTuple):
-    """Records that a caller goes through without a call for each.
+    """Records that the caller iterates over directly, without a call per record.
 
     Attributes:
         reader: the reader of their partition.
-        batch: where they are from.
+        batch: the batch that holds the records.
         first: index of the first one there.
         records: the run's records; records cut off the end are not delivered.
         iterator: over ``records``: knows how many are left.
@@ -165,7 +165,7 @@ class FetchBuffer:
     Attributes:
         undo: readers with their positions before the present call. If an exception interrupts the
             call, its records are taken again.
-        run: records that are being handed out one by one; None for none.
+        run: records that are being delivered one by one; None for none.
     """
 
     def __init__(self) -> None:
@@ -188,7 +188,7 @@ class FetchBuffer:
             raise failure
 
     def has_records(self) -> bool:
-        """Whether something can be taken now."""
+        """Whether records are available."""
         if self._open is not None and self._current() is not None:
             return True
         return any(reader.batches and not reader.paused for reader in self._turn)
@@ -197,7 +197,7 @@ class FetchBuffer:
         """The next batch, or the rest of one; None if nothing is there.
 
         Raises:
-            ProtocolViolationError: a batch is damaged; its partition stays where it is.
+            ProtocolViolationError: a batch is corrupt; the position does not advance.
         """
         opened = self._next_open()
         if opened is None:
@@ -213,7 +213,7 @@ class FetchBuffer:
         """The next record; None if none is there. Its batch is opened once for all of them.
 
         Raises:
-            ProtocolViolationError: a batch is damaged; its partition stays where it is.
+            ProtocolViolationError: a batch is corrupt; the position does not advance.
         """
         opened = self._next_open()
         if opened is None:
@@ -225,12 +225,12 @@ class FetchBuffer:
         return record
 
     def begin_run(self) -> Iterator[Record] | None:
-        """The next records, to be gone through; None if none is there.
+        """Start iterating over the next records; None if there are none.
 
-        The caller is where the iterator is, which ``end_run`` finds out.
+        ``end_run`` derives the caller's position from the iterator.
 
         Raises:
-            ProtocolViolationError: a batch is damaged; its partition stays where it is.
+            ProtocolViolationError: a batch is corrupt; the position does not advance.
         """
         self.end_run()
         opened = self._next_open()
@@ -245,7 +245,7 @@ class FetchBuffer:
     def end_run(self) -> None:
         """Stop the current run's deliveries, and record the caller's position.
 
-        Every call of the caller begins with it. It can be repeated where it was cut off.
+        Every public call does this first. Safe to repeat after an interruption.
         """
         run = self.run
         if run is None:
@@ -259,7 +259,7 @@ class FetchBuffer:
         self.run = None
 
     def _settle(self, reader: PartitionReader, batch: OpenBatch) -> None:
-        """Note where the caller is after a part of the open batch."""
+        """Update the position after part of the open batch was delivered."""
         if batch.exhausted:
             reader.passed(batch.next_offset)
             self._open = None
@@ -270,7 +270,8 @@ class FetchBuffer:
         """Up to ``records_max`` records; of several partitions if one has not enough.
 
         Raises:
-            ProtocolViolationError: a batch is damaged; records before it were handed out before.
+            ProtocolViolationError: a batch is corrupt; the preceding records were already
+                delivered.
         """
         taken: list[Record] = []
         while len(taken) < records_max:

@@ -4,14 +4,14 @@ Rules:
     1. Pure, and not thread-safe.
     2. A partition's *position* is the offset of the caller's next record. Its *fetch offset* is
        where the next request starts. The fetched batches lie between them.
-    3. A seek, a new assignment, or a reset begins a new *generation* of the partition: answers to
+    3. A seek, a new assignment, or a reset begins a new *generation* of the partition: responses to
        requests of an older one are dropped.
-    4. A broker answers a fetch within ``fetch_wait_ms``. An overdue broker may be paused or cut
-       off. The consumer asks other brokers for the leader, and abandons the fetch if the leader has
-       changed (``has_moved``). Otherwise it keeps waiting for the answer.
-    5. A partition is read from its leader, or where that sends the consumer on (``_read_place``).
-       One request per broker is in flight at a time. Paused partitions are not fetched. Their
-       buffered records stay, and take no room from other partitions.
+    4. A broker responds to a fetch within ``fetch_wait_ms``. An overdue broker may be paused or
+       partitioned. The consumer asks other brokers for the leader, and abandons the fetch if the
+       leader has changed (``has_moved``). Otherwise it keeps waiting for the response.
+    5. A partition is read from its leader, or from the preferred replica (``read_replica``). One
+       request per broker is in flight at a time. Paused partitions are not fetched. Their buffered
+       records stay, and take no room from other partitions.
     6. A fetch names the leader epoch in which its offset was read. A later leader refuses it once,
        and says whether the log has lost records since (KIP-320: consumers detect truncation).
 """
@@ -72,12 +72,12 @@ class FetchCall:
 
 
 class TopicTrouble:
-    """A topic whose metadata cannot be had.
+    """A topic whose metadata is unavailable.
 
     Attributes:
-        backoff: how long to leave it alone, longer each time.
-        until: seconds; not asked for before.
-        told_until: seconds; the caller need not be told before.
+        backoff: the growing delay between metadata requests.
+        until: the earliest time for the next request, in seconds.
+        told_until: the earliest time to report the error again, in seconds.
     """
 
     __slots__ = ("backoff", "told_until", "until")
@@ -99,13 +99,13 @@ class Fetcher(FetchBuffer):
         super().__init__()
         self._session = session
         self._options = options
-        self.overdue_s = options.fetch_wait_ms / 1000 + OVERDUE_S  # from asking a broker
+        self.overdue_s = options.fetch_wait_ms / 1000 + OVERDUE_S  # measured from the send
         self._busy: dict[int, FetchCall] = {}  # the latest fetch, by broker
         self._node_blocked_until: dict[int, float] = {}
         self._node_backoffs: dict[int, Backoff] = {}
         self._troubles: dict[str, TopicTrouble] = {}
         self._place_s = session.options.metadata_age_s_max
-        self._calm = True  # nothing waits for a pause to end
+        self._calm = True  # nothing is backing off
         self.in_group = False  # then the coordinator reports missing topics and partitions
         self.set_back: list[TopicPartition] = []  # for the group: were beyond their log's end
         self.changes = 0  # counts assignments and seeks
@@ -144,7 +144,7 @@ class Fetcher(FetchBuffer):
                 mine.begin_at(reader.start)
 
     def recover(self) -> None:
-        """Begin again where callers are, after a call that was cut off at whatever point."""
+        """Rewind to the last delivered positions after an interrupted call."""
         for reader, position in reversed(self.undo):
             reader.position = position
         self._open = None
@@ -185,7 +185,7 @@ class Fetcher(FetchBuffer):
     # --- Requests ---------------------------------------------------------------------------------
 
     def topics_without_leader(self, now: float) -> list[str]:
-        """Topics whose metadata is needed before their partitions can be asked for."""
+        """Topics that need metadata before their partitions can be fetched."""
         cluster = self._session.cluster
         return sorted(
             {
@@ -199,8 +199,9 @@ class Fetcher(FetchBuffer):
         """The requests that should be in flight and are not.
 
         Args:
-            now: seconds.
-            calls: takes them as they are made: so a caller that is cut off has them all the same.
+            now: the current time, in seconds.
+            calls: receives each request as it is built, so that an interrupted caller still has
+                them.
         """
         calls = [] if calls is None else calls
         wanted: dict[int, list[PartitionReader]] = {}
@@ -220,13 +221,13 @@ class Fetcher(FetchBuffer):
             if readers and (
                 readers[0].place.keeps_to_leader(now) != reader.place.keeps_to_leader(now)
             ):
-                continue  # they are asked for with a rack, or without: next time it comes first
+                continue  # a request has one rack setting; this partition goes first next
             readers.append(reader)
         self._turn.rotate(-1)
         try:
             for node, readers in wanted.items():
                 calls.append(self._call(node, readers, now))
-        except BaseException:  # out of a signal handler: nobody will send these
+        except BaseException:  # raised by a signal handler: these will never be sent
             for node, readers in wanted.items():
                 self._busy.pop(node, None)
                 for reader in readers:
@@ -235,7 +236,7 @@ class Fetcher(FetchBuffer):
         return calls
 
     def node_for(self, reader: PartitionReader, now: float) -> int | None:
-        """Whom to ask for this partition; None if its leader is not known."""
+        """The broker to fetch this partition from; None if its leader is unknown."""
         cluster = self._session.cluster
         leader = cluster.leader(reader.where)
         if leader is None or reader.place.replica == NO_NODE:
@@ -243,13 +244,13 @@ class Fetcher(FetchBuffer):
         return reader.place.choose(leader, cluster.leader_epoch(reader.where), now)
 
     def connect_timeout_s(self, node: int) -> float:
-        """How long connecting to a broker may take: others may be asked instead, and then again."""
+        """The connect timeout, after which the consumer may try other brokers and retry."""
         backoff = self._node_backoffs.get(node)
         patience_s = connect_patience_s(0 if backoff is None else backoff.failures)
         return min(self._session.options.connect_timeout_s, patience_s)
 
     def patience_s(self, node: int) -> float:
-        """How long a broker may be silent after a fetch; it costs little to ask again."""
+        """The idle timeout for a fetch response; retrying a fetch is cheap."""
         backoff = self._node_backoffs.get(node)
         failures = 0 if backoff is None else backoff.failures
         timeout_s = response_timeout_s(self._session.options, failures, repeatable=True)
@@ -266,7 +267,7 @@ class Fetcher(FetchBuffer):
         )
 
     def lone_reader(self) -> PartitionReader | None:
-        """The only assigned partition, if it can be asked for at once; else None."""
+        """The only assigned partition, if it can be fetched immediately; otherwise None."""
         if len(self._turn) != 1 or not self._calm or self._busy or self._open is not None:
             return None
         reader = self._turn[0]
@@ -275,16 +276,16 @@ class Fetcher(FetchBuffer):
         return reader
 
     def is_at_the_end(self) -> bool:
-        """Whether one partition is assigned, and its last answer reached the high watermark."""
+        """Whether one partition is assigned, and its last response reached the high watermark."""
         turn = self._turn
         return len(turn) == 1 and turn[0].fetch_offset >= turn[0].high_watermark >= 0
 
     def began(self, reader: PartitionReader, node: int, now: float) -> FetchCall:
-        """A request for this partition alone is in flight to a broker."""
+        """Record that a single-partition fetch is in flight."""
         return self._call(node, [reader], now)
 
     def took(self, reader: PartitionReader, high_watermark: int, batches: bytes) -> None:
-        """Process the answer for a lone partition."""
+        """Process the response for a single partition."""
         if reader.leader_epoch < 0:
             reader.leader_epoch = self.leader_epoch(reader.where)
         reader.high_watermark = high_watermark
@@ -294,7 +295,7 @@ class Fetcher(FetchBuffer):
     def took_one(
         self, reader: PartitionReader, high_watermark: int, batches: bytes
     ) -> Record | None:
-        """As ``took``; a single plain record is handed out at once, and not kept."""
+        """As ``took``; a single plain record is delivered at once, and not kept."""
         record = read_lone_record(batches)
         if record is None or record[0] < reader.fetch_offset:
             self.took(reader, high_watermark, batches)
@@ -329,7 +330,7 @@ class Fetcher(FetchBuffer):
         )
 
     def request(self, readers: list[PartitionReader], now: float) -> FetchRequest:
-        """Ask for these partitions from where they are."""
+        """Build a request for these partitions at their fetch offsets."""
         options = self._options
         rack = options.client_rack
         if rack is not None and readers[0].place.keeps_to_leader(now):
@@ -368,7 +369,7 @@ class Fetcher(FetchBuffer):
     # --- Answers ----------------------------------------------------------------------------------
 
     def answered(self, call: FetchCall, response: FetchResponse, now: float) -> None:
-        """Process a broker's answer."""
+        """Process a broker's response."""
         self._busy.pop(call.node_id, None)
         if self._node_backoffs.pop(call.node_id, None) is not None:
             self._session.waits.over(f"records of broker {call.node_id}")
@@ -377,7 +378,7 @@ class Fetcher(FetchBuffer):
             self._calm = False
         if len(response.partitions) != len(call.readers):
             violation = ProtocolViolationError(
-                "a broker answered for other partitions than were asked"
+                "a fetch response does not match the requested partitions"
             )
             self.failed(call, violation, now)
             return
@@ -409,7 +410,7 @@ class Fetcher(FetchBuffer):
                     reader.position = result.next_offset
 
     def failed(self, call: FetchCall, error: ClientError, now: float) -> None:
-        """A request was not answered: its partitions are asked for again after a pause."""
+        """Handle a failed request: its partitions are fetched again after a backoff."""
         self._busy.pop(call.node_id, None)
         backoff = self._node_backoffs.setdefault(call.node_id, self._session.backoff())
         self._node_blocked_until[call.node_id] = now + backoff.next_wait_s()
@@ -420,14 +421,14 @@ class Fetcher(FetchBuffer):
                 continue
             reader.under_way = False
             if reader.place.replica == call.node_id:
-                self._leave(reader, ErrorCode.NONE, now)  # its leader may be well
+                self._leave(reader, ErrorCode.NONE, now)  # the leader may be healthy
             else:
                 self._session.cluster.mark_stale(reader.where.topic)
         if not error.retriable:
             self._failure = error
 
     def metadata_failed(self, topics: Iterable[str], error: ClientError, now: float) -> None:
-        """Metadata could not be had: ask again after a pause, and tell the caller why not.
+        """Handle a metadata failure: retry after a backoff, and report the error.
 
         The other topics are read meanwhile. So the failure is reported when it begins, and then
         once per `REMINDER_S`. It is always reported if there is nothing else to read.
@@ -455,12 +456,12 @@ class Fetcher(FetchBuffer):
                 reader.leader_epoch = self.leader_epoch(where)
 
     def topic_is_well(self, topic: str) -> None:
-        """Its metadata is there, and every partition has a leader."""
+        """Clear a topic's failure state: it has metadata, and every partition has a leader."""
         if self._troubles.pop(topic, None) is not None:
             self._session.waits.over(f"topic {topic!r}")
 
     def rests(self, topic: str, now: float) -> bool:
-        """Whether this topic's metadata is not to be asked for yet."""
+        """Whether metadata requests for this topic are backing off."""
         trouble = self._troubles.get(topic)
         return trouble is not None and now < trouble.until
 
@@ -471,7 +472,7 @@ class Fetcher(FetchBuffer):
         )
 
     def _send_on(self, reader: PartitionReader, replica: int, now: float) -> None:
-        """The leader prefers that this partition is read from another replica."""
+        """Switch a partition to the leader's preferred read replica."""
         cluster = self._session.cluster
         cluster.changes += 1
         if replica in cluster.brokers:
@@ -482,7 +483,7 @@ class Fetcher(FetchBuffer):
             reader.place.failed(now)
 
     def _leave(self, reader: PartitionReader, code: int, now: float) -> None:
-        """A preferred replica did not serve: back to the leader, which may know why."""
+        """Fall back to the leader after the preferred read replica failed."""
         cluster = self._session.cluster
         cluster.changes += 1
         reader.place.failed(now)
@@ -505,7 +506,7 @@ class Fetcher(FetchBuffer):
             self._failure.__cause__ = error
 
     def _validate(self, reader: PartitionReader, lost_from: int, now: float) -> bool:
-        """Take a position into a later leader epoch; False if the metadata does not show one."""
+        """Validate a position against a newer leader epoch; False if the metadata has none."""
         cluster = self._session.cluster
         newest = cluster.leader_epoch(reader.where)
         if not 0 <= reader.leader_epoch < newest:

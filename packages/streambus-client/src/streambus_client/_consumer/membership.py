@@ -2,15 +2,16 @@
 
 Rules:
     1. A member reads a partition from its assignment until its revocation. It then finishes the
-       record in hand, commits, and releases the partition.
+       record in progress, commits, and releases the partition.
     2. Its session lasts from the moment at which it sent the last heartbeat that was answered.
        After that, other members may own its partitions. So it delivers nothing until a heartbeat is
        answered again.
-    3. A coordinator waits for a member less long once its connection has ended. So does the member.
-    4. An answer counts for the membership in which it was asked for. A member that was excluded
-       joins again by itself, under another id.
+    3. After a disconnect, both coordinator and member use a shorter session timeout.
+    4. A response applies only to the session that sent the request. An evicted member rejoins
+       automatically with a new id.
 
-The shells ask for ``request``, send it, and report ``answered``, ``excluded`` or ``lost_touch``.
+The I/O layers ask for ``request``, send it, and report ``answered``, ``excluded`` or
+``lost_touch``.
 """
 
 from __future__ import annotations
@@ -36,20 +37,20 @@ if TYPE_CHECKING:
     from streambus_protocol import GroupClaim, GroupHeartbeatResponse
 
 BROKEN_S = 1.0
-"""A member without a connection continues for so long; its coordinator waits for 1.5 seconds."""
+"""How long a disconnected member keeps reading; its coordinator waits for 1.5 seconds."""
 HURRY_MS = 50
 """How long a heartbeat may wait while a partition is being revoked: another member waits for it."""
 UNMATCHED_S = 2.0
 DOUBT_MS = 500
 """The heartbeat's wait while the coordinator does not know a topic, perhaps only briefly."""
 BUSY_REPORTED_S = 1.0
-"""Heartbeats name the records at which the program has been for so long."""
+"""Heartbeats report records that have been in progress for this long."""
 FIRST_INTERVAL_MS = 3000
 FIRST_SESSION_MS = 10_000
 
 
 class Stage(Enum):
-    """How far a claim is."""
+    """The lifecycle stage of a claim."""
 
     GAINED = "gained"  # the program does not know of it yet
     READ = "read"
@@ -62,13 +63,13 @@ class Claim:
     Attributes:
         where: The partition.
         epoch: The epoch of the ownership.
-        begins: The offset as the coordinator said it; below 0 for none.
+        begins: The start offset from the coordinator; negative for none.
         leader_epoch: The leader epoch of the commit; -1 for unknown.
-        stage: How far it is.
+        stage: The claim's lifecycle stage.
         awaits_seek: Whether the member has paused it, because the log lacks the group's offset.
         progress: The partition's finished records.
-        working: How many of its records, or runs of them, the program is at.
-        moved_s: When the first of these was begun, or one was finished, last.
+        working: How many of its records, or runs of records, are in progress.
+        moved_s: When processing last started from idle, or finished a record.
         taken_from: The first offset of the records that the program took last.
         with_workers: When a worker began each record, by its offset; the oldest first.
         handled: With manual commits, the unfinished offsets whose handlers have returned.
@@ -105,13 +106,13 @@ class Claim:
         self.handled: set[int] = set()
 
     def begun(self, now: float) -> None:
-        """The program begins with a record, or a run of them."""
+        """Note that processing of a record, or a run of records, has started."""
         if not self.working:
             self.moved_s = now
         self.working += 1
 
     def ended(self, now: float) -> None:
-        """The program is at one record, or run, less."""
+        """Note that processing of a record, or a run of records, has ended."""
         self.working -= 1
         self.moved_s = now
 
@@ -127,27 +128,27 @@ class Claim:
 
 
 class Membership:
-    """One member of one group. Not thread-safe: the shells hold a lock.
+    """One member of one group. Not thread-safe: the I/O layers hold a lock.
 
     Args:
         group: Its name.
-        name: A fixed name of this member, or None.
+        name: A static name of this member, or None.
         client_id: The client's name, shown in descriptions of the group.
         rack: The consumer's rack, or None.
-        draw_id: Gives random text, another one each time.
-        handler_timeout_s: How long the program may be at one record.
-        leader_epoch_of: Gives the leader epoch in which a partition was read; commits name it.
+        draw_id: Generates a new random id on each call.
+        handler_timeout_s: How long the program may spend on one record.
+        leader_epoch_of: Returns the leader epoch in which a partition was read; commits name it.
 
     Attributes:
         topics: The subscription: names, and patterns with ``*``.
         claims: The member's claims, by partition.
         changes: Counts gained, revoked and lost claims, so that the reader notices changes.
         lost: Claims that other members may own by now; the reader removes them once handled.
-        problem: Why it cannot take part at the moment; None if it does.
-        unmatched: Topics and patterns that stand for nothing.
-        matched: Topics and patterns that have stood for a topic at some time.
+        problem: Why the member is inactive; None while it is active.
+        unmatched: Topics and patterns that match no topic.
+        matched: Topics and patterns that have matched a topic at some time.
         committing: Whether a commit is in progress.
-        parallel: Whether several records of a partition are worked at, each for itself.
+        parallel: Whether several records of a partition are processed independently.
     """
 
     def __init__(
@@ -167,7 +168,7 @@ class Membership:
         self.name = name
         self.claims: dict[TopicPartition, Claim] = {}
         self.changes = 0
-        self.problem: str | None = "it has not joined yet"
+        self.problem: str | None = "the member has not joined yet"
         self.unmatched: tuple[str, ...] = ()
         self.matched: set[str] = set()
         self.committing = False
@@ -178,10 +179,10 @@ class Membership:
         self._rack = rack
         self._draw_id = draw_id
         self._handler_timeout_s = handler_timeout_s
-        self._asked_s = math.inf  # when the program asked for records, or finished one, last
+        self._asked_s = math.inf  # when the program last polled or finished a record
         self._reads_until = -math.inf
         self._interval_ms = FIRST_INTERVAL_MS
-        self._hurries = True  # the next answer is wanted at once
+        self._hurries = True  # the next heartbeat asks for an immediate response
         self._sequence = 0
         self._leaves = False
         self._returned: set[int] = set()
@@ -234,7 +235,7 @@ class Membership:
     def answered(
         self, request: GroupHeartbeatRequest, response: GroupHeartbeatResponse, sent: float
     ) -> None:
-        """Take in the answer to a request that was sent at this time, in seconds."""
+        """Apply the response to a heartbeat that was sent at this time, in seconds."""
         if request.member_id != self.member_id or self._leaves:
             return
         self.joined, self.problem = True, None
@@ -252,7 +253,7 @@ class Membership:
         for told in response.gained:
             if told.epoch not in known and told.epoch not in self._returned:
                 claim = Claim(told, sent)
-                if claim.where in self.claims:  # it was taken and given back to this member
+                if claim.where in self.claims:  # revoked and reassigned to this member
                     self._lose(self.claims[claim.where])
                 self.claims[claim.where] = claim
                 self.changes += 1
@@ -267,9 +268,9 @@ class Membership:
                 self.changes += 1
 
     def _note_unmatched(self, unmatched: tuple[str, ...], sent: float) -> None:
-        """Believe that there is no such topic once the coordinator says so for a while.
+        """Treat a topic as missing once the coordinator has reported that for a while.
 
-        It may hear of a new topic later than the program.
+        The coordinator may learn of a new topic later than the program.
         """
         if unmatched != self._maybe_unmatched:
             self._maybe_unmatched, self._unmatched_since = unmatched, sent
@@ -288,16 +289,16 @@ class Membership:
         self._returned.clear()
         self._reads_until = -math.inf
         self._hurries = True
-        self.problem = "it was silent for too long, and joins again"
+        self.problem = "the member's session expired; rejoining"
         self._begin()
 
     def leaves(self) -> None:
-        """Give up all claims, and deliver nothing more, regardless of late answers."""
+        """Give up all claims, and deliver nothing more, regardless of late responses."""
         self._leaves = True
         self._reads_until = -math.inf
 
     def lost_touch(self, problem: str, now: float) -> None:
-        """A heartbeat was not answered, or its connection ended."""
+        """Handle a heartbeat timeout or a lost connection."""
         self.problem = problem
         self._hurries = True
         self._reads_until = min(self._reads_until, now + BROKEN_S)
@@ -316,20 +317,20 @@ class Membership:
         return now < self._reads_until
 
     def reads(self, where: TopicPartition) -> Claim | None:
-        """The claim whose records may be handed out; None if there is none."""
+        """The claim whose records may be delivered; None if there is none."""
         claim = self.claims.get(where)
         return claim if claim is not None and claim.stage is Stage.READ else None
 
     def owns(self, claim: Claim) -> bool:
-        """Whether this member may still commit for a claim, also for one that is asked back."""
+        """Whether this member may still commit for a claim, even one that is being revoked."""
         return self.claims.get(claim.where) is claim
 
     def gained(self) -> list[Claim]:
-        """Partitions to begin with; the program has them once their stage is ``READ``."""
+        """Newly assigned partitions; the program has them once their stage is ``READ``."""
         return [claim for claim in self.claims.values() if claim.stage is Stage.GAINED]
 
     def asked_back(self) -> list[Claim]:
-        """Partitions to be given back, of which the program has nothing in hand any more."""
+        """The partitions being revoked that have no record in progress."""
         return [
             claim
             for claim in self.claims.values()
@@ -337,7 +338,7 @@ class Membership:
         ]
 
     def gave_back(self, claim: Claim) -> None:
-        """Release a partition that has no record in hand and no uncommitted progress."""
+        """Release a partition that has no record in progress and no uncommitted progress."""
         if self.claims.get(claim.where) is claim:
             self._returned.add(claim.epoch)
             self.changes += 1
@@ -366,14 +367,14 @@ class Membership:
     # --- Slow programs ----------------------------------------------------------------------------
 
     def busy_s(self, now: float) -> float:
-        """How long the program, or its slowest worker, has been at one record; 0 for none."""
+        """How long the program, or its slowest worker, has spent on one record; 0 if idle."""
         if slowest := self._slowest_worker():
             return max(now - slowest[0], 0.0)
         is_busy = self._stalled_at or any(claim.working for claim in self.claims.values())
         return max(now - self._asked_s, 0.0) if is_busy else 0.0
 
     def _busy_at(self) -> tuple[BusyRange, ...]:
-        """The records in the program's hand; with workers, the oldest of them."""
+        """The records in progress; with workers, only the oldest."""
         if slowest := self._slowest_worker():
             return (slowest[1],)
         working = [claim for claim in self.claims.values() if claim.working]
@@ -384,7 +385,7 @@ class Membership:
         )
 
     def _slowest_worker(self) -> tuple[float, BusyRange] | None:
-        """When the oldest record in a worker's hand was begun, and which it is."""
+        """The oldest record that a worker is processing, with its start time."""
         oldest = (
             (began_s, BusyRange(*claim.where, offset, offset + 1))
             for claim in self.claims.values()
@@ -393,7 +394,7 @@ class Membership:
         return min(oldest, default=None)
 
     def stalled(self, now: float) -> bool:
-        """Whether the program has asked for nothing for longer than a handler may take."""
+        """Whether the program has not polled for longer than the handler timeout."""
         return now - self._asked_s >= self._handler_timeout_s
 
     def _give_up_stalled(self, now: float) -> None:

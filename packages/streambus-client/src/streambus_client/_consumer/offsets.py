@@ -1,4 +1,4 @@
-"""Finds offsets at the leaders of partitions; operations as in ``_operations``."""
+"""Finds offsets at the leaders of partitions; operations as in ``_network.operations``."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def list_offsets(
     """Find offsets by time, EARLIEST or LATEST; partitions of one leader share a request.
 
     Returns:
-        For each partition its offset; -1 where no record is that late. Also -1 for a ``stalled``
+        For each partition its offset; -1 if no record is that late. Also -1 for a ``stalled``
         partition whose new leader cannot tell its end: for other partitions that is retried.
 
     Raises:
@@ -88,7 +88,7 @@ def _offsets_of(
         return error
     if len(response.partitions) != len(partitions):
         return RequestTimedOutError(
-            f"{address} answered for other partitions than were asked about"
+            f"{address} returned offsets that do not match the requested partitions"
         )
     for where, result in zip(partitions, response.partitions, strict=True):
         if not result.error or (

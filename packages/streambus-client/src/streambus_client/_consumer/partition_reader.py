@@ -20,11 +20,11 @@ class PartitionReader:
         position: offset of the next record for the caller.
         fetch_offset: the offset at which the next request starts.
         leader_epoch: the epoch in which a broker last accepted the fetch offset; -1 for none.
-        generation: see rule 3 of ``_fetcher``.
-        paused: not asked for, not handed out.
-        high_watermark: offset behind the last readable record, as last heard; -1 before.
-        blocked_until: seconds; not asked for before, after a failure.
-        place: where it is read.
+        generation: see rule 3 of ``_consumer.fetcher``.
+        paused: whether fetching and delivery are suspended.
+        high_watermark: offset after the last readable record, as last reported; -1 if unknown.
+        blocked_until: the earliest time to fetch again after a failure, in seconds.
+        place: the replica to fetch from.
         topic_id: the id of the topic that the position belongs to; empty while it is not known.
         doubted: an out-of-range offset, kept while metadata shows whether the topic was re-created.
     """
@@ -69,7 +69,7 @@ class PartitionReader:
         self.doubted = -1
 
     def begin(self, offset: int) -> None:
-        """Read on from ``offset``; prefetched batches are dropped."""
+        """Continue reading from ``offset``; prefetched batches are dropped."""
         self._drop()
         self.start = None
         self.position = self.fetch_offset = offset
@@ -81,12 +81,12 @@ class PartitionReader:
         self.leader_epoch = leader_epoch
 
     def begin_at(self, start: Start) -> None:
-        """Read on from a place that has yet to be resolved to an offset."""
+        """Continue from a start position that is not yet resolved to an offset."""
         self._drop()
         self.start = start
 
     def passed(self, offset: int) -> None:
-        """Everything before an offset was taken, or holds no records for the caller.
+        """Advance to an offset before which every record was delivered or skipped.
 
         The broker may have omitted records after the last batch.
         """

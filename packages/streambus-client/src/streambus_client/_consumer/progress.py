@@ -1,6 +1,6 @@
 """Which records of a partition are finished, and so can be committed. Pure.
 
-Records are handed out in the order of their offsets and finished in any order. A commit holds the
+Records are delivered in the order of their offsets and finished in any order. A commit holds the
 first unfinished offset, and the finished ranges beyond it. The partition's next owner skips those
 ranges.
 """
@@ -27,16 +27,16 @@ class Committable(NamedTuple):
 
 
 class Progress:
-    """One partition, for as long as a member has it.
+    """The progress in one partition while a member owns it.
 
     Args:
-        offset: The next one to be handed out; `UNKNOWN` until ``begin``.
+        offset: The next offset to be delivered; `UNKNOWN` until ``begin``.
         finished: Ranges beyond it that somebody has finished already, ascending.
 
     Attributes:
         done_to: Everything below this is finished.
-        handed_to: Everything below this was handed out, or does not exist.
-        rewound: Whether the program has gone back behind what it may have committed.
+        handed_to: Everything below this was delivered, or does not exist.
+        rewound: Whether the program has rewound to before an offset that may be committed.
     """
 
     __slots__ = ("_committed", "_finished", "_reached", "done_to", "handed_to", "rewound")
@@ -70,7 +70,7 @@ class Progress:
         self.hand(offset, offset)
 
     def hand(self, start: int, stop: int) -> None:
-        """Hand out the records from ``start`` up to, and without, ``stop``.
+        """Mark the records from ``start`` to ``stop`` (exclusive) as delivered.
 
         Offsets between the last record and this one do not exist, and count as finished.
         """
@@ -79,7 +79,7 @@ class Progress:
         self.handed_to = max(self.handed_to, stop)
 
     def take_back(self, offset: int) -> None:
-        """The records from this offset on were taken, but never reached the program."""
+        """Undo the delivery of records from this offset on: they never reached the program."""
         self.handed_to = max(min(self.handed_to, offset), self.done_to)
 
     def after(self, spans: Iterable[tuple[int, int]]) -> Committable:
@@ -102,7 +102,7 @@ class Progress:
         return place >= 0 and offset < self._finished[place][1]
 
     def done(self, start: int, stop: int) -> None:
-        """The records from ``start`` up to, and without, ``stop`` are finished."""
+        """Mark the records from ``start`` to ``stop`` (exclusive) as finished."""
         start = max(start, self.done_to)
         if start >= stop:
             return
@@ -128,6 +128,6 @@ class Progress:
         return None if now == self._committed and not self.rewound else now
 
     def committed(self, stored: Committable) -> None:
-        """The coordinator has stored this."""
+        """Record a successful commit."""
         self._committed, self._reached = stored, stored.offset
         self.rewound = self.rewound and self.done_to < stored.offset

@@ -1,9 +1,9 @@
-"""Where one partition is read: at its leader, or at the replica that the leader preferred. Pure.
+"""Chooses between a partition's leader and its preferred read replica. Pure.
 
 Rules (KIP-392):
     1. A consumer that names its rack asks the leader first. It reads from the preferred replica
-       until the time is over, the partition has another leader epoch, or that replica fails or
-       refuses. Then the leader is asked again.
+       until the preference expires, the partition has another leader epoch, or that replica fails
+       or refuses. Then the leader is asked again.
     2. After a failure the leader is asked for a while without the consumer's rack. Otherwise the
        leader would send the consumer back at once.
 """
@@ -26,7 +26,7 @@ class ReadReplica:
         backoff: how long the leader serves after a failure.
 
     Attributes:
-        replica: node id of the preferred replica, NO_NODE where the leader is read from.
+        replica: node id of the preferred replica, or NO_NODE when reading from the leader.
     """
 
     __slots__ = ("_backoff", "_leader_epoch", "_until", "replica")
@@ -48,13 +48,13 @@ class ReadReplica:
         return leader
 
     def prefer(self, replica: int, leader_epoch: int, now: float, lasts_s: float) -> None:
-        """The leader of this epoch sent the consumer on."""
+        """Switch to the replica that the leader of this epoch prefers."""
         self.replica = replica
         self._leader_epoch = leader_epoch
         self._until = now + lasts_s
 
     def served(self) -> None:
-        """The broker that was asked has answered as it should."""
+        """Record a successful fetch."""
         if self.replica != NO_NODE:
             self._backoff.succeeded()
 
@@ -64,9 +64,9 @@ class ReadReplica:
         self._until = now + self._backoff.next_wait_s()
 
     def keeps_to_leader(self, now: float) -> bool:
-        """Whether the leader has to serve by itself."""
+        """Whether fetches must stay on the leader."""
         return self.replica == NO_NODE and now < self._until
 
     def settled_until(self, now: float) -> float:
-        """Until when the same broker is asked the same, if nothing happens."""
+        """Until when the current choice holds, barring failures and leader changes."""
         return self._until if now < self._until else math.inf

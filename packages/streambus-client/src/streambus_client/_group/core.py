@@ -1,11 +1,11 @@
-"""A consumer's logic as a group member, for both shells: membership, progress and fetcher.
+"""The logic of a group member, which connects membership, progress and fetcher.
 
-Two sides meet here, and the shells hold a lock around each step. The *program's* side takes records
-and learns which partitions came and went. The *background* sends heartbeats and commits.
+Two sides meet here, and the I/O layers hold a lock around each step. The *program's* side takes
+records and learns of assignments and revocations. The *background* sends heartbeats and commits.
 
-A record is *in hand* from its delivery until it is finished. The program finishes it explicitly, or
-by asking for the next record. Partitions that are asked for meanwhile go back when nothing of them
-is in hand.
+A record is *in progress* from its delivery until it is finished. The program finishes it
+explicitly, or by asking for the next record. A revoked partition is released once none of its
+records is in progress.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ HANDLING: ContextVar[tuple[Claim, int] | None] = ContextVar("handling", default=
 
 
 class Span(NamedTuple):
-    """Records of one partition in the program's hand: from ``start`` up to, without, ``stop``."""
+    """In-progress records of one partition, from ``start`` to ``stop`` (exclusive)."""
 
     claim: Claim
     start: int
@@ -66,7 +66,7 @@ class GroupCore:
     Args:
         core: the consumer's core.
         options: the member's options.
-        draw_id: gives random text, another one each time.
+        draw_id: generates a new random id on each call.
 
     Attributes:
         options: the member's options.
@@ -74,7 +74,7 @@ class GroupCore:
         failure: an error to report to the program, once.
         session: the client's session.
         consumption: the records read in the open transaction; None outside a transaction.
-        delivers: true from taking records until the shell reports that the program has them.
+        delivers: true from taking records until the I/O layer reports that the program has them.
         revoked: revoked partitions not yet reported to the program.
         assigned: assigned partitions not yet reported to the program.
         unchecked: assigned partitions that `check_begun` has not looked at.
@@ -95,8 +95,8 @@ class GroupCore:
         self._warned_of_several = False
         self._expects_done = True  # until the first `done` or `commit`, or the warning about it
         self.delivers = False
-        self._unsaved: list[TopicPartition] = []  # lost with records that nobody called done
-        self._announced: list[Claim] = []  # asked back, and listed in `revoked`
+        self._unsaved: list[TopicPartition] = []  # lost while records were unfinished
+        self._announced: list[Claim] = []  # being revoked, and listed in `revoked`
         self._seen_changes = -1
         self._told_unmatched: tuple[str, ...] = ()
         self._failures = 0
@@ -120,9 +120,9 @@ class GroupCore:
     # --- Background -------------------------------------------------------------------------------
 
     def beat(self) -> Operation[float]:
-        """Send one heartbeat; give the seconds to wait before the next one.
+        """Send one heartbeat; return the seconds to wait before the next one.
 
-        Partitions that are asked for, and of which nothing is in hand, go back at once.
+        Revoked partitions with no record in progress are released immediately.
         """
         try:
             answered = yield from beat(self.session, self.membership, self._failures)
@@ -143,13 +143,13 @@ class GroupCore:
             yield from commit(self.session, self.membership, self.session.clock() + LEAVE_S)
 
     def give_back(self) -> Operation[None]:
-        """Commit and release the revoked partitions that have no record in hand."""
+        """Commit and release the revoked partitions that have no record in progress."""
         asked = self.membership.asked_back()
         if self.options.on_revoked is not None:  # the others wait for its next call
             asked = [claim for claim in self._announced if self.membership.owns(claim)]
         if not asked:
             return
-        with contextlib.suppress(ClientError):  # it goes without, rather than hold the group up
+        with contextlib.suppress(ClientError):  # release anyway, so as not to block the group
             yield from commit(self.session, self.membership, self.session.clock() + LEAVE_S, asked)
         if not self.membership.parallel:
             _note(self._unsaved, _unfinished(asked))
@@ -197,14 +197,14 @@ class GroupCore:
             self._told_unmatched = unmatched
             missing = f"no topic matches {', '.join(unmatched)}"
             if unmatched and self.membership.parallel and self.membership.matched >= {*unmatched}:
-                self.session.warn(f"{missing} any more: the workers go on, and wait for it")
+                self.session.warn(f"{missing} any more: the workers keep waiting for a match")
             elif unmatched:
                 raise TopicNotFoundError(ErrorCode.UNKNOWN_TOPIC, "", f"{missing}: check the name")
 
     def follow(self) -> None:
         """Assign the fetcher exactly this member's partitions; record gains and losses.
 
-        Where an exception from a signal handler cuts this off, the next call does the same again.
+        If an exception from a signal handler interrupts this, the next call repeats the work.
         """
         membership, core = self.membership, self._core
         self._forget_lost_offsets()
@@ -277,17 +277,17 @@ class GroupCore:
                 ErrorCode.OFFSET_OUT_OF_RANGE,
                 str(claim.where),
                 f"the group had read to offset {claim.begins}, and the log has lost what came after"
-                f" {end}: seek there to read what is there now",
+                f" {end}: seek to that offset to read the current records",
             )
         self.unchecked = [
             where for where in self.unchecked if where in claims and claims[where] not in gained
         ]
 
     def begin_known(self) -> None:
-        """Note where partitions begin whose start was looked up: that is committed, too.
+        """Record start positions that were resolved by lookup, so that they are committed too.
 
-        Else a member that dies before its first record would begin at another "latest". Offsets
-        without a record before the next record, such as transaction markers, count as done.
+        Otherwise a member that dies before its first record would begin at another "latest".
+        Offsets without a record before the next record, such as transaction markers, count as done.
         """
         for where, claim in self.membership.claims.items():
             reader = self._core.fetcher.readers.get(where)
@@ -300,7 +300,7 @@ class GroupCore:
                 claim.progress.hand(reader.position, reader.position)
 
     def check_seek(self, where: TopicPartition) -> None:
-        """Refuse a seek that would commit an open transaction's records without it.
+        """Reject a seek that would commit an open transaction's records without it.
 
         Raises:
             TransactionStateError: the transaction has read from the partition.
@@ -313,7 +313,7 @@ class GroupCore:
             )
 
     def sought(self, where: TopicPartition) -> None:
-        """The program has sought another place in a partition, which may be asked back."""
+        """Record a seek in a partition, which may be under revocation."""
         claim = self.membership.claims.get(where)
         reader = self._core.fetcher.readers.get(where)
         if claim is not None and claim.stage is not Stage.GAINED and reader is not None:
@@ -329,7 +329,7 @@ class GroupCore:
     # --- Records ----------------------------------------------------------------------------------
 
     def asks(self, now: float) -> None:
-        """The program asks for more: finish the records in hand, unless it does so manually."""
+        """On a poll, finish the records in progress, unless commits are manual."""
         self.membership.asks(now)
         if self.consumption is not None:
             self.consumption.asks()
@@ -348,11 +348,11 @@ class GroupCore:
         return None if self._polled is None else self._polled.loop
 
     def count_in_hand(self) -> int:
-        """The number of offsets that the records in hand span."""
+        """The number of offsets that the records in progress span."""
         return sum(stop - start for _, start, stop in self._in_hand)
 
     def claim_in_hand(self, record: Record) -> Claim | None:
-        """The claim under which a record in hand was delivered; None if it is not in hand."""
+        """The claim of an in-progress record; None if the record is not in progress."""
         for claim, start, stop in self._in_hand:
             if start <= record.offset < stop and claim.where == _partition(record):
                 return claim
@@ -362,7 +362,7 @@ class GroupCore:
         """The claim on the partition of a delivered record.
 
         Raises:
-            PartitionLostError: others read its partition by now.
+            PartitionLostError: the record's partition was reassigned.
         """
         where = TopicPartition(record.topic, record.partition)
         claim = self.membership.claims.get(where)
@@ -370,7 +370,7 @@ class GroupCore:
             record.offset < claim.progress.handed_to or record.offset in claim.handled
         ):
             raise PartitionLostError(
-                ErrorCode.CLAIM_LOST, str(where), "another member reads it by now"
+                ErrorCode.CLAIM_LOST, str(where), "now assigned to another member"
             )
         return claim
 
@@ -387,7 +387,7 @@ class GroupCore:
     def aborted(self, claims: Iterable[Claim]) -> None:
         """A transaction over some of the delivered records has failed.
 
-        The program may go on with the other records in hand, or may have left its loop. So the
+        The program may go on with the other records in progress, or may have left its loop. So the
         unfinished records are redelivered only when it asks for more.
         """
         self._aborted.update(claims, (span.claim for span in self._in_hand))
@@ -405,11 +405,11 @@ class GroupCore:
         self._aborted.clear()
 
     def leave_hand(self, spans: list[Span]) -> None:
-        """Move the records in hand to a transaction's list, in a step that no signal divides."""
+        """Move in-progress records to a transaction's list; no signal can split this step."""
         spans[len(spans) :], self._in_hand = self._in_hand, []
 
     def read_again(self, claim: Claim, offset: int) -> None:
-        """Hand out the records of a partition again from an offset on."""
+        """Redeliver a partition's records from an offset."""
         reader = self._core.fetcher.readers.get(claim.where)
         if self.membership.reads(claim.where) is claim and reader is not None:
             self._core.fetcher.rewind(reader, offset)
@@ -442,7 +442,7 @@ class GroupCore:
         return None
 
     def take(self, records_max: int, now: float) -> list[Record]:
-        """Up to so many records for the program."""
+        """Take a limited number of records for the program."""
         if self.membership.parallel:
             self.work(parallel=False)
         if not self.membership.may_read(now):
@@ -501,10 +501,10 @@ class GroupCore:
     # --- Workers ----------------------------------------------------------------------------------
 
     def work(self, *, parallel: bool) -> None:
-        """Hand out records to workers from now on, or to the program again.
+        """Deliver records to workers from now on, or to the program again.
 
-        Records that earlier workers left unfinished, after a failure or a stop, are redelivered. An
-        interrupted end may have left them in charge: then the next call sees to it.
+        Records that earlier workers left unfinished, after a failure or a stop, are redelivered. If
+        an interruption leaves worker mode on, the next call resets it.
         """
         if self.membership.parallel:
             for claim in self.membership.claims.values():
@@ -533,7 +533,7 @@ class GroupCore:
             )
 
     def take_for_workers(self, records_max: int, now: float) -> list[tuple[Record, Claim]]:
-        """Up to so many records, each of which is finished by itself."""
+        """Take a limited number of records, each of which is finished individually."""
         if not records_max or not self.membership.may_read(now):
             return []
         taken = []
@@ -556,13 +556,13 @@ class GroupCore:
 
     def _refuse_within_transaction(self) -> None:
         if self.consumption is not None:
-            raise TransactionStateError("the open transaction commits what its consumer has read")
+            raise TransactionStateError("the open transaction commits this consumer's offsets")
 
     def done(self, record: Record, now: float) -> None:
         """Mark one record as finished, regardless of earlier records.
 
         Raises:
-            PartitionLostError: others read its partition by now.
+            PartitionLostError: the record's partition was reassigned.
         """
         if not isinstance(record, Record):
             raise InvalidArgumentError("record", f"is {record!r}; use one that was read")
@@ -584,14 +584,14 @@ class GroupCore:
             claim.handled.clear()
 
     def commit_all(self, deadline: float, *, amid_call: bool = False) -> Operation[None]:
-        """Everything that was handed out is done; store it.
+        """Mark all delivered records as done, and commit.
 
         Args:
-            deadline: seconds.
+            deadline: when to give up, in seconds.
             amid_call: another call has not returned, or was interrupted: its records are left out.
 
         Raises:
-            PartitionLostError: some of it belongs to others by now; the rest is stored.
+            PartitionLostError: some partitions were reassigned; the others are committed.
             ClientError: as for ``commit``.
         """
         self._refuse_within_transaction()
@@ -614,7 +614,7 @@ class GroupCore:
         yield from commit(self.session, self.membership, deadline)
         if unsaved:
             raise PartitionLostError(
-                ErrorCode.CLAIM_LOST, str(unsaved[0]), "another member reads it by now"
+                ErrorCode.CLAIM_LOST, str(unsaved[0]), "now assigned to another member"
             )
 
 
@@ -625,7 +625,7 @@ def _note(partitions: list[TopicPartition], more: Iterable[TopicPartition]) -> N
 
 
 def _unfinished(claims: Iterable[Claim]) -> list[TopicPartition]:
-    """The partitions with records that were handed out and are not done."""
+    """The partitions with records that were delivered and are not done."""
     return [each.where for each in claims if each.progress.done_to < each.progress.handed_to]
 
 

@@ -1,7 +1,7 @@
-"""Dead letters: a record that was given up is stored elsewhere and counted as read, in one step.
+"""Dead letters: write a failed record to another topic and commit its offset, atomically.
 
-Both are one transaction of the group's coordinator. A worker that is killed before its end has done
-neither, and the record comes again. After it, the record is in the other topic once.
+Both happen in one transaction at the group's coordinator. If a worker is killed before the commit,
+the record is redelivered. After the commit, it is in the dead letter topic exactly once.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 ELSEWHERE = (PartitionLostError, TransactionUncertainError)
-"""The group decides who continues with the partition, and whether this record comes again."""
+"""After these errors the coordinator decides the partition's owner and any redelivery."""
 
 
 class DeadLetterInput(Consumption):
@@ -37,19 +37,19 @@ class DeadLetterInput(Consumption):
         self._hold(group, [Span(task.claim, offset, offset + 1)])
 
     def begin(self) -> None:
-        """Leave the consumer as it is: the other workers go on beside this transaction."""
+        """Do nothing: the other workers continue during this transaction."""
 
     def go_back(self, now: float) -> None:
         """The transaction is aborted: the worker still has the record."""
         self._end(now)
 
     def _end(self, now: float) -> None:
-        del now  # the worker says itself when it is done with the record
+        del now  # the worker reports completion itself
         self._release()
 
 
 def dead_letter_options() -> ProducerOptions:
-    """How dead letters are sent."""
+    """The producer options for dead letters."""
     return ProducerOptions.make(
         acks="all",
         compression="none",

@@ -1,4 +1,4 @@
-"""Whether a consumer reads, and why not. Pure."""
+"""Derives a consumer's health from its state. Pure."""
 
 from __future__ import annotations
 
@@ -13,31 +13,31 @@ if TYPE_CHECKING:
     from streambus_client.errors import ClientError
 
 STALLED_S = 60.0
-"""From then on a program that is at one record is shown as stalled."""
+"""A consumer that spends this long on one record is reported as stalled."""
 
 
 def member_health(membership: Membership, now: float) -> ConsumerHealth:
-    """How a member of a group is."""
+    """The health of a group member."""
     busy_s = membership.busy_s(now)
     partitions = [where for where in membership.claims if membership.reads(where)]
     state, reason = "reading", ""
     if not membership.topics:
-        state, reason = "joining", "it has no topics yet: call subscribe()"
+        state, reason = "joining", "no topics are subscribed: call subscribe()"
     elif membership.problem is not None:
         state = "cut off" if membership.joined else "joining"
         reason = membership.problem
     elif busy_s >= STALLED_S:
         state = "stalled"
-        reason = f"the program has been at one record for {busy_s:.0f} s"
+        reason = f"the application has been processing one record for {busy_s:.0f} s"
     elif not partitions and membership.unmatched:
         state, reason = "waiting", f"no topic matches {', '.join(membership.unmatched)}"
     elif not partitions:
-        state, reason = "waiting", "the other members have all partitions"
+        state, reason = "waiting", "all partitions are assigned to other members"
     return ConsumerHealth(state, reason, tuple(partitions), busy_s)
 
 
 def lone_health(core: ConsumerCore, unreachable: ClientError | None) -> ConsumerHealth:
-    """How a consumer without a group is."""
+    """The health of a consumer without a group."""
     partitions = tuple(core.fetcher.readers)
     if unreachable is not None:
         return ConsumerHealth("cut off", str(unreachable), partitions, 0.0)

@@ -18,10 +18,10 @@ CommitMode: TypeAlias = Literal["done", "manual"]
 """When a record is done: when the program asks for the next one, or only when it says so."""
 
 Order: TypeAlias = Literal["key", "partition", "none"]
-"""Which records wait for each other in ``run``: of one key, of one partition, or none."""
+"""The scope of ordering in ``run``: per key, per partition, or none."""
 
 OnPartitions: TypeAlias = Callable[[list[TopicPartition]], Any]
-"""Called with the partitions that are new, or that go."""
+"""A callback for assigned or revoked partitions."""
 
 NAME_CHARACTERS_MAX = 249
 WORKERS_MAX = 1000
@@ -29,15 +29,15 @@ WORKERS_MAX = 1000
 
 @dataclass(frozen=True, slots=True)
 class GroupOptions:
-    """A member of a group.
+    """The options of a group member.
 
     Attributes:
         group: its name.
-        member_name: a fixed name, or None.
-        manual: whether only the program's word makes a record done.
-        handler_timeout_s: how long the program may be at one record.
+        member_name: a static name, or None.
+        manual: whether records must be marked as done explicitly.
+        handler_timeout_s: how long the program may spend on one record.
         on_assigned: called before the first record of new partitions.
-        on_revoked: called before partitions go; for lost ones, as soon as that is known.
+        on_revoked: called before partitions are revoked; for lost ones, as soon as that is known.
     """
 
     group: str
@@ -61,7 +61,7 @@ class GroupOptions:
         """Check and convert; None without a group.
 
         Raises:
-            InvalidArgumentError: a value cannot be used.
+            InvalidArgumentError: an argument is invalid.
         """
         handler_timeout_s = duration("handler_timeout_ms", handler_timeout_ms) / 1000
         if commit not in ("done", "manual"):
@@ -94,12 +94,12 @@ def _name(argument: str, value: object) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Retry:
-    """How ``run`` repeats a handler that raised.
+    """The retry policy of ``run`` for a handler that raises.
 
     Attributes:
-        attempts: in all, the first included.
-        wait_ms: before the second attempt; it doubles.
-        wait_ms_max: the longest.
+        attempts: the total number of attempts, including the first.
+        wait_ms: the delay before the second attempt, doubled after each failure.
+        wait_ms_max: the maximum delay.
     """
 
     attempts: int = 5
@@ -114,16 +114,16 @@ class Retry:
             raise InvalidArgumentError("wait_ms_max", "is below wait_ms")
 
     def wait_s(self, failures: int) -> float:
-        """How long to wait after so many failures, in seconds."""
+        """How long to wait after this many failures, in seconds."""
         nominal_ms: float = self.wait_ms * 2.0 ** min(failures - 1, 60)
         return min(nominal_ms, self.wait_ms_max) / 1000
 
 
 def check_run(handler: object, order: object, retry: object, dead_letters: object) -> None:
-    """Refuse what ``run`` cannot use.
+    """Validate the arguments of ``run``.
 
     Raises:
-        InvalidArgumentError: one of the arguments.
+        InvalidArgumentError: an argument is invalid.
     """
     check_function("handler", handler, awaited=True)
     if order not in ("key", "partition", "none"):
@@ -136,15 +136,15 @@ def check_run(handler: object, order: object, retry: object, dead_letters: objec
 
 @dataclass(frozen=True, slots=True)
 class ConsumerHealth:
-    """How a consumer is.
+    """The health of a consumer.
 
     Attributes:
         state: ``reading``; ``waiting`` (it has no partitions: others have them all); ``joining``;
-            ``stalled`` (the program has been at one record for longer than a minute); or
-            ``cut off`` (the brokers do not answer, or refuse).
-        reason: why, for a person; empty while it reads.
+            ``stalled`` (the program has been processing one record for longer than a minute); or
+            ``cut off`` (the brokers do not respond, or refuse).
+        reason: a human-readable explanation; empty while reading.
         partitions: the partitions that the consumer reads.
-        busy_s: how long the program has been at one record, in seconds.
+        busy_s: how long the program has been processing one record, in seconds.
         brokers: the failing brokers, with the state of each circuit breaker.
         waiting: the client's overdue waits with their reasons, the longest first.
     """
@@ -158,5 +158,5 @@ class ConsumerHealth:
 
     @property
     def ok(self) -> bool:
-        """Whether nothing is wrong."""
+        """Whether the consumer is healthy."""
         return self.state in ("reading", "waiting")

@@ -1,4 +1,4 @@
-"""A member's requests to its coordinator: generators as in ``_operations``, for both shells."""
+"""A member's requests to its coordinator, as operations (see ``_network.operations``)."""
 
 from __future__ import annotations
 
@@ -37,11 +37,12 @@ if TYPE_CHECKING:
     from streambus_protocol import OffsetForLeaderEpochResponse
 
 LATE_S = 1.5
-"""How long after its time the answer to a heartbeat may come; twice as long after each failure.
-A coordinator to which a thousand members come at once must not have them all ask again."""
+"""The grace period for a heartbeat response, doubled after each failure.
+Otherwise a thousand members that arrive at a coordinator together would all retry.
+"""
 _DOUBLED_MAX = 4
 LEAVE_S = 5.0
-"""Leaving, and the commit before it, take no longer; a member that is gone is noticed anyway."""
+"""The timeout for the final commit and leave; otherwise the session simply expires."""
 _TURN_S = 0.005
 
 
@@ -53,7 +54,7 @@ def coordinator_of(group: str) -> TopicPartition:
 def at_coordinator(
     session: Session, group: str, request: tuple[Any, ...], deadline: float
 ) -> Operation[Any]:
-    """Put a request to a group's coordinator, following it where it moves. It may be put twice.
+    """Send an idempotent request to a group's coordinator, following coordinator changes.
 
     Raises:
         ClientError: as for ``at_leader``.
@@ -65,10 +66,10 @@ def at_coordinator(
 
 
 def beat(session: Session, membership: Membership, failures: int) -> Operation[bool]:
-    """Send one heartbeat, and take in its answer; False where there was none.
+    """Send one heartbeat and apply its response; False if there was no response.
 
     Raises:
-        ClientError: the coordinator refused, and would again.
+        ClientError: the coordinator returned an error that is not retriable.
     """
     request = membership.request(session.clock())
     try:
@@ -98,14 +99,14 @@ def beat(session: Session, membership: Membership, failures: int) -> Operation[b
 def cut_below(
     session: Session, claims: Iterable[Claim], deadline: float, found: dict[Claim, int]
 ) -> Operation[None]:
-    """Find committed offsets that the log has lost since: an unclean election cut it (KIP-320).
+    """Find committed offsets that an unclean election has truncated from the log (KIP-320).
 
     Only partitions with another leader since the commit are asked about.
 
     Args:
         session: the client's session.
         claims: the claims that have begun.
-        deadline: seconds.
+        deadline: when to give up, in seconds.
         found: receives, for each such claim, the offset up to which the log is unchanged.
 
     Raises:
@@ -131,12 +132,12 @@ def _epoch_code(response: OffsetForLeaderEpochResponse) -> tuple[int, str | None
 
 
 def leave(session: Session, membership: Membership) -> Operation[None]:
-    """Say good-bye, so that others need not wait for a session to end."""
+    """Leave the group, so that other members need not wait for the session to expire."""
     if not membership.joined:
         return
     membership.leaves()
     request = membership.request(session.clock(), leaving=True)
-    with contextlib.suppress(ClientError):  # it will be noticed
+    with contextlib.suppress(ClientError):  # the session will expire
         yield from at_coordinator(session, membership.group, request, session.clock() + LEAVE_S)
 
 
@@ -149,11 +150,11 @@ def commit(
     """Commit the records finished since the last commit.
 
     Raises:
-        PartitionLostError: some of it belongs to others by now; the rest is stored.
+        PartitionLostError: some partitions were reassigned; the others are committed.
         ClientError: as for ``at_leader``; the outcome is unknown, and the next commit repeats the
             offsets.
     """
-    while membership.committing and session.clock() < deadline:  # a late one must not overtake
+    while membership.committing and session.clock() < deadline:  # keep commits in order
         yield Pause(_TURN_S)
     ready = membership.commits(only)
     if not ready:

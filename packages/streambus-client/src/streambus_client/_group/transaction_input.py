@@ -1,7 +1,7 @@
-"""The records that a member reads within a transaction: committed with it, or read again.
+"""The records that a member reads within a transaction: committed with it, or redelivered.
 
-While it lasts, records that the program has done with stay in its hand. So nothing of them is
-committed in another way, and their partitions stay until the end.
+While the transaction is open, these records stay in progress. No other commit includes them, and
+their partitions are not released.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _TURN_S = 0.005
 class Consumption:
     """Tracks the records that a member has read within one transaction.
 
-    From the beginning of a transaction to its end; the shells hold a lock.
+    From the beginning of a transaction to its end; the I/O layers hold a lock.
 
     Args:
         group: the consumer's group state.
@@ -48,11 +48,11 @@ class Consumption:
         if group.consumption is not None:
             raise TransactionStateError("this consumer takes part in another transaction")
         if group.membership.parallel:
-            raise TransactionStateError("the workers of this consumer commit by themselves")
+            raise TransactionStateError("cannot use a transaction while `run` has workers")
         self._hold(group, [])
 
     def begin(self) -> None:
-        """From now on the consumer's records count with the transaction."""
+        """Start adding the consumer's records to the transaction."""
         group = self._group
         group.rewind_aborted(group.session.clock())
         if group.count_in_hand() > 1:
@@ -70,14 +70,14 @@ class Consumption:
         self._commits = False
 
     def take(self) -> None:
-        """Take over the records in the program's hand."""
+        """Add the records in progress to the transaction."""
         self._group.leave_hand(self._spans)
 
     def offsets(self) -> Consumed:
-        """How far the member is, with everything that was handed out.
+        """The offsets to commit, covering all delivered records.
 
         Raises:
-            PartitionLostError: others read one of the partitions by now.
+            PartitionLostError: one of the partitions was reassigned.
         """
         group = self._group
         membership = group.membership
@@ -89,7 +89,7 @@ class Consumption:
             spans.setdefault(claim, []).append((start, stop))
         for claim in spans:
             if membership.claims.get(claim.where) is not claim:
-                detail = "another member reads it by now"
+                detail = "now assigned to another member"
                 raise PartitionLostError(ErrorCode.CLAIM_LOST, str(claim.where), detail)
         self._stored = {claim: claim.progress.after(each) for claim, each in spans.items()}
         epoch_of = membership.leader_epoch_of
@@ -112,7 +112,7 @@ class Consumption:
             self._group.membership.committing = self._commits = False
 
     def end(self, committed: bool | None, now: float) -> None:
-        """Take in the transaction's outcome; None if that is not known."""
+        """Apply the transaction's outcome; None if that is not known."""
         if committed is None:
             self.give_up(now)
         elif committed:
@@ -129,7 +129,7 @@ class Consumption:
         self._end(now)
 
     def go_back(self, now: float) -> None:
-        """The transaction is aborted: its records come again."""
+        """Rewind after an abort, so that the records are redelivered."""
         group = self._group
         self.take()
         for claim in {claim: None for claim, _, _ in self._spans}:
@@ -139,8 +139,8 @@ class Consumption:
     def give_up(self, now: float) -> None:
         """The outcome is unknown: let the coordinator decide where to resume.
 
-        The partitions are given back, and come again with the offset that counts. An order to
-        commit that is still on its way is refused from then on: it names claims that have ended.
+        The partitions are released, and reassigned at the committed offset. A commit request that
+        is still in flight is then fenced, because its claims have ended.
         """
         self.take()
         for claim, _, _ in self._spans:
@@ -155,7 +155,7 @@ class Consumption:
 
 
 class _Selection(Consumption):
-    """A transaction over some of the delivered records; the others stay in the program's hand."""
+    """A transaction over some of the delivered records; the others stay in progress."""
 
     def begin(self) -> None:
         self._group.consumption = self
@@ -165,7 +165,7 @@ class _Selection(Consumption):
         claim.begun(self._group.session.clock())
 
     def take(self) -> None:
-        """Leave the other records in hand."""
+        """Leave the other records in progress."""
 
     def go_back(self, now: float) -> None:
         self._group.aborted(span.claim for span in self._spans)
@@ -180,7 +180,7 @@ class _Named(_Selection):
     """A transaction over the records that the program has named.
 
     Raises:
-        PartitionLostError: others read the partition of a record from an earlier poll.
+        PartitionLostError: the partition of a record from an earlier poll was reassigned.
         TransactionStateError: a record is done already.
     """
 

@@ -1,13 +1,12 @@
-"""Which record a worker gets next: order, retries, dead letters. Pure.
+"""Schedules records for workers: ordering, retries and dead letters. Pure.
 
 Rules:
-    1. Records of one *lane* are handled one after the other, in their order. A lane is a key of a
-       partition, or a whole partition, or a single record.
-    2. A record that awaits a retry keeps its lane: later records of that lane wait, other lanes
-       continue.
+    1. Records with the same *ordering key* are handled sequentially. An ordering key covers a key
+       of a partition, or a whole partition, or a single record.
+    2. A record that awaits a retry blocks later records with its ordering key; other keys continue.
 
-Whatever becomes ready is returned, and the shell gives it to its workers. They skip records whose
-partition has gone meanwhile: others get those.
+Methods return the records that become ready, and the caller passes them to its workers. Workers
+skip records of revoked partitions, which the new owner receives.
 """
 
 from __future__ import annotations
@@ -36,16 +35,16 @@ class Task:
     Attributes:
         record: The record.
         claim: The claim on its partition.
-        lane: The key of its lane: records of one lane are handled in order.
+        ordering_key: Records with the same ordering key are handled in order.
         failures: How often its handler has raised.
     """
 
-    __slots__ = ("claim", "failures", "lane", "record")
+    __slots__ = ("claim", "failures", "ordering_key", "record")
 
     def __init__(self, record: Record, claim: Claim, ordering_key: Hashable) -> None:
         self.record = record
         self.claim = claim
-        self.lane = ordering_key
+        self.ordering_key = ordering_key
         self.failures = 0
 
 
@@ -63,7 +62,7 @@ class Workers:
     Args:
         count: The number of workers.
         order: Which records wait for each other.
-        retry: How often, and after how long, a record is tried again; None for never.
+        retry: How often, and after how long, a record is retried; None for never.
 
     Attributes:
         open_count: Records that were taken and are not finished.
@@ -84,17 +83,17 @@ class Workers:
         return max(self._window - self.open_count, 0)
 
     def add(self, records: Iterable[tuple[Record, Claim]]) -> list[Task]:
-        """Queue records in order; return the records that are first in their lanes."""
+        """Queue records in order; return those that are first for their ordering key."""
         ready = []
         for record, claim in records:
             task = Task(record, claim, self._ordering_key(record, claim))
             self.open_count += 1
-            ordering_key = self._by_ordering_key.get(task.lane)
-            if ordering_key is None:
-                self._by_ordering_key[task.lane] = deque((task,))
+            queue = self._by_ordering_key.get(task.ordering_key)
+            if queue is None:
+                self._by_ordering_key[task.ordering_key] = deque((task,))
                 ready.append(task)
             else:
-                ordering_key.append(task)
+                queue.append(task)
         return ready
 
     def _ordering_key(self, record: Record, claim: Claim) -> Hashable:
@@ -105,17 +104,17 @@ class Workers:
         return claim.epoch, record.offset
 
     def finished(self, task: Task) -> Task | None:
-        """A record is done with; give the next one of its lane."""
+        """Finish a record; return the next record with the same ordering key."""
         self.open_count -= 1
-        ordering_key = self._by_ordering_key[task.lane]
-        ordering_key.popleft()
-        if ordering_key:
-            return ordering_key[0]
-        del self._by_ordering_key[task.lane]
+        queue = self._by_ordering_key[task.ordering_key]
+        queue.popleft()
+        if queue:
+            return queue[0]
+        del self._by_ordering_key[task.ordering_key]
         return None
 
     def failed(self, task: Task, now: float) -> bool:
-        """A handler raised: whether the record is tried again."""
+        """Record a handler failure; return whether the record will be retried."""
         task.failures += 1
         if self._retry is None or task.failures >= self._retry.attempts:
             return False
@@ -138,11 +137,13 @@ class Workers:
 
 def busy_running() -> InvalidArgumentError:
     """The error for a call that would take the consumer's records or connections from ``run``."""
-    return InvalidArgumentError("run", "is under way: stop it first, or use another consumer")
+    return InvalidArgumentError(
+        "run", "is already in progress: stop it first, or use another consumer"
+    )
 
 
 def check_start(topics: Iterable[str], dead_letters: str | None, *, running: bool) -> None:
-    """Refuse a ``run`` beside another one, or one that would read its own dead letters.
+    """Reject a concurrent ``run``, or a ``run`` that would read its own dead letters.
 
     Raises:
         InvalidArgumentError: in both cases.
@@ -152,13 +153,13 @@ def check_start(topics: Iterable[str], dead_letters: str | None, *, running: boo
     if dead_letters is not None and any(fnmatchcase(dead_letters, each) for each in topics):
         raise InvalidArgumentError(
             "dead_letters",
-            f"is {dead_letters!r}, which this consumer reads: a failing record would circle for "
+            f"is {dead_letters!r}, which this consumer reads: a failing record would loop for"
             "ever; use another topic",
         )
 
 
 def dead_letter_headers(task: Task, error: BaseException) -> list[tuple[str, bytes | None]]:
-    """The headers of a record that was given up: its own, where it was, and why."""
+    """A dead letter's headers: the original headers, its source position, and the error."""
     record = task.record
     why = {
         "streambus.topic": record.topic,

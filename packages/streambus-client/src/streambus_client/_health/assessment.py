@@ -3,7 +3,7 @@
 Rules:
     1. A broker counts only if it has responded. The metadata alone may be stale: without a quorum,
        nobody is fenced.
-    2. An answer is "no" exactly if a finding prevents it. So every "no" comes with a remedy.
+    2. A verdict is "no" exactly if a finding prevents it. So every "no" comes with a remedy.
     3. A lack of redundancy is a warning, because it may be intended. Its causes can be problems.
 """
 
@@ -169,7 +169,7 @@ def _of_addresses(facts: ClusterFacts, statuses: _Statuses) -> Iterator[HealthPr
         if member.state == "fenced" or node not in statuses:
             reason = facts.silent.get(node, "it runs, but the controller has fenced it")
             if member.state == "fenced" and node not in statuses:
-                reason = "nothing is heard of it"
+                reason = "no response was received"
             yield describe("broker_down", f"{address} is away: {reason}", [node])
 
 
@@ -231,7 +231,7 @@ def _of_partitions(
             findings = dict(_of_placement(placement, brokers)) if own else {}
             if is_internal and any(WRITE in KINDS[code].prevents for code in findings):
                 findings["coordinator_unavailable"] = set()
-            if len(facts.layout.members) == 1:  # "single_broker" says it
+            if len(facts.layout.members) == 1:  # already covered by "single_broker"
                 findings.pop("at_min_in_sync", None)
             for code, nodes in findings.items():
                 grouped[code, frozenset(nodes)] += (TopicPartition(*each) for each in own)

@@ -82,7 +82,7 @@ KINDS = {
         (WRITE,),
     ),
     "leader_read_only": Kind(
-        "{partitions} {is} led by {brokers}, whose storage takes no writes",
+        "{partitions} {is} led by {brokers}, whose storage rejects writes",
         "Repair the storage of {brokers}, or free space on it.",
         (WRITE,),
     ),

@@ -1,4 +1,4 @@
-"""Gathers the facts about a cluster's health. Operations, as in ``_operations``.
+"""The operation that gathers the facts about a cluster's health.
 
 All brokers are asked at the same time, and no request needs a controller or a leader. So a broken
 cluster costs one timeout for the known addresses, and one for the brokers that these name.
@@ -42,7 +42,7 @@ RESPONSE_S = 3.0
 """A broker that takes longer to respond counts as down."""
 _SETTLE_S, _PAUSE_S = 2.0, 0.5
 _SETTLING = ("no_controller", "broker_not_ready")
-"""An election or a registration under way gets `_SETTLE_S` to finish before it is reported."""
+"""An election or a registration in progress gets `_SETTLE_S` to finish before it is reported."""
 
 
 class _Report(NamedTuple):
@@ -151,7 +151,7 @@ class _Survey:
     def by_node(
         self, layout: ClusterLayout
     ) -> tuple[dict[int, BrokerStatusResponse], dict[int, str]]:
-        """The statuses, and why the others lack. Clients need a member's advertised address."""
+        """The statuses, and why any are missing. Only a member's advertised address counts."""
         statuses = {each.status.health.broker_id: each.status for each in self._reports.values()}
         silent = {}
         for member in layout.members:

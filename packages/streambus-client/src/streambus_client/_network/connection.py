@@ -1,10 +1,10 @@
-"""One connection, without its socket: handshake, versions, and which answer belongs to what.
+"""Connection state without I/O: handshake, version negotiation and response correlation.
 
 Rules:
-    1. Bytes in, answers out; the shells move the bytes.
+    1. Bytes in, responses out; the I/O layers move the bytes.
     2. The first request is the handshake; no other is made before it was answered.
-    3. Correlation ids count up and wrap at 32 bits; an answer with an unknown one is a violation.
-    4. After any error that this module raises the stream is out of step: close the connection.
+    3. Correlation ids count up and wrap at 32 bits; a response with an unknown one is a violation.
+    4. After any error that this module raises the stream is out of sync: close the connection.
 """
 
 from __future__ import annotations
@@ -43,23 +43,24 @@ from streambus_protocol.errors import UnsupportedVersionError
 
 CLIENT_NAME = "streambus-client-python"
 RESPONSE_BYTES_MAX = 4 * FRAME_BYTES_MAX
-"""The largest answer that the client accepts. One batch always fits, regardless of fetch limits."""
+"""The largest accepted response. One batch always fits, regardless of fetch limits."""
 
 CLOSED_AT_ONCE = (
     "the broker closed it at once: it may be at a limit (connections_max, "
     "connections_per_address_max, connections_new_per_address_per_s_max), or expect TLS"
 )
-"""Why a connection ended before its handshake was answered. A broker over a limit says nothing."""
+"""The reason given for a close during the handshake. A broker over a limit closes silently."""
 
 TLS_CLOSED_AT_ONCE = (
     "the broker closed it at once: it may have reached connections_max or "
     "connections_per_address_max, or refuse the client's certificate"
 )
-"""As `CLOSED_AT_ONCE`, where the client speaks TLS."""
+"""As `CLOSED_AT_ONCE`, for TLS connections."""
 
 LOGIN_S = 10.0
-"""How long a broker that has greeted may judge a login. It answers a wrong one late, after up to
-5 s. A client that gave up before would never hear that, and guess again."""
+"""The authentication timeout after the handshake. Brokers delay a rejection by up to 5 s;
+a client that timed out earlier would miss the rejection and retry the same credentials.
+"""
 
 _CORRELATION_MASK = 0xFFFFFFFF
 _RESPONSE, _ERROR = int(FrameFlags.RESPONSE), int(FrameFlags.ERROR)  # an int tests bits faster
@@ -93,23 +94,23 @@ class ConnectionCore:
         self._versions: dict[int, int] = {}
         self.broker: HandshakeResponse | None = None
         self.has_logged_in = False
-        self.frame_bytes_max = FRAME_BYTES_MAX  # of a request; the handshake says it
+        self.frame_bytes_max = FRAME_BYTES_MAX  # the request limit, set by the handshake
 
     @property
     def waiting_count(self) -> int:
-        """How many requests have not been answered."""
+        """The number of requests in flight."""
         return len(self._waiting)
 
     @property
     def unfinished_bytes(self) -> int:
-        """How many bytes have come of an answer that is not whole yet."""
+        """The bytes received so far of an incomplete response."""
         return self._decoder.pending_bytes
 
     def version(self, key: ApiKey) -> int:
         """The version that was negotiated for an API.
 
         Raises:
-            ProtocolViolationError: the two sides share none.
+            ProtocolViolationError: client and broker have no common version.
         """
         try:
             return version_for(self._versions, key)
@@ -137,7 +138,7 @@ class ConnectionCore:
 
         Args:
             message: one of the protocol's request types.
-            answered: False for a produce request with ``acks=0``, which gets no answer.
+            answered: False for a produce request with ``acks=0``, which gets no response.
 
         Returns:
             Its correlation id, and the bytes to send.
@@ -170,17 +171,17 @@ class ConnectionCore:
         )
 
     def expect(self, correlation_id: int, key: ApiKey) -> None:
-        """Wait for the answer to a request that was encoded elsewhere, under ``next_id``."""
+        """Register a request that was encoded elsewhere with an id from ``next_id``."""
         self._waiting[correlation_id] = (APIS[key], self.version(key))
 
     def receive(self, data: bytes) -> list[Response]:
-        """Take the next bytes of the stream and give the answers that are now whole.
+        """Consume received bytes, and return the responses that they complete.
 
         Raises:
             ProtocolViolationError: the bytes are not what a StreamBus broker sends.
             BrokerError: the handshake was refused, or the broker reported an error for the
                 connection as a whole.
-            ConnectionLostError: the session has ended.
+            ConnectionLostError: the login session has expired.
         """
         try:
             frames = self._decoder.receive(data)
@@ -193,7 +194,7 @@ class ConnectionCore:
     def _answer(self, frame: Frame) -> Response:
         expected = self._waiting.pop(frame.correlation_id, None)
         if not frame.flags & _RESPONSE:
-            raise ProtocolViolationError(f"{self.address} sent a request instead of an answer")
+            raise ProtocolViolationError(f"{self.address} sent a request instead of a response")
         try:
             if frame.flags & _ERROR:
                 problem = decode_message(ErrorResponse, frame.body, 0)
@@ -201,12 +202,12 @@ class ConnectionCore:
                 if expected is None or self.broker is None:
                     raise refused
                 if self.has_logged_in and problem.error == ErrorCode.NOT_AUTHENTICATED:
-                    # Nothing was done; a new connection logs in again.
-                    raise ConnectionLostError(self.address, "the session has ended")
+                    # The request had no effect; a new connection reauthenticates.
+                    raise ConnectionLostError(self.address, "the login session has expired")
                 return Response(frame.correlation_id, None, refused)
             if expected is None or expected[0].key != frame.api:
                 raise ProtocolViolationError(
-                    f"{self.address} answered request {frame.correlation_id}, which is not waiting"
+                    f"{self.address} responded to unknown request {frame.correlation_id}"
                 )
             message = decode_message(expected[0].response, frame.body, expected[1])
         except ProtocolError as error:
@@ -224,17 +225,17 @@ class ConnectionCore:
 
 
 class Arrival:
-    """An answer on its way: it is late where nothing of it has come for a while.
+    """The idle timeout of a pending response, extended whenever more bytes arrive.
 
     So a dead connection is noticed soon, and a slow one has all the time that it needs.
 
     Args:
         core: The connection's state.
-        began: When the answer was asked for; seconds.
+        began: When the request was sent, in seconds.
         patience_s: The longest allowed silence.
 
     Attributes:
-        deadline: When it is late, unless more of it comes; seconds.
+        deadline: When the response times out unless more bytes arrive, in seconds.
     """
 
     __slots__ = ("_core", "_patience_s", "_received_bytes", "deadline")
@@ -246,7 +247,7 @@ class Arrival:
         self.deadline = began + patience_s
 
     def is_late(self, now: float) -> bool:
-        """Whether it is waited for no longer."""
+        """Whether the response has timed out."""
         if now < self.deadline:
             return False
         received_bytes = self._core.unfinished_bytes

@@ -1,7 +1,7 @@
-"""A name with several addresses: the next attempt begins with the next of them. Pure.
+"""Rotates connection attempts through the addresses of a host name. Pure.
 
 A resolver often gives the same order each time, and at the first address something may accept
-connections and never answer.
+connections and never respond.
 """
 
 from __future__ import annotations
@@ -15,21 +15,21 @@ T = TypeVar("T", bound=tuple[Any, ...])
 
 
 class Endpoints:
-    """Remembers the resolved addresses that did not answer; they are tried last."""
+    """Remembers the resolved addresses that did not respond; they are tried last."""
 
     def __init__(self) -> None:
         self._silent: dict[Any, None] = {}
 
     def ordered(self, found: Iterable[T]) -> list[T]:
-        """Order what ``getaddrinfo`` gave: silent ones last, the latest of them at the end."""
+        """Sort ``getaddrinfo`` results: unresponsive addresses last, by time of failure."""
         silent = list(self._silent)
         return sorted(found, key=lambda each: silent.index(each[4]) + 1 if each[4] in silent else 0)
 
     def silent(self, sockaddr: Any) -> None:
-        """A connection to this address was accepted, refused or not, and nobody answered."""
+        """Record that no broker responded at this address, whether or not it connected."""
         self._silent.pop(sockaddr, None)
         self._silent[sockaddr] = None
 
     def answered(self, sockaddr: Any) -> None:
-        """A broker answered there."""
+        """Record that a broker responded at this address."""
         self._silent.pop(sockaddr, None)

@@ -1,4 +1,4 @@
-"""Logging in on a new connection, without its socket: both shells go through these steps."""
+"""The authentication steps of a new connection, without I/O."""
 
 from __future__ import annotations
 
@@ -15,18 +15,18 @@ if TYPE_CHECKING:
     from streambus_protocol import AuthenticateRequest, AuthenticateResponse
 
 _RENEWED_AFTER = 0.8
-"""The part of a session after which the client logs in again."""
+"""The fraction of a session's lifetime after which the client reauthenticates."""
 
 
 class LoginSteps:
-    """One login: `begin`, then `answered` with each answer, until that gives no further request.
+    """One login: call `begin`, then `answered` with each response until it returns None.
 
     Each step may take milliseconds: keep it off an event loop.
 
     Args:
         core: The connection's core, after its handshake.
         login: The name and the password.
-        certificate: The broker's, in DER.
+        certificate: The broker's certificate, in DER.
 
     Attributes:
         lasts_s: After how many seconds the client should log in again; set at the end.
@@ -38,7 +38,7 @@ class LoginSteps:
         self._steps = login.log_in(certificate)
 
     def begin(self) -> AuthenticateRequest | None:
-        """Give the first request.
+        """Return the first request.
 
         Raises:
             NotAllowedError: The login cannot be bound to this connection.
@@ -46,11 +46,11 @@ class LoginSteps:
         return self._go_on(None)
 
     def answered(self, response: Response) -> AuthenticateRequest | None:
-        """Take an answer; give the next request, or None once the client has logged in.
+        """Process a response; return the next request, or None once authenticated.
 
         Raises:
-            NotAllowedError: The broker refuses the login, or does not prove itself.
-            ConnectionLostError: The broker judges no logins at the moment.
+            NotAllowedError: The broker refuses the login, or fails mutual authentication.
+            ConnectionLostError: The broker cannot process logins at the moment.
         """
         if response.error is not None:
             if response.error.retriable:

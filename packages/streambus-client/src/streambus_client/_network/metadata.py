@@ -1,7 +1,7 @@
 """A client's view of the cluster: brokers, leaders, and the age of that metadata.
 
-Pure. Changed only by metadata answers and by what requests found out to be wrong.
-Not thread-safe: the shells hold a lock around changes; reads of single entries are atomic.
+Pure. Changed only by metadata responses and by errors that reveal stale entries. Not thread-safe:
+the I/O layers hold a lock around changes; reads of single entries are atomic.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ OUTDATED_CODES = frozenset({ErrorCode.UNKNOWN_TOPIC, ErrorCode.UNKNOWN_PARTITION
 
 @dataclass(slots=True)
 class TopicRoute:
-    """One topic as the last metadata answer described it.
+    """One topic as the last metadata response described it.
 
     Attributes:
         topic_id: the topic's id; a re-created topic has a different one.
         partitions: by number; a gap cannot occur.
-        fetched_at: seconds.
-        stale: something contradicted it since; ask again before relying on it.
+        fetched_at: when the metadata arrived, in seconds.
+        stale: a response has contradicted the entry; refresh before use.
     """
 
     topic_id: bytes
@@ -69,19 +69,19 @@ class ClusterView:
     def apply(
         self, response: MetadataResponse, asked: Iterable[str] | None, source: Address, now: float
     ) -> None:
-        """Take in a metadata answer.
+        """Apply a metadata response.
 
         Args:
             response: from a broker.
             asked: the topics it was asked about; None for all.
-            source: the broker that answered; it is asked first next time.
-            now: seconds.
+            source: the broker that responded; it is asked first next time.
+            now: the current time, in seconds.
 
-        A partition whose leader epoch is lower than the known one keeps the known entry: the
-        broker that answered lags behind. Epochs of different topics say nothing of each other.
+        A partition whose leader epoch is lower than the known one keeps the known entry: the broker
+        that responded lags behind. Epochs of different topics are not comparable.
         """
         self.changes += 1
-        # a broker that is still forming its cluster has no id to say yet
+        # a broker that is still bootstrapping has no cluster id
         self.cluster_id = response.cluster_id or self.cluster_id
         self.controller = response.controller
         self._preferred = source
@@ -112,17 +112,17 @@ class ClusterView:
                 self.missing[name] = ErrorCode.UNKNOWN_TOPIC
 
     def partition_count(self, topic: str) -> int | None:
-        """How many partitions a topic has; None where that is not known."""
+        """How many partitions a topic has; None if that is not known."""
         route = self.topics.get(topic)
         return len(route.partitions) if route is not None else None
 
     def topic_id(self, topic: str) -> bytes:
-        """Which topic has this name now; empty where that is not known."""
+        """The id of the topic with this name; empty if unknown."""
         route = self.topics.get(topic)
         return route.topic_id if route is not None else b""
 
     def leader(self, where: TopicPartition) -> int | None:
-        """Node id of the leader; None where none is known, or the knowledge is stale."""
+        """Node id of the leader; None if none is known, or the knowledge is stale."""
         route = self.topics.get(where.topic)
         if route is None or route.stale or where.partition >= len(route.partitions):
             return None
@@ -130,7 +130,7 @@ class ClusterView:
         return entry.leader if entry.leader in self.brokers else None
 
     def leader_epoch(self, where: TopicPartition) -> int:
-        """Leader epoch as known; -1 where it is not."""
+        """The cached leader epoch; -1 if unknown."""
         route = self.topics.get(where.topic)
         if route is None or where.partition >= len(route.partitions):
             return -1
@@ -144,7 +144,7 @@ class ClusterView:
             route.stale = True
 
     def forget(self, topic: str) -> None:
-        """A leader does not know this topic, or a partition of it: ask before the next request."""
+        """Force a refresh before the next request: a leader lacks the topic or partition."""
         self.changes += 1
         self.topics.pop(topic, None)
 
@@ -163,9 +163,9 @@ class ClusterView:
         return wanted
 
     def candidates(self) -> list[Address]:
-        """The brokers to ask for metadata: the last to answer, the others, then the bootstrap.
+        """The brokers to ask for metadata: the last responder, the rest, then bootstrap servers.
 
-        Brokers that failed to answer come at the end, the latest failure last.
+        Brokers that failed to respond come at the end, the latest failure last.
         """
         known = list(self.brokers.values())
         self._random.shuffle(known)
@@ -176,7 +176,7 @@ class ClusterView:
         return [address for address in found if address not in failing] + failing
 
     def prefer_controller(self) -> bool:
-        """Ask the controller first from now on; False if it is unknown, or was the last to answer.
+        """Query the controller first; False if it is unknown or was the last to respond.
 
         Other brokers learn of a change a moment after it is acknowledged.
         """
@@ -187,7 +187,7 @@ class ClusterView:
         return True
 
     def note_response(self, address: Address, *, came: bool) -> None:
-        """A broker answered a request, or it did not in time or could not be reached."""
+        """Record whether a broker responded to a request."""
         self._failing.pop(address, None)
         if not came:
             self._failing[address] = None

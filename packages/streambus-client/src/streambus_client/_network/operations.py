@@ -1,8 +1,8 @@
 """Client operations that take several requests, as generators without I/O.
 
-An operation yields ``Call`` and ``Pause``. A shell, blocking or async, carries each out and sends
-the answer back in, or throws the ``ClientError`` that it met. So retries, deadlines and the search
-for a leader are written once, and tested without sockets.
+An operation yields ``Call`` and ``Pause``. An I/O layer, blocking or async, executes each step, and
+sends the response or throws the ``ClientError`` into the generator. So retries, deadlines and the
+search for a leader are written once, and tested without sockets.
 """
 
 from __future__ import annotations
@@ -43,25 +43,27 @@ if TYPE_CHECKING:
 
 
 ANSWER_S = 1.0
-"""A broker that takes longer for a quick request may be paused or cut off. The client asks other
-brokers, and doubles this limit the next time."""
+"""A broker that takes longer for a quick request may be paused or partitioned. The client asks
+other brokers, and doubles this limit the next time.
+"""
 OVERDUE_S = 0.3
-"""An answer that is late by this is overdue: the broker may have a successor, and others are asked
-for it. A look costs one metadata request. Giving up costs a resend to a broker that may only be
-slow, so it always follows a look."""
+"""A response this late is overdue, and the client checks with other brokers for a new leader. A
+check costs one metadata request. Abandoning a request costs a resend to a broker that may only
+be slow, so a check always comes first.
+"""
 LOOK_PAUSE_S = 0.25
 NO_RESPONSE = (ConnectionLostError, RequestTimedOutError)
 """Errors that concern the broker, not the request."""
 _LAST_LOOK_S = 0.05
-"""An attempt that had less time than this says less than the one before it."""
+"""The error of an attempt shorter than this is less informative than the previous error."""
 _QUICK_CONNECTS = 4
 _CONNECT_S = FAILOVER_S / _QUICK_CONNECTS
 
 
 def connect_patience_s(failures: int) -> float:
-    """How long connecting to a leader may take after so many failures, in seconds.
+    """The timeout for connecting to a leader, in seconds, given the failures so far.
 
-    A leader that is paused has a successor within a failover. So the first attempts are short.
+    A leader that is paused is replaced within the failover time. So the first attempts are short.
     Later attempts double the time, for slow networks.
     """
     patience_s: float = _CONNECT_S * 2 ** min(max(failures - _QUICK_CONNECTS + 1, 0), 10)
@@ -69,7 +71,7 @@ def connect_patience_s(failures: int) -> float:
 
 
 def response_timeout_s(options: ClientOptions, failures: int, *, repeatable: bool) -> float:
-    """How long a leader may owe an answer after so many failures, in seconds.
+    """The timeout for a leader's response, in seconds, given the failures so far.
 
     The timeout never exceeds the client's option. It starts shorter if the request is safe to
     repeat, because a silent leader is soon replaced. It doubles with each attempt, for a leader
@@ -80,13 +82,13 @@ def response_timeout_s(options: ClientOptions, failures: int, *, repeatable: boo
 
 
 class Looks:
-    """When to look for the successor of a broker that owes an answer, while it is waited for.
+    """The schedule of leader checks while a response is overdue.
 
-    Often for as long as a failover lasts. Later looks are rarer: a silent broker that still leads
-    may only be slow, and so may the other brokers.
+    Checks are frequent during the failover time, and rarer afterwards: a silent broker that still
+    leads may only be slow, and so may the other brokers.
 
     Args:
-        overdue_at: seconds; when the first look is due.
+        overdue_at: when the first check is due, in seconds.
     """
 
     __slots__ = ("_overdue_at", "at")
@@ -95,22 +97,22 @@ class Looks:
         self._overdue_at = self.at = overdue_at
 
     def done(self, now: float) -> None:
-        """One look is over: set ``at`` to when the next one is due."""
+        """Set ``at`` to the time of the next check."""
         often = now - self._overdue_at < FAILOVER_S
         self.at = now + (LOOK_PAUSE_S if often else ANSWER_S)
 
 
 class Call(NamedTuple):
-    """Send ``request`` to ``address`` and give back the answer's message.
+    """Send ``request`` to ``address`` and return the response message.
 
-    The shell raises ``ConnectionLostError``, ``RequestTimedOutError``, ``ProtocolViolationError``,
-    or what the broker answered to the request as a whole. Without ``answered`` nothing is waited
-    for and None is given back (a produce request with ``acks=0``). Where there is no connection
+    The I/O layer raises ``ConnectionLostError``, ``RequestTimedOutError``,
+    ``ProtocolViolationError``, or the broker's request-level error. Without ``answered`` nothing is
+    waited for and None is returned (a produce request with ``acks=0``). If there is no connection
     yet, connecting may take ``connect_s`` at most, and never longer than the client's option.
 
-    While the answer is overdue, the shell runs ``look`` on the schedule of ``Looks``. If that
-    returns True, the shell stops waiting and closes the connection. The answer is overdue a moment
-    after ``holds_s``, for which the broker may hold the request.
+    While the response is overdue, the I/O layer runs ``look`` on the schedule of ``Looks``. If that
+    returns True, the I/O layer stops waiting and closes the connection. The response is overdue a
+    moment after ``holds_s``, for which the broker may hold the request.
     """
 
     address: Address
@@ -123,13 +125,13 @@ class Call(NamedTuple):
 
 
 class Pause(NamedTuple):
-    """Let time pass; nothing is given back."""
+    """Sleep; the result is None."""
 
     seconds: float
 
 
 class Parallel(NamedTuple):
-    """Run operations concurrently; a list of their results or ``ClientError``s is given back."""
+    """Run operations concurrently; a list of their results or ``ClientError``s is returned."""
 
     operations: list[Operation[Any]]
 
@@ -137,13 +139,13 @@ class Parallel(NamedTuple):
 T = TypeVar("T")
 Operation: TypeAlias = Generator[Call | Pause | Parallel, Any, T]
 Look: TypeAlias = Callable[[], Operation[bool]]
-"""Finds out whether an answer that is overdue need not be waited for."""
+"""A leader check, which returns whether to abandon an overdue request."""
 
 
 class RetryDeadline:
-    """The pauses between the attempts of one operation, until its deadline.
+    """The backoff between the attempts of one operation, until its deadline.
 
-    While it is entered, the session tells the object of the wait, and why.
+    Inside the ``with`` block, the session reports the wait and its reason.
 
     Args:
         session: the client's session.
@@ -170,7 +172,7 @@ class RetryDeadline:
         """The pause after an attempt that failed.
 
         Raises:
-            ClientError: the failure, where the deadline has passed.
+            ClientError: the failure, if the deadline has passed.
         """
         left_s = self._deadline - self._session.clock()
         if left_s <= 0:
@@ -194,11 +196,12 @@ class Session:
     Attributes:
         cluster: the cached metadata of brokers and topics.
         waits: the client's overdue waits.
-        circuits: which brokers are left alone for a moment.
-        endpoints: which addresses of a name do not answer.
-        committed: whether logs end for this client where the first open transaction begins.
-        creates: whether a topic that the client asks about may be made for it, on brokers that do.
-        attempt_s: seconds that connecting and one answer may need; doubles while no broker answers.
+        circuits: the brokers' circuit breakers.
+        endpoints: which addresses of a name do not respond.
+        committed: whether the client reads only up to the last stable offset.
+        creates: whether metadata requests may auto-create topics, if brokers allow it.
+        attempt_s: seconds that connecting and one response may need; doubles while no broker
+            responds.
     """
 
     def __init__(
@@ -219,7 +222,7 @@ class Session:
         self.attempt_s = FAILOVER_S
 
     def health(self, buffered_bytes: int = 0) -> ClientHealth:
-        """How the client stands to its brokers."""
+        """The client's view of its brokers' health."""
         return ClientHealth(self.circuits.states(self.clock()), self.waits.all(), buffered_bytes)
 
     def backoff(self) -> Backoff:
@@ -234,17 +237,17 @@ class Session:
 def ask_any(
     session: Session, request: tuple[Any, ...], deadline: float, attempt_s_min: float = 0.0
 ) -> Operation[Any]:
-    """Put a request to any broker, one after the other, until one answers.
+    """Send a request to each broker in turn until one responds.
 
     An attempt that has begun gets ``attempt_s_min`` seconds at least, also beyond the deadline.
 
     Returns:
-        The answer and the address that gave it.
+        The response and the address that gave it.
 
     Raises:
-        BrokerUnreachableError: none answered before the deadline. A client that has never reached
+        BrokerUnreachableError: none responded before the deadline. A client that has never reached
             its cluster has tried every address then.
-        CertificateRefusedError: certificates are refused by, or of, every broker that answers.
+        CertificateRefusedError: certificate verification failed with every reachable broker.
         ClientError: a broker refused the request for a reason that another would repeat.
     """
     reasons: dict[str, str] = {}
@@ -283,7 +286,7 @@ def ask_any(
 def ask_one(
     session: Session, address: Address, request: tuple[Any, ...], timeout_s: float
 ) -> Operation[Any]:
-    """Put a request that changes nothing to one broker, within ``timeout_s`` seconds.
+    """Send a read-only request to one broker, with a timeout of ``timeout_s`` seconds.
 
     After a lost connection the client asks once more: that connection may have died long before.
 
@@ -303,7 +306,7 @@ def ask_one(
 def refresh(
     session: Session, topics: Iterable[str] | None, deadline: float, attempt_s_min: float = 0.0
 ) -> Operation[MetadataResponse]:
-    """Ask for metadata and take it in, as `ask_any` does; ``None`` asks for all topics."""
+    """Refresh metadata through `ask_any`; ``None`` requests all topics."""
     asked = None if topics is None else tuple(topics)
     request = MetadataRequest(asked, session.creates)
     response, address = yield from ask_any(session, request, deadline, attempt_s_min)
@@ -329,17 +332,17 @@ def confirm_missing(
 def look_around(
     session: Session, silent: Iterable[Address], topics: Iterable[str]
 ) -> Operation[None]:
-    """Ask others than brokers that owe an answer who leads these topics by now."""
+    """Refresh these topics' leaders from brokers that have no overdue response."""
     for address in silent:
         session.cluster.note_response(address, came=False)
-    with contextlib.suppress(ClientError):  # nobody knows better: wait on, and ask again
+    with contextlib.suppress(ClientError):  # keep waiting, and check again later
         yield from refresh(session, topics, session.clock() + ANSWER_S)
 
 
 def find_successor(
     session: Session, address: Address, partitions: Iterable[TopicPartition]
 ) -> Operation[bool]:
-    """Whether a broker that owes an answer leads some of these partitions no more.
+    """Whether an unresponsive broker has lost leadership of any of these partitions.
 
     Many callers may wait for the same broker. They share a recent result instead of asking again.
     """
@@ -363,7 +366,7 @@ def look_for(
     *,
     repeatable: bool,
 ) -> Look:
-    """Build the check that decides whether to keep waiting for an overdue answer."""
+    """Build the check that decides whether to keep waiting for an overdue response."""
     if repeatable:
         return partial(find_successor, session, address, partitions)
     lost_at = session.clock() + FAILOVER_S * 2 ** min(failures, 10)
@@ -371,11 +374,11 @@ def look_for(
 
 
 class _FindLost:
-    """Whether an answer will not come, to a request that would be written twice.
+    """Detects a dead connection under a request that is not safe to retry.
 
-    A broker that is paused, or slow, answers on no connection: its answer is waited for. A broker
-    that answers on another connection had the time until the next look to answer here too: this
-    connection is dead.
+    A paused or slow broker responds on no connection, so the client keeps waiting. If the broker
+    responds on another connection, and still not on this one by the next check, this connection is
+    dead.
     """
 
     __slots__ = ("_address", "_answers", "_lost_at", "_partitions", "_session")
@@ -460,21 +463,21 @@ def at_leader(
     repeatable: bool = False,
     on_failure: Callable[[], None] | None = None,
 ) -> Operation[Any]:
-    """Put a request to a partition's leader, following it where it moves, until the deadline.
+    """Send a request to a partition's leader, following leader changes until the deadline.
 
     Args:
         session: the client's session.
         where: the partition.
         request: the request, sent unchanged in every attempt.
-        code_of: finds the error code and detail of the partition in the answer.
+        code_of: finds the error code and detail of the partition in the response.
         deadline: when to give up, in seconds of the session's clock.
-        retries_max: attempts after the first; None is without limit.
-        answered: False for a request without an answer.
-        repeatable: whether it may be put twice without harm: then the first attempts are short.
+        retries_max: attempts after the first; None means unlimited.
+        answered: False for a request without a response.
+        repeatable: whether the request is idempotent: then the first attempts are short.
         on_failure: called after each attempt that failed and may be repeated.
 
     Returns:
-        The answer, whose code is 0.
+        The response, whose code is 0.
 
     Raises:
         TopicNotFoundError, PartitionNotFoundError: there is no such topic or partition.
@@ -504,7 +507,7 @@ def at_leader(
                     session.cluster.note_response(address, came=False)
                 failure = error
             if failure.code in OUTDATED_CODES:
-                session.cluster.forget(where.topic)  # looking for the leader shows whether it is so
+                session.cluster.forget(where.topic)  # the leader lookup confirms the error
             elif not failure.retriable:
                 raise failure
             else:

@@ -1,7 +1,7 @@
-"""Socket options of both shells: a dead connection ends soon, and by itself.
+"""Socket options that detect dead connections, and descriptions of socket and TLS errors.
 
-A firewall, a NAT or a load balancer forgets idle connections without a word. Keepalive probes
-prevent that, and detect dead connections. Bytes that nobody acknowledges end a connection after
+A firewall, a NAT or a load balancer silently drops idle connections. Keepalive probes prevent that,
+and detect dead connections. Bytes that nobody acknowledges end a connection after
 `UNACKNOWLEDGED_S`.
 """
 
@@ -15,15 +15,15 @@ IDLE_S, INTERVAL_S, PROBES = 30, 10, 3
 UNACKNOWLEDGED_S = 10
 
 _ALERTS = {
-    "CERTIFICATE_EXPIRED": "it has ended; `streambus security renew`, where ca.key is, makes a new"
-    " one of an administrator, and `issue` one of another user",
-    "UNKNOWN_CA": "another authority has signed it; `streambus security issue`, on the machine with"
+    "CERTIFICATE_EXPIRED": "it has expired; on the machine with ca.key, run"
+    " `streambus security renew` for an administrator, or `issue` for another user",
+    "UNKNOWN_CA": "a different CA signed it; `streambus security issue`, on the machine with"
     " this cluster's ca.key, issues a valid one",
 }
 """A broker's TLS alerts about a client's certificate (RFC 8446, 6.2)."""
-_OTHER_AUTHORITY = "; the ca.crt that the client has is old, or another cluster's"
+_OTHER_AUTHORITY = "; the client's ca.crt is outdated or belongs to another cluster"
 _OTHER_NAME = (
-    "; use a name or an address that it has, or have `streambus security issue NUMBER@NAME` make"
+    "; use a host listed in the certificate, or have `streambus security issue NUMBER@NAME` make"
     " one for this name"
 )
 _CURES = {
@@ -34,14 +34,14 @@ _CURES = {
 }
 """Remedies, by OpenSSL's X509_V_ERR_... numbers."""
 
-NO_TLS = "the broker closed it during the TLS handshake: it may speak without TLS, or be full"
+NO_TLS = "the broker closed it during the TLS handshake: it may not use TLS, or be at a limit"
 
 
 class SelfClosingSocket(socket.socket):
     """A socket that closes without a warning when it is garbage collected.
 
-    An interrupted request or a dropped client leaves a connection that nobody has any more. Its
-    owner's finalizer cannot do this: in a garbage cycle the socket's own may run first.
+    An interrupted request or a dropped client leaves an unreferenced connection. Its owner's
+    finalizer cannot do this: in a garbage cycle the socket's own may run first.
     """
 
     __slots__ = ()
@@ -69,7 +69,7 @@ def prepare(connected: socket.socket) -> None:
 
 
 def reason_of(error: OSError) -> str:
-    """Why a socket failed, in the system's words."""
+    """The operating system's description of a socket error."""
     if hasattr(error, "library"):  # an ssl.SSLError, without importing ssl
         return tls_reason(error)
     is_winsock = getattr(error, "winerror", None) is not None  # os.strerror lacks those codes
@@ -85,7 +85,7 @@ def tls_reason(error: OSError) -> str:
 
 
 def refusal_in(error: BaseException | None) -> str:
-    """Why a certificate was refused, and what helps; empty where none was.
+    """Why a certificate was rejected, with a remedy; empty for other errors.
 
     Args:
         error: the connection's error; its causes are checked, too.
@@ -99,7 +99,7 @@ def refusal_in(error: BaseException | None) -> str:
 
 
 def _refusal(error: BaseException) -> str:
-    """As `refusal_in`, of one error; without importing ssl, which takes its time."""
+    """As `refusal_in`, for a single error; avoids the slow import of ssl."""
     problem = getattr(error, "verify_message", "")
     if problem:
         cure = _CURES.get(error.verify_code, "")  # type: ignore[attr-defined]  # of a SSLCertVerificationError

@@ -1,18 +1,18 @@
-"""Records waiting to be sent, gathered into batches: by size, by time, within a bound of bytes.
+"""Collects records into batches by size and linger time, within a bounded buffer.
 
 Rules:
     1. Pure: no clock, no thread, no socket. Times come in as seconds of one monotonic clock.
-    2. Per partition, batches leave in the order in which their first records came, and one at a
-       time. The next leaves after the one before was acknowledged or has failed for good. A retry
-       therefore never overtakes.
+    2. Per partition, batches are sent in the order in which their first records came, and one at a
+       time. A batch is sent after its predecessor was acknowledged or has failed permanently. A
+       retry therefore never overtakes.
     3. Every batch that was begun ends in exactly one call of its outcome's ``resolve`` or ``fail``.
-    4. The bytes of every batch that has not ended count against ``buffer_bytes_max``. One record
-       larger than the bound is let in alone, else it could never be sent.
+    4. The bytes of every incomplete batch count against ``buffer_bytes_max``. One record larger
+       than the bound is admitted alone, because otherwise it could never be sent.
     5. An exception from a signal handler may come between any two steps, and the handler itself may
        add records. So a record joins its batch in the last step, which raises ``count``. A batch
        that was interrupted before that step takes no further record.
 
-Not thread-safe: the shells hold a lock around every call.
+Not thread-safe: the I/O layers hold a lock around every call.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class _Queue:
 
 
 class Accumulator:
-    """All batches of one producer that have not ended.
+    """All incomplete batches of one producer.
 
     Args:
         linger_s: how long an open batch waits for more records, seconds.
@@ -74,16 +74,16 @@ class Accumulator:
 
     @property
     def buffered_bytes(self) -> int:
-        """Bytes of all batches that have not ended."""
+        """The total size of the incomplete batches."""
         return self._buffered_bytes
 
     @property
     def empty(self) -> bool:
-        """Whether every batch has ended."""
+        """Whether every batch has completed."""
         return not self._queues
 
     def holds(self, where: TopicPartition) -> bool:
-        """Whether this partition has batches that have not ended."""
+        """Whether this partition has incomplete batches."""
         return where in self._queues
 
     def is_behind(self, where: TopicPartition) -> bool:
@@ -96,7 +96,7 @@ class Accumulator:
         return self._limits.get(topic, self._batch_bytes_max)
 
     def has_room(self, size_bytes: int) -> bool:
-        """Whether ``size_bytes`` more may come in now (rule 4)."""
+        """Whether the buffer can accept ``size_bytes`` more (rule 4)."""
         if self._buffered_bytes + size_bytes > self._buffer_bytes_max:
             # Recount: an interruption may have left a record out of one of the two sums.
             self._buffered_bytes = sum(batch.size_bytes for batch in self.pending())
@@ -113,7 +113,7 @@ class Accumulator:
         size_bytes: int,
         now: float,
     ) -> tuple[PendingBatch, int]:
-        """Add one record; the caller has asked ``has_room``.
+        """Add one record; the caller has checked ``has_room``.
 
         Returns:
             Its batch, and its index there.
@@ -133,7 +133,7 @@ class Accumulator:
         size_bytes: int,
         now: float,
     ) -> tuple[PendingBatch, int]:
-        """Add many records that fit one batch (see ``slices``); the caller has asked ``has_room``.
+        """Add records that fit one batch (see ``slices``); the caller has checked ``has_room``.
 
         Returns:
             Their batch, and the index of the first there.
@@ -154,7 +154,7 @@ class Accumulator:
         )
 
     def sendable(self, now: float) -> list[TopicPartition]:
-        """Which partitions have a batch that should leave now."""
+        """The partitions with a batch that is ready to send."""
         due: list[TopicPartition] = []
         for where, queue in self._queues.items():
             if not queue.under_way and self._due_at(queue.batches[0]) <= now:
@@ -162,7 +162,7 @@ class Accumulator:
         return due
 
     def next_due(self, after: float = -math.inf) -> float | None:
-        """When the next batch should leave or expires, in seconds; None if nothing waits.
+        """When the next batch is due or expires, in seconds; None if no batch is waiting.
 
         Args:
             after: ignore times up to this one: the caller has already handled them.
@@ -192,7 +192,7 @@ class Accumulator:
         return follower
 
     def take(self, where: TopicPartition) -> PendingBatch:
-        """Give out the first batch of a sendable partition; it is in flight from now on."""
+        """Return the first batch of a sendable partition, and mark it as in flight."""
         queue = self._queues[where]
         assert not queue.under_way, "one batch of a partition at a time"
         batch = queue.batches[0]
@@ -204,23 +204,23 @@ class Accumulator:
         return batch
 
     def acknowledge(self, batch: PendingBatch, base_offset: int) -> list[Callable[[], None]]:
-        """A batch that was taken is written. Returns callbacks to call without the lock."""
+        """Complete an acknowledged batch. Returns callbacks to call without the lock."""
         self._remove(batch)
         return batch.outcome.resolve(base_offset)
 
     def fail(self, batch: PendingBatch, error: Exception) -> list[Callable[[], None]]:
-        """A batch that was taken will not be tried again. Returns callbacks."""
+        """Fail an in-flight batch permanently. Returns callbacks."""
         self._remove(batch)
         return batch.outcome.fail(error)
 
     def withdraw(self, where: TopicPartition) -> PendingBatch:
-        """Remove the first batch of a partition that has none in flight; it has not ended."""
+        """Remove, without completing, the first batch of a partition with none in flight."""
         batch = self.take(where)
         self._remove(batch)
         return batch
 
     def of_partition(self, where: TopicPartition) -> Iterable[PendingBatch]:
-        """The batches of one partition that have not ended, in order."""
+        """The incomplete batches of one partition, in order."""
         queue = self._queues.get(where)
         return () if queue is None else queue.batches
 
@@ -234,7 +234,7 @@ class Accumulator:
         batch.last_error = error
 
     def divide(self, batch: PendingBatch) -> None:
-        """A batch that was taken is too large for its topic: its halves leave in its place.
+        """Replace an in-flight batch that is too large for its topic with its two halves.
 
         Later batches of the topic are made no larger than a half.
         """
@@ -265,11 +265,11 @@ class Accumulator:
         return gone
 
     def partitions(self) -> list[TopicPartition]:
-        """Partitions with batches that have not ended."""
+        """The partitions with incomplete batches."""
         return list(self._queues)
 
     def pending(self) -> list[PendingBatch]:
-        """Every batch that has not ended, with all its records."""
+        """Every incomplete batch, with all its records."""
         batches = [batch for queue in self._queues.values() for batch in queue.batches]
         for batch in batches:
             if not batch.adding:
@@ -277,20 +277,20 @@ class Accumulator:
         return batches
 
     def close_all(self) -> None:
-        """Let every open batch leave at once (a flush)."""
+        """Make every open batch sendable immediately (a flush)."""
         for queue in self._queues.values():
             if not queue.batches[-1].closed:
                 self._close(queue.batches[-1])
 
     def drain(self) -> list[PendingBatch]:
-        """Remove and return every batch that has not ended, those in flight too (a hard close)."""
+        """Remove and return every incomplete batch, those in flight too (a hard close)."""
         gone = self.pending()
         self._queues.clear()
         self._buffered_bytes = 0
         return gone
 
     def _open_batch(self, where: TopicPartition, size_bytes: int) -> PendingBatch | None:
-        """The batch of this partition that takes so many bytes more, if there is one."""
+        """The partition's open batch, if it has room for this many bytes."""
         queue = self._queues.get(where)
         if queue is None:
             return None

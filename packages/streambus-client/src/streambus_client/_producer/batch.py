@@ -1,4 +1,4 @@
-"""A batch on its way: its records as columns, and where it stands."""
+"""A pending batch: its records as columns, and its delivery state."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ _SLICE_RECORDS_MAX = 65536
 
 
 class PendingBatch:
-    """Records of one partition that travel together, as columns.
+    """Records of one partition that are sent together, stored as columns.
 
     Attributes:
         adding: whether a record is being added; see rule 5 of the accumulator.
-        burst: records that come the short way and are not in the columns yet.
-        bytes_max: it takes no more records once it has so many bytes.
+        burst: fast path records that are not in the columns yet.
+        bytes_max: the size at which the batch is full.
         count: how many records it has; columns may be longer after an interrupted add.
         keys: None while no record has a key.
         headers: None while no record has any.
@@ -35,12 +35,12 @@ class PendingBatch:
         opened_at: seconds, when its first record came.
         deadline: seconds; it fails if it is not acknowledged by then.
         attempts: how often it was sent.
-        retry_at: seconds; not sent again before.
+        retry_at: the earliest time for a retry, in seconds.
         encoded: the wire form, once made; kept for retries.
-        stamp: its number, of an idempotent producer; once given, kept for retries.
+        stamp: the producer id, epoch and sequence number, if idempotent; kept for retries.
         flags: the batch flags from the stamp's sequencer.
         topic_id: the topic's id as known when the stamp was given.
-        uncertain: whether an attempt may have been written without an answer.
+        uncertain: whether an attempt may have been written without a response.
     """
 
     __slots__ = (
@@ -192,7 +192,7 @@ class PendingBatch:
         return self.timestamp_ms + (self.timestamp_deltas[index] if self.timestamp_deltas else 0)
 
     def settle(self) -> None:
-        """Take the records of the burst into the columns; again, where that was interrupted."""
+        """Move the burst's records into the columns. Safe to repeat after an interruption."""
         if self.burst is not None:
             self.adding = True
             self._settle(self.burst)
@@ -239,7 +239,7 @@ class PendingBatch:
         return self.keys is not None and 0 < self.keys[: self.count].count(None) < self.count
 
     def without_keyless(self) -> tuple[PendingBatch, Outcome]:
-        """Leave out the records without a key; gives the others, and the outcome of those."""
+        """Split off the keyless records; return the keyed batch and the keyless outcome."""
         keys = self.keys or [None] * self.count
         outcomes = {True: Outcome(), False: Outcome()}
         indexes: dict[bool, list[int]] = {True: [], False: []}
@@ -256,7 +256,7 @@ class PendingBatch:
         return kept, outcomes[False]
 
     def _part(self, indexes: Sequence[int], outcome: Outcome) -> PendingBatch:
-        """Some records of this batch, closed and not sent yet; the caller tells their bytes."""
+        """A closed, unsent batch with some of these records; the caller supplies its size."""
         time_ms = self.timestamp_of(indexes[0])
         part = PendingBatch(self.topic, self.partition, time_ms, self.opened_at, self.deadline)
         part.values = [self.values[index] for index in indexes]

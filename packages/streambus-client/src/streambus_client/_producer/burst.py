@@ -1,12 +1,12 @@
-"""Plain records that follow each other within a millisecond: the short way into a batch.
+"""The lock-free fast path for plain records submitted within the same millisecond.
 
 The lock and the checks of the general path cost several times what such a record needs. So the
 general path opens a burst after the first record of a millisecond. Any thread can then add further
 records here, without a lock.
 
 Rules:
-    1. A record comes into the list in one step, which neither another thread nor a signal handler
-       can divide. Its future has its index in the batch when the batch takes the list over.
+    1. A record is appended to the list atomically, with respect to both threads and signal
+       handlers. Its future has its index in the batch when the batch takes the list over.
     2. Closing a burst and taking its list over happen under the client's lock, and in this order. A
        thread that has added a record checks afterwards whether the burst is open. If it is not, the
        record may have come too late: then it is not in the batch, and takes the general path.
@@ -32,20 +32,21 @@ Future = TypeVar("Future", bound=Submitted)
 _FIELDS = 4
 """The list items for each record: its future, value, key and headers."""
 RECORDS_USUAL = 500
-"""A burst has room for so many records of its batch's average size. It keeps its futures alive,
-and 700 new objects start the garbage collector."""
+"""A burst has room for this many records of its batch's average size. It keeps its futures alive,
+and 700 new objects start the garbage collector.
+"""
 _UNUSUAL = None, 0
 
 
 class Burst(Generic[Future]):
-    """Records of one partition and one millisecond that come into its open batch.
+    """Records for one partition's open batch, submitted within one millisecond.
 
     Args:
-        first: the future of the record before the first one; those of this burst are like it.
+        first: the future of the preceding record, a template for the burst's futures.
         start: how many records the batch has.
         until: when the millisecond is over, in seconds of ``clock``.
         clock: monotonic, in seconds.
-        bytes_max: records of so many bytes come in, and perhaps one more for each thread.
+        bytes_max: the size limit, which each thread may exceed by one record.
         lock: the client's lock.
 
     Attributes:
@@ -89,7 +90,7 @@ class Burst(Generic[Future]):
         self._end: int | None = None
 
     def add(self, value: object, key: object, headers: Any) -> Future | None:
-        """Take a record over; None if it has to take the general path."""
+        """Add a record; None if it must take the general path."""
         if type(value) is not bytes:
             return None
         size_bytes, flat = RECORD_OVERHEAD_BYTES + len(value), None
@@ -115,7 +116,7 @@ class Burst(Generic[Future]):
         return None
 
     def close(self) -> None:
-        """Let no further record in. Under the lock; repeat it where it was interrupted."""
+        """Reject further records. Call under the lock; safe to repeat after an interruption."""
         self._until = -math.inf
         if self._end is None:
             self._end = len(self._records)
@@ -139,7 +140,7 @@ class Burst(Generic[Future]):
 
 
 def _plain_headers(headers: Any) -> tuple[FlatHeaders | None, int]:
-    """Check, flatten and measure usual headers in one pass; None leaves them to the general way."""
+    """Validate, flatten and size common headers in one pass; None selects the general path."""
     if type(headers) is dict:
         headers = headers.items()
     elif type(headers) is not list and type(headers) is not tuple:
@@ -160,7 +161,7 @@ def _plain_headers(headers: Any) -> tuple[FlatHeaders | None, int]:
 
 
 class BurstColumns(NamedTuple):
-    """The records of a burst, a column each; None where no record has anything.
+    """A burst's records as columns; a column is None if no record has that field.
 
     ``size_bytes`` is their estimated size. It may include records that came too late.
     """
@@ -176,13 +177,13 @@ class Bursts(Generic[Future]):
     """The bursts of a topic with several partitions.
 
     Args:
-        choose: gives the partition, of a key and the count of partitions.
+        choose: maps a key and the partition count to a partition.
         count: the number of partitions.
 
     Attributes:
         count: the number of partitions.
-        keyless: where a record without a key belongs now.
-        keyed: by partition, where records with a key belong.
+        keyless: the current burst for keyless records.
+        keyed: the bursts for keyed records, by partition.
     """
 
     __slots__ = ("_choose", "count", "keyed", "keyless")
@@ -194,7 +195,7 @@ class Bursts(Generic[Future]):
         self.keyed: dict[int, Burst[Future]] = {}
 
     def add(self, value: object, key: object, headers: Any) -> Future | None:
-        """Take a record over; None if it has to take the general path."""
+        """Add a record; None if it must take the general path."""
         if key is None:
             burst = self.keyless
         elif type(key) is bytes:

@@ -1,6 +1,6 @@
 """The decisions that both producers share: partitions, sizes, batches, unreported failures.
 
-Pure, and not thread-safe: the shells hold their lock around every call.
+Pure, and not thread-safe: the I/O layers hold their lock around every call.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ if TYPE_CHECKING:
     from streambus_client._producer.outcome import Submitted
 
 GIVE_WAY_S = 0.0005
-"""How long a submitting program waits for a background that is behind: see ``gives_way``."""
+"""How long ``submit`` yields to a sender that has fallen behind: see ``gives_way``."""
 _GIVE_WAY_EVERY_S = 0.002
 _UNSEEN_MAX = 100
 RECORD_BYTES_MAX = FRAME_BYTES_MAX - REQUEST_OVERHEAD_BYTES
@@ -97,8 +97,8 @@ class ProducerCore:
         options: the producer's options.
 
     Attributes:
-        bursts: the short way into open batches, by topic; see ``_burst``.
-        new_sequencer: gets the numbers of submitted batches, until a deadline.
+        bursts: the fast path into open batches, by topic; see ``_producer.burst``.
+        new_sequencer: obtains a sequencer for submitted batches, within a deadline.
     """
 
     def __init__(self, session: Session, options: ProducerOptions) -> None:
@@ -135,7 +135,7 @@ class ProducerCore:
         self.sender.sequencer = yield from self.new_sequencer(deadline, attempt_s_min)
 
     def fresh_until(self, topic: str) -> float:
-        """When a topic's metadata becomes too old, in seconds; infinite where there is none."""
+        """When a topic's metadata expires, in seconds; infinite if none is cached."""
         cluster = self.session.cluster
         route = cluster.topics.get(topic)
         return math.inf if route is None else route.fetched_at + cluster.age_s_max(self._age_s_max)
@@ -165,7 +165,7 @@ class ProducerCore:
         *,
         pinned: bool = False,
     ) -> tuple[PendingBatch, int]:
-        """Add one record; the shell has waited for room. Pinned: the caller chose its partition."""
+        """Add a record that the buffer has room for. Pinned: the caller chose the partition."""
         now = self.session.clock()
         batch, index = self.accumulator.append(
             where, key, value, headers, timestamp_ms, size_bytes, now
@@ -175,7 +175,7 @@ class ProducerCore:
         return batch, index
 
     def gives_way(self, where: TopicPartition) -> bool:
-        """Whether a program that submits should wait until a batch ends, for `GIVE_WAY_S` at most.
+        """Whether ``submit`` should wait for a batch to complete, for `GIVE_WAY_S` at most.
 
         A program that never waits lets the background run once in 5 ms, in a thread or on an event
         loop. Each batch needs several such turns. The records would pile up in the buffer, while
@@ -198,9 +198,9 @@ class ProducerCore:
         """Open the fast path for the next records, if they arrive quickly enough.
 
         Args:
-            batch: where it is.
-            first: its future.
-            key: its key.
+            batch: the batch of the record just added.
+            first: that record's future.
+            key: that record's key.
             until: when its millisecond is over, in seconds of the clock.
             clock: monotonic, in seconds.
             lock: the client's lock.
@@ -231,7 +231,7 @@ class ProducerCore:
             bursts.keyless = burst
 
     def extend(self, run: Run, timestamp_ms: int) -> tuple[PendingBatch, int]:
-        """Add a run of records; the shell has waited for room."""
+        """Add a run of records; the I/O layer has waited for room."""
         now = self.session.clock()
         batch, index = self.accumulator.extend(
             run.where, run.keys, run.values, timestamp_ms, run.size_bytes, now
@@ -253,7 +253,7 @@ class ProducerCore:
         Without keys whole slices go to one partition, without work per record.
 
         Raises:
-            RecordTooLargeError: a record fits no request.
+            RecordTooLargeError: a record exceeds the request size limit.
             PartitionNotFoundError: an explicit partition does not exist.
         """
         batch_bytes_max = self.accumulator.batch_limit(topic)
@@ -288,7 +288,7 @@ class ProducerCore:
         return runs
 
     def unseen(self) -> tuple[int, Exception | None]:
-        """Tell, once, of failures that no future was asked about: how many records, and why."""
+        """Return and clear the failures not retrieved from any future: record count and cause."""
         failed = [batch for batch in self._unseen if not batch.outcome.observed]
         self._unseen.clear()
         for batch in failed:
@@ -296,13 +296,13 @@ class ProducerCore:
         return sum(batch.count for batch in failed), failed[0].outcome.error if failed else None
 
     def raise_unseen(self) -> None:
-        """Raise, once, the first failure that no future was asked about."""
+        """Raise, once, the first failure that was not retrieved from any future."""
         _, error = self.unseen()
         if error is not None:
             raise error
 
     def abandon(self, error: ClientError) -> list[Callable[[], None]]:
-        """End every batch that has not ended, for a hard close. Returns callbacks."""
+        """Fail all incomplete batches, for a hard close. Returns callbacks."""
         callbacks: list[Callable[[], None]] = []
         for batch in self.accumulator.drain():
             callbacks += batch.outcome.fail(error)
@@ -322,7 +322,7 @@ class ProducerCore:
         )
 
     def leave_to_parent(self) -> None:
-        """End, in a forked child, the futures of what the parent will send. No callback runs."""
+        """In a forked child, fail the futures of the parent's records. No callback runs."""
         for batch in self.accumulator.drain():
             if not batch.outcome.done:
                 batch.outcome.fail(
@@ -355,7 +355,7 @@ def count_for(
 def take_record(
     topic: str, value: bytes | None, key: bytes | None, headers: Headers | None
 ) -> tuple[int, FlatHeaders | None]:
-    """Check one record, and take its headers over.
+    """Validate one record, and copy its headers.
 
     Returns:
         Its encoded size, in bytes and estimated, and its headers.
@@ -365,7 +365,7 @@ def take_record(
         RecordTooLargeError: no broker could accept it in one request.
     """
     if type(topic) is not str or not topic:
-        check_topic(topic)  # asked for each record: a call only where something is wrong
+        check_topic(topic)  # hot path: call only if the topic is invalid
     size_bytes = RECORD_OVERHEAD_BYTES
     if value is not None:
         if type(value) is not bytes:
@@ -387,7 +387,7 @@ def take_record(
 def take_columns(
     topic: str, values: Sequence[bytes | None], keys: Sequence[bytes | None] | None
 ) -> tuple[Sequence[bytes | None], Sequence[bytes | None] | None]:
-    """Check columns as a whole, and take them over: values, and keys.
+    """Validate and copy the columns; return values and keys.
 
     Raises:
         InvalidArgumentError: a wrong type somewhere, or columns of different lengths.
@@ -399,31 +399,31 @@ def take_columns(
     taken_keys = column_of("keys", keys)
     if len(taken_keys) != len(taken_values):
         raise InvalidArgumentError(
-            "keys", f"has {len(taken_keys)} entries beside {len(taken_values)} values"
+            "keys", f"has {len(taken_keys)} entries for {len(taken_values)} values"
         )
     return taken_values, taken_keys
 
 
 def too_large(topic: str, size_bytes: int) -> RecordTooLargeError:
-    """The error for a record that fits no request."""
+    """The error for a record that exceeds the request size limit."""
     return RecordTooLargeError(
         ErrorCode.MESSAGE_TOO_LARGE,
         f"topic {topic!r}",
-        f"a record of about {size_bytes} bytes fits no request of at most {FRAME_BYTES_MAX}; "
+        f"a record of about {size_bytes} bytes exceeds the request limit of {FRAME_BYTES_MAX}; "
         "split it, or store it elsewhere and send a reference",
     )
 
 
 class OneRecord(NamedTuple):
-    """A single record on its way, outside of the batches.
+    """A single record that is sent directly, bypassing the accumulator.
 
     Attributes:
         where: its partition.
-        encode: makes its batch; of an idempotent producer, under the number given.
+        encode: encodes the record's batch, with the given stamp if idempotent.
         acks: as on the wire.
-        timeout_ms: for the acknowledgement.
+        timeout_ms: the acknowledgement timeout.
         deadline: when to give up, in seconds of the session's clock.
-        retries_max: attempts after the first; None is without limit.
+        retries_max: attempts after the first; None means unlimited.
         topic_id: the topic's id as known when the record was first sent.
     """
 
@@ -448,7 +448,7 @@ def send_one(session: Session, record: OneRecord) -> Operation[int]:
 def send_numbered(
     session: Session, record: OneRecord, sequencer: Sequencer, stamp: ProducerStamp | None
 ) -> Operation[int]:
-    """Send a record to its leader until the deadline, so that it is written once.
+    """Send a record idempotently to its leader, retrying until the deadline.
 
     Args:
         session: the client's session.
@@ -457,7 +457,7 @@ def send_numbered(
         stamp: the stamp of an earlier attempt with an unknown outcome; None for a first attempt.
 
     Returns:
-        Its offset; -1 where it is written and the brokers do not remember its offset.
+        Its offset; -1 if it is written and the brokers do not remember its offset.
     """
     uncertain = stamp is not None
 
@@ -520,7 +520,7 @@ def new_sequencer(
     """Request a producer id from the cluster; the timeouts are as in `ask_any`.
 
     Raises:
-        ClientError: no broker gave one before the deadline, or it was refused for good.
+        ClientError: no broker gave one before the deadline, or it was refused permanently.
     """
     request = InitProducerIdRequest(NO_PRODUCER.producer_id, NO_PRODUCER.producer_epoch)
     with RetryDeadline(session, "a producer id", deadline) as retry:
@@ -535,7 +535,7 @@ def new_sequencer(
 
 
 def produced_code(response: ProduceResponse) -> tuple[int, str | None]:
-    """The code and detail in the answer about one partition."""
+    """The code and detail in the response about one partition."""
     if len(response.partitions) != 1:
-        return int(ErrorCode.MALFORMED_REQUEST), "the broker answered for other partitions"
+        return int(ErrorCode.MALFORMED_REQUEST), "the response is for other partitions"
     return response.partitions[0].error, response.partitions[0].detail

@@ -1,4 +1,4 @@
-"""Records to batches, and the frame of one record in as few steps as there are.
+"""Batch encoding, and prebuilt frames for the single-record fast path.
 
 The blocking ``send`` of a single record is measured against a bare TCP echo. So its frame is put
 together from parts that are prepared once for each partition. Everything else goes through the
@@ -72,7 +72,7 @@ def encode_pending(batch: PendingBatch, codec: int) -> bytes:
 
 
 def _cut(column: list[Any] | None, count: int) -> Any:
-    """A column without the rest that an interrupted call has left in it."""
+    """Trim the extra entries that an interrupted call left in a column."""
     return column if column is None or len(column) == count else column[:count]
 
 
@@ -87,7 +87,7 @@ def encode_record(
     """Encode a batch of one record.
 
     Raises:
-        InvalidArgumentError: the record is not one.
+        InvalidArgumentError: the record cannot be encoded.
     """
     try:
         return encode_batch(
@@ -136,13 +136,13 @@ class _Shape:
 
 
 class ProduceTemplate:
-    """The frame of a produce request for one batch of one partition, all but the batch.
+    """A prebuilt produce request frame for one partition, lacking only the batch.
 
     Args:
         topic: the target topic.
         partition: the target partition.
         acks: as on the wire.
-        timeout_ms: for the acknowledgement.
+        timeout_ms: the acknowledgement timeout.
         version: the negotiated version of PRODUCE.
 
     Attributes:
@@ -171,10 +171,10 @@ class ProduceTemplate:
         timestamp_ms: int,
         producer: ProducerStamp = NO_PRODUCER,
     ) -> bytes:
-        """Put the frame of one plain record together: no headers, no compression.
+        """Build the frame for one record without headers or compression.
 
-        The same bytes as ``frame(correlation_id, encode_record(...))``, in fewer steps where there
-        is a short value and no key (docs/formats/batch.md has the layout).
+        The same bytes as ``frame(correlation_id, encode_record(...))``, in fewer steps if there is
+        a short value and no key (docs/formats/batch.md has the layout).
 
         Raises:
             InvalidArgumentError: value or key is neither bytes nor None.
@@ -214,7 +214,7 @@ class ProduceTemplate:
         )
 
     def frame(self, correlation_id: int, batch: bytes, context: bytes = b"") -> bytes:
-        """Put header, trace context (if any), request and batch together."""
+        """Concatenate header, trace context (if any), request and batch."""
         size = len(batch)
         mark = _bin_mark(size)
         length = _FRAME_OVERHEAD + len(context) + self._prefix_bytes + len(mark) + size

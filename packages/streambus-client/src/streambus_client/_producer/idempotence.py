@@ -1,21 +1,21 @@
-"""Numbers batches so that a batch sent again is recognised: no retry doubles or reorders.
+"""Sequence numbers for idempotent produce: a retry neither duplicates nor reorders.
 
 A broker remembers, for each producer id and partition, which sequence number comes next, and what
-the last batches were. A batch that is already there is answered with the offset that it has.
+the last batches were. A duplicate batch is acknowledged with its original offset.
 
 Rules:
     1. Pure, and not thread-safe: a sequencer has one user at a time.
     2. Each producer id has at most one batch per partition in flight. A batch is resent with the
        same sequence number and bytes until its outcome is known or it times out. So the background
        has a sequencer of its own, and every ``send`` in progress at the same time another.
-    3. A batch that is given up may be in the log or not. Later batches would wait for ever, or be
+    3. A batch that is abandoned may be in the log or not. Later batches would wait forever, or be
        refused. So the partition continues in the next epoch of the id, from number 0. If the old
        batch arrives later, the broker refuses its stale epoch.
 
 An epoch belongs to a partition here: brokers keep it for each partition apart, and no other
 producer has the id. So the producer raises the epoch without asking a broker.
 
-Source: KIP-98, KIP-360.
+Source: KIP-98 (idempotent producer), KIP-360 (epoch bump after errors).
 """
 
 from __future__ import annotations
@@ -39,13 +39,13 @@ SEQUENCE_CODES = frozenset(
         ErrorCode.INVALID_PRODUCER_EPOCH,
     }
 )
-"""How a broker refuses a batch for its number."""
+"""The error codes for an invalid sequence number or producer epoch."""
 
 _new_stamp = tuple.__new__
 
 
 class Sequencer:
-    """One producer id, and the numbers given under it.
+    """A producer id with its per-partition epochs and sequence numbers.
 
     Args:
         producer_id: the unique id that the cluster assigned.
@@ -67,7 +67,7 @@ class Sequencer:
         self._marks: dict[TopicPartition, tuple[int, int]] = {}  # epoch and next number
 
     def stamp(self, where: TopicPartition, count: int) -> ProducerStamp:
-        """Number the next batch of a partition.
+        """Assign the sequence number of a partition's next batch.
 
         Args:
             where: the partition.
@@ -84,7 +84,7 @@ class Sequencer:
         return bool(self._marks)
 
     def restart(self, where: TopicPartition) -> None:
-        """Continue in the next epoch of a partition: a batch of this one was given up (rule 3)."""
+        """Bump a partition's epoch after a batch was abandoned (rule 3)."""
         mark = self._marks.get(where)
         if mark is None:
             return
@@ -94,7 +94,7 @@ class Sequencer:
             self.exhausted = True
 
     def rewind(self, where: TopicPartition, stamp: ProducerStamp) -> None:
-        """Give the numbers from a refused batch on again: a transaction has only one epoch."""
+        """Reuse sequence numbers from a rejected batch on: a transaction has only one epoch."""
         producer_id, epoch, base = stamp
         if producer_id == self.producer_id:
             self._marks[where] = (epoch, base)
@@ -119,10 +119,10 @@ class Verdict(Enum):
 
 
 def judge(code: int, *, uncertain: bool) -> Verdict:
-    """Judge one of ``SEQUENCE_CODES``.
+    """Classify one of ``SEQUENCE_CODES``.
 
     Args:
-        code: the answer.
+        code: the response's error code.
         uncertain: whether the batch was sent before, and that attempt may have been written.
     """
     if not uncertain or code == ErrorCode.OUT_OF_ORDER_SEQUENCE:

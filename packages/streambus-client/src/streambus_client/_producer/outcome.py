@@ -1,4 +1,4 @@
-"""How batches ended, and what the futures of their records know. Pure."""
+"""Batch results, and the state of their records' futures. Pure."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class Part(NamedTuple):
-    """Where a run of records went that left their batch.
+    """The new location of a run of records that moved to another batch.
 
     Attributes:
         outcome: the outcome of the batch that has them now.
@@ -28,21 +28,21 @@ class Part(NamedTuple):
 
 
 class Outcome:
-    """How a batch ended, shared by the futures of its records.
+    """A batch's result, shared by the futures of its records.
 
     A batch that a broker found too large is divided (KIP-126). A batch whose partition is gone is
-    spread over others. It has ended when its parts have, and each record has the place, or the
-    error, of its part.
+    spread over others. Such a batch completes when all its parts have, and each record gets the
+    offset or error of its part.
 
     Attributes:
-        done: whether it has ended.
-        base_offset: the offset of the first record; -1 before the end, with ``acks=0``, and where
-            divided.
-        partition: where records went that moved here from another partition; None for no such.
+        done: whether the batch has completed.
+        base_offset: the offset of the first record; -1 before completion, with ``acks=0``, or if
+            the batch was split.
+        partition: the new partition of rerouted records; None if there are none.
         error: why it failed, or why the first part that failed did; None otherwise.
-        observed: whether a future of it was asked how it ended; a failure that nobody asked
-            about is raised by ``flush``.
-        on_failure: called under the shell's lock, before any thread can see that the batch has
+        observed: whether the result was retrieved from a future; an unobserved failure is raised by
+            ``flush``.
+        on_failure: called under the I/O layer's lock, before any thread can see that the batch has
             failed. A callback would come too late for a ``flush`` that is waiting.
     """
 
@@ -72,22 +72,22 @@ class Outcome:
         self._firsts: list[int] = []  # each part's first index in this batch
 
     def when_done(self, callback: Callable[[], None]) -> None:
-        """Call ``callback`` at the end; at once if that has come."""
+        """Call ``callback`` on completion; immediately if already complete."""
         if self.done:
             callback()
         else:
             self._callbacks.append(callback)
 
     def resolve(self, base_offset: int) -> list[Callable[[], None]]:
-        """End well. Returns the callbacks, which the shell calls outside of its lock."""
+        """Complete successfully. Returns callbacks to call without the lock."""
         return self._end(base_offset, None)
 
     def fail(self, error: Exception) -> list[Callable[[], None]]:
-        """End badly. Returns the callbacks, which the shell calls outside of its lock."""
+        """Complete with an error. Returns callbacks to call without the lock."""
         return self._end(-1, error)
 
     def divide(self, counts: tuple[int, ...]) -> tuple[Outcome, ...]:
-        """Give the outcomes of parts with so many records each, in order."""
+        """Split into parts with these record counts; return their outcomes in order."""
         outcomes = tuple(Outcome() for _ in counts)
         for outcome in outcomes:
             outcome.partition = self.partition
@@ -97,7 +97,7 @@ class Outcome:
         return outcomes
 
     def follow(self, parts: Iterable[Part]) -> None:
-        """End as these parts do, none of which has ended; together they have every record."""
+        """Complete when these parts do. They must be incomplete and cover every record."""
         self._parts = tuple(parts)
         first = 0
         for part in self._parts:
@@ -122,11 +122,11 @@ class Outcome:
             number += 1
 
     def place_of(self, index: int, partition: int) -> tuple[int, int]:
-        """The partition and offset of a record, after the end.
+        """The partition and offset of a record, after completion.
 
         Args:
             index: in the batch.
-            partition: for which it was submitted.
+            partition: the partition that the record was submitted to.
 
         Returns:
             The offset is -1 if it is unknown.
@@ -135,7 +135,7 @@ class Outcome:
         return part._partition(partition), part._offset(start)
 
     def error_of(self, index: int, count: int = 1) -> Exception | None:
-        """The error of the first failed record in a run, once the batch has ended."""
+        """The error of the first failed record in a run, once the batch has completed."""
         errors = (part.error for part, _, _ in self.spans(index, count) if part.error is not None)
         return next(errors, None)
 
@@ -151,7 +151,7 @@ class Outcome:
         self.error = error
         if error is not None and self.on_failure is not None:
             self.on_failure()
-        self.on_failure = None  # it refers to the batch, which refers to this
+        self.on_failure = None  # break the reference cycle with the batch
         self.done = True
         callbacks, self._callbacks = self._callbacks, []
         for whole in self._wholes:
@@ -162,7 +162,7 @@ class Outcome:
 
 
 def ranges_of(runs: Iterable[tuple[Outcome, int, TopicPartition, int]]) -> list[RecordRange]:
-    """The places of runs of records, after the end: ranges of consecutive offsets, in order.
+    """The ranges of consecutive offsets for completed runs of records, in order.
 
     Args:
         runs: for each run, its outcome, its first index there, its original partition, and its
@@ -187,7 +187,7 @@ class Submitted:
 
     Attributes:
         _origin: see `Origin`.
-        _index: the record's place in its batch; right from the moment when the batch is sent.
+        _index: the record's index in its batch; valid once the batch is sent.
     """
 
     __slots__ = ("_index", "_origin")
@@ -214,7 +214,7 @@ class Submitted:
         return self._outcome.done
 
     def _metadata(self) -> RecordMetadata:
-        """Where the record is, after a good end."""
+        """The record's metadata, after successful completion."""
         outcome, where, timestamp_ms, _ = self._origin
         partition, offset = outcome.place_of(self._index, where.partition)
         return RecordMetadata(where.topic, partition, offset, timestamp_ms)

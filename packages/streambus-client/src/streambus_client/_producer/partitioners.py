@@ -1,9 +1,9 @@
-"""Which partition a record goes to.
+"""Partitioners, which choose each record's partition.
 
 Rules:
     1. A partitioner is a function of (topic, key, partition count) and of its own small state; all
        randomness comes from an injected ``random.Random``.
-    2. An explicit partition given by the caller is never overruled: it does not come here at all.
+    2. An explicit partition given by the caller is never overridden: it bypasses the partitioner.
     3. ``None`` and ``b""`` are different keys, except where the imitated client says otherwise.
     4. The result is always in ``range(partition_count)``.
 
@@ -92,7 +92,7 @@ class XxhashPartitioner:
         self._sticky = _Sticky(random)
 
     def partition(self, topic: str, key: bytes | None, partition_count: int, /) -> int:
-        """Choose by hash, or stick where there is no key."""
+        """Hash the key, or use the sticky partition if there is no key."""
         if key is None:
             return self._sticky.choose(topic, partition_count)
         return xxh3_64_intdigest(key) % partition_count
@@ -114,7 +114,7 @@ class Murmur2Partitioner:
         self._sticky = _Sticky(random)
 
     def partition(self, topic: str, key: bytes | None, partition_count: int, /) -> int:
-        """Choose by hash, or stick where there is no key."""
+        """Hash the key, or use the sticky partition if there is no key."""
         if key is None:
             return self._sticky.choose(topic, partition_count)
         return (murmur2(key) & 0x7FFFFFFF) % partition_count
@@ -138,13 +138,13 @@ class Crc32Partitioner:
         self._random = random
 
     def partition(self, _topic: str, key: bytes | None, partition_count: int, /) -> int:
-        """Choose by checksum, or at random where the key is missing or empty."""
+        """Choose by checksum, or at random if the key is missing or empty."""
         if not key:
             return self._random.randrange(partition_count)
         return zlib.crc32(key) % partition_count
 
     def batch_closed(self, topic: str, partition: int, /) -> None:
-        """Nothing to note: every record without a key gets its own random partition."""
+        """Do nothing: every record without a key gets its own random partition."""
 
 
 class RoundRobinPartitioner:
@@ -163,7 +163,7 @@ class RoundRobinPartitioner:
         return chosen
 
     def batch_closed(self, topic: str, partition: int, /) -> None:
-        """Nothing to note: the turn goes by record."""
+        """Do nothing: the partition advances with each record."""
 
 
 class StickyPartitioner:
@@ -192,22 +192,22 @@ class CustomPartitioner:
         self._choose = choose
 
     def partition(self, topic: str, key: bytes | None, partition_count: int, /) -> int:
-        """Ask the caller's function.
+        """Call the user's function.
 
         Raises:
-            InvalidArgumentError: it answered with something outside ``range(partition_count)``.
+            InvalidArgumentError: the function returned a value outside ``range(partition_count)``.
         """
         chosen = self._choose(topic, key, partition_count)
         if type(chosen) is not int or not 0 <= chosen < partition_count:
             raise InvalidArgumentError(
                 "partitioner",
-                f"answered {chosen!r} for topic {topic!r}, which has partitions 0 to "
+                f"returned {chosen!r} for topic {topic!r}, which has partitions 0 to "
                 f"{partition_count - 1}; return a number in that range",
             )
         return chosen
 
     def batch_closed(self, topic: str, partition: int, /) -> None:
-        """Nothing to note."""
+        """Do nothing."""
 
 
 PARTITIONERS: dict[str, Callable[[Random], Partitioner]] = {
@@ -222,7 +222,7 @@ PARTITIONERS: dict[str, Callable[[Random], Partitioner]] = {
 def chosen_alone(
     choice: str | Callable[[str, bytes | None, int], int], key: bytes | None, partition_count: int
 ) -> bool:
-    """Whether a partition can be chosen twice for one record, and without a lock, to no harm.
+    """Whether the partitioner is safe to call twice for one record, and without a lock.
 
     Args:
         choice: the partitioner, as for ``make_partitioner``.

@@ -1,7 +1,7 @@
 """Reroute records whose partition is gone, because the topic was re-created with fewer.
 
-A record with a key goes where its key belongs now, one without wherever there is room. A record for
-which the caller chose the partition is refused: only the caller knows what that choice meant.
+Keyed records are partitioned again; keyless records may go to any partition. A record for which the
+caller chose the partition is refused: only the caller knows what that choice meant.
 """
 
 from __future__ import annotations
@@ -27,13 +27,13 @@ def move(
     choose: Callable[[bytes | None], int],
     gone: ClientError,
 ) -> list[Callable[[], None]]:
-    """Spread the records of a batch over the partitions that there are.
+    """Redistribute a batch's records over the existing partitions.
 
     Args:
         batch: withdrawn from the accumulator, and not ended.
-        accumulator: takes the records up again; they keep their deadline.
-        choose: gives the partition for a key.
-        gone: why records that are for this partition alone end here.
+        accumulator: receives the records; they keep their deadline.
+        choose: returns the partition for a key.
+        gone: the error for records that are pinned to the missing partition.
 
     Returns:
         Callbacks to call without the lock.
@@ -67,7 +67,7 @@ def _move_one(
     accumulator: Accumulator,
     where: TopicPartition,
 ) -> tuple[Outcome, int]:
-    """Add one record again; gives the outcome of its batch, and its index there."""
+    """Requeue one record; return its new batch's outcome and its index in that batch."""
     key = batch.keys[index] if batch.keys is not None else None
     value = batch.values[index]
     headers = batch.headers[index] if batch.headers is not None else None

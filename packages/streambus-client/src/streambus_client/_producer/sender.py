@@ -1,7 +1,7 @@
-"""A producer's background decisions: which batches to send, and how to handle answers.
+"""A producer's background decisions: which batches to send, and how to handle responses.
 
 Rules:
-    1. Pure, and not thread-safe: the shell calls it under its lock, and calls the returned
+    1. Pure, and not thread-safe: the I/O layer calls it under its lock, and calls the returned
        callbacks without it.
     2. One request per broker is in flight at a time; it carries a batch of every partition that is
        due and led there.
@@ -69,14 +69,14 @@ class ProduceCall:
 
     Attributes:
         node_id: the broker.
-        batches: in the order of the request; encoded by the shell before ``request``.
+        batches: in the order of the request; encoded by the I/O layer before ``request``.
     """
 
     node_id: int
     batches: list[PendingBatch]
 
     def request(self, acks: int, timeout_ms: int) -> ProduceRequest:
-        """The message; every batch has its ``encoded``."""
+        """Build the request; every batch must already be encoded."""
         return ProduceRequest(
             acks,
             timeout_ms,
@@ -88,16 +88,16 @@ class ProduceCall:
 
 
 class Sender:
-    """Moves batches from the accumulator to the leaders' answers.
+    """Builds produce requests from the accumulator's batches, and handles the responses.
 
     Args:
         session: for the cluster, the backoff and the options.
         accumulator: the producer's accumulator.
         options: the producer's options.
-        choose: gives the partition for a topic, a key and the number of partitions.
+        choose: returns the partition for a topic, a key and the number of partitions.
 
     Attributes:
-        sequencer: numbers the batches of an idempotent producer, once the shell has got it.
+        sequencer: numbers the batches of an idempotent producer, once the I/O layer has got it.
     """
 
     def __init__(
@@ -122,7 +122,7 @@ class Sender:
         return self._session.cluster
 
     def needs_sequencer(self, now: float) -> bool:
-        """Whether batches are due that cannot be numbered yet: nothing is taken before they can."""
+        """Whether due batches are blocked until the producer has a sequencer."""
         return not self._can_number and bool(self._accumulator.sendable(now))
 
     @property
@@ -152,8 +152,8 @@ class Sender:
     def pause_s(self, now: float) -> float | None:
         """How long an idle loop may sleep unless it is woken; None for no limit.
 
-        A due batch that was not taken waits for a leader, a producer id or an answer. Each of these
-        wakes all loops. A leader that another request has found is noticed soon.
+        A due batch that was not taken waits for a leader, a producer id or a response. Each of
+        these wakes all loops. A leader that another request has found is noticed soon.
         """
         due = self._accumulator.next_due(after=now)
         pause_s = None if due is None else max(due - now, _PAUSE_S_MIN)
@@ -171,7 +171,7 @@ class Sender:
         return now + _LOOK_AROUND_S, max(attempt_s, _LOOK_AROUND_S)
 
     def take(self, node_id: int, now: float) -> ProduceCall | None:
-        """Give out the next request for a broker; None if it has none now or one in flight."""
+        """Return a broker's next request; None if nothing is due or a request is in flight."""
         if node_id in self._busy or not self._can_number:
             return None
         if self._resting_until.get(node_id, 0.0) > now:
@@ -202,9 +202,9 @@ class Sender:
         return self._next_bytes(where) <= self._options.batch_bytes_max
 
     def patience_s(self, call: ProduceCall, now: float) -> float:
-        """How long to wait for this call's answer: no longer than any of its batches lives.
+        """The response timeout for this call, capped by its batches' delivery deadlines.
 
-        Numbered batches may be sent twice without harm: they do not wait long for a silent leader.
+        Idempotent batches are safe to resend, so they do not wait long for a silent leader.
         """
         last = max(batch.deadline for batch in call.batches)
         failures = max(batch.attempts for batch in call.batches) - 1
@@ -213,15 +213,15 @@ class Sender:
         return min(timeout_s, max(last - now, 0.05))
 
     def connect_patience_s(self, call: ProduceCall) -> float:
-        """How long connecting for this call may take, in seconds: another may lead soon."""
+        """The connect timeout for this call, in seconds; short, since leadership may move."""
         if self._options.retries_max == 0:
             return math.inf
         return connect_patience_s(max(batch.attempts for batch in call.batches) - 1)
 
     def look(self, call: ProduceCall) -> Look | None:
-        """How to find out, while the answer is overdue, whether it need not be waited for.
+        """The leader check that decides whether to abandon this call once it is overdue.
 
-        None if only the answer can reveal the batches' outcome.
+        None if only the response can reveal the batches' outcome.
         """
         address = self._cluster.brokers.get(call.node_id)
         if address is None or self._options.retries_max == 0:
@@ -241,16 +241,16 @@ class Sender:
         return None
 
     def unencodable(self, call: ProduceCall, batch: PendingBatch, error: ClientError) -> Callbacks:
-        """A batch of a call that was not sent yet cannot be encoded: it ends here."""
+        """Fail a batch of an unsent call because the batch cannot be encoded."""
         call.batches.remove(batch)
         return self._give_up(batch, error)
 
     def abandoned(self) -> None:
-        """Every batch has ended: no broker has to answer before it is sent another."""
+        """Forget the in-flight requests after all batches were abandoned."""
         self._busy.clear()
 
     def report(self, call: ProduceCall, result: CallResult, now: float) -> Callbacks:
-        """A call has ended with an answer or an error, or became empty before it was sent."""
+        """Handle a call that got a response, failed, or became empty before it was sent."""
         if not call.batches:
             self._busy.discard(call.node_id)
             return []
@@ -261,7 +261,7 @@ class Sender:
     def succeeded(
         self, call: ProduceCall, response: ProduceResponse | None, now: float
     ) -> Callbacks:
-        """A broker answered; with ``acks=0`` the answer is None, and sent counts as written."""
+        """Handle a response. With ``acks=0`` it is None, and sent batches count as written."""
         self._busy.discard(call.node_id)
         if response is None:
             return [
@@ -274,7 +274,7 @@ class Sender:
             self._resting_until[call.node_id] = now + response.throttle_ms / 1000
         if len(response.partitions) != len(call.batches):
             problem = ProtocolViolationError(
-                "a broker answered for other partitions than were sent"
+                "a produce response does not match the partitions in the request"
             )
             return self._end(call.batches, problem, now)
         callbacks: Callbacks = []
@@ -291,7 +291,7 @@ class Sender:
                 result.error, f"{batch.topic}[{batch.partition}]", result.detail or ""
             )
             if result.error in OUTDATED_CODES:
-                self._cluster.forget(batch.topic)  # new metadata shows whether it is so
+                self._cluster.forget(batch.topic)  # a metadata refresh confirms the error
                 callbacks += self._again(batch, error, now)
             elif result.error == ErrorCode.MESSAGE_TOO_LARGE and batch.count > 1:
                 self._restart(batch)
@@ -308,7 +308,7 @@ class Sender:
         return callbacks
 
     def failed(self, call: ProduceCall, error: ClientError, now: float) -> Callbacks:
-        """The request as a whole was not answered, or refused."""
+        """Handle a request that got no response, or was rejected as a whole."""
         self._busy.discard(call.node_id)
         address = self._cluster.brokers.get(call.node_id)
         if address is not None and isinstance(error, NO_RESPONSE):
@@ -335,7 +335,7 @@ class Sender:
         return True
 
     def sequencer_failed(self, error: ClientError, now: float) -> Callbacks:
-        """No producer id could be had: a final answer ends the batches that are due."""
+        """Handle a failure to get a producer id; a fatal error fails the due batches."""
         callbacks: Callbacks = []
         for where in self._accumulator.sendable(now):
             callbacks += self._end([self._accumulator.take(where)], error, now, sent=False)
@@ -344,12 +344,12 @@ class Sender:
     def leaders_asked(
         self, topics: Iterable[str], failure: ClientError | None, now: float
     ) -> Callbacks:
-        """Metadata of these topics was asked for; what still has no leader waits, or ends.
+        """After a metadata refresh, delay or fail the batches that still have no leader.
 
         Args:
             topics: the topics whose metadata was requested.
-            failure: why there was no answer; None if there was one.
-            now: seconds.
+            failure: why there was no response; None if there was one.
+            now: the current time, in seconds.
         """
         callbacks: Callbacks = []
         wanted = set(topics)
@@ -364,10 +364,10 @@ class Sender:
         return callbacks
 
     def _move(self, where: TopicPartition, count: int) -> Callbacks:
-        """A partition is gone, and others are there: its records go to them, where they may."""
+        """Reroute the unpinned records of a missing partition to the remaining partitions."""
         gone = no_partition(where, count)
         self._session.waits.over(str(where))
-        self._session.warn(f"{gone}: records on their way there go to the partitions that it has")
+        self._session.warn(f"{gone}: rerouting pending records to the remaining partitions")
 
         def choose(key: bytes | None) -> int:
             return self._choose(where.topic, key, count)
@@ -387,9 +387,9 @@ class Sender:
         return error_for(ErrorCode.LEADER_NOT_AVAILABLE, str(where))
 
     def expire(self, now: float) -> Callbacks | None:
-        """End the batches whose deadline has passed; None if there is none.
+        """Fail the batches whose deadline has passed; None if there are none.
 
-        Otherwise the shell has to wake its waiters, also where no batch has a callback.
+        Otherwise the I/O layer has to wake its waiters, also if no batch has a callback.
         """
         overdue = self._accumulator.expired(now)
         callbacks: Callbacks = []
@@ -414,7 +414,7 @@ class Sender:
         return callbacks
 
     def _again(self, batch: PendingBatch, error: ClientError, now: float) -> Callbacks:
-        """Let a batch leave again after a pause, unless its time or its retries are used up."""
+        """Schedule a batch for retry, unless its deadline or retry limit is reached."""
         where = TopicPartition(batch.topic, batch.partition)
         wait_s = wait_before_retry_s(
             self._backoffs.setdefault(where, self._session.backoff()),
@@ -472,7 +472,7 @@ class Sender:
             self.sequencer.rewind(where, batch.stamp)
         elif batch.stamp.producer_id == self.sequencer.producer_id:
             self.sequencer.refused(where, code)
-        else:  # the refusal says nothing of the id that came after it
+        else:  # the error does not apply to the newer producer id
             self.sequencer.restart(where)
         for each in (batch, *self._accumulator.of_partition(where)):
             each.stamp = each.encoded = None

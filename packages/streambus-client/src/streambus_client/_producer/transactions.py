@@ -1,7 +1,7 @@
-"""The transactions of one producer, one after the other, for both shells.
+"""The transaction state of one producer, shared by the blocking and async clients.
 
 Rules:
-    1. Records are gathered, and leave when a batch is full or the transaction ends. So a short
+    1. Records are buffered, and sent when a batch is full or the transaction ends. So a short
        transaction is open at the brokers for a moment only. A transaction that is abandoned early
        costs nothing there.
     2. A transaction has an id of its own, which all its batches carry. A late batch cannot end up
@@ -9,7 +9,7 @@ Rules:
     3. It is committed only when every record is acknowledged by all replicas. A record that fails
        aborts it.
     4. Offsets of a group are committed with it, by the coordinator of both. While a transaction is
-       open, nothing that its consumer hands out is committed in another way.
+       open, nothing that its consumer delivers is committed in another way.
 """
 
 from __future__ import annotations
@@ -50,21 +50,22 @@ if TYPE_CHECKING:
     from streambus_protocol import ClaimOffset
 
 HOLD_S = 300.0
-"""Records are held back for so long at most; a program that takes longer has them sent before."""
+"""The longest time that records are buffered before being sent ahead of the commit."""
 ABORT_S = 5.0
-"""Aborting takes no longer: the coordinator ends an abandoned transaction by itself."""
+"""The abort timeout; the coordinator eventually aborts an abandoned transaction itself."""
 AGE_S_MAX = 6 * 86_400.0
 """An older transaction is not committed: after a week its coordinator forgets an abort."""
 KNOWN_S = 1800.0
-"""A commit that is refused later may have succeeded before: after an hour it is forgotten."""
+"""After this time a rejected commit is ambiguous: coordinators forget commits after an hour."""
 IDLE_S = 1.0
-"""After so long a pause the next id is left out. The coordinator may have opened that transaction
-in advance, and a successor lets it time out."""
+"""After this idle time the next id is skipped. The coordinator may have opened that transaction in
+advance, and a successor lets it time out.
+"""
 _TRANSACTIONAL = int(BatchFlags.TRANSACTIONAL)
 
 
 class Consumed(NamedTuple):
-    """How far a member of a group has read within a transaction.
+    """The offsets that a group member has consumed within a transaction.
 
     Attributes:
         group: its name; empty without one.
@@ -95,7 +96,7 @@ def transactional(options: ProducerOptions) -> ProducerOptions:
 class TransactionCore:
     """The state of one producer's consecutive transactions.
 
-    Not thread-safe: the shells hold a lock.
+    Not thread-safe: the I/O layers hold a lock.
 
     Args:
         session: the session of the client that sends the records.
@@ -143,7 +144,7 @@ class TransactionCore:
         self._sequencer = self._core.sender.sequencer = None
         where = TopicPartition(COORDINATION_TOPIC, self._coordinator)
         if self._has_id() and self._session.cluster.leader(where) is not None:
-            self._take_id()  # nobody has to be asked
+            self._take_id()  # needs no request
 
     def _has_id(self) -> bool:
         return self._producer_id is not None and self._count < TRANSACTIONS_PER_PRODUCER
@@ -156,7 +157,7 @@ class TransactionCore:
         return self._sequencer
 
     def _new_sequencer(self, deadline: float, attempt_s_min: float = 0.0) -> Operation[Sequencer]:
-        """Get the numbers of the open transaction.
+        """Get the sequencer of the open transaction.
 
         The background may have asked for a transaction that was aborted meanwhile. A later one
         keeps the id that it has by then: its records carry it.
@@ -173,31 +174,33 @@ class TransactionCore:
             known = yield from new_sequencer(self._session, deadline, attempt_s_min)
             if not self._has_id():
                 self._producer_id, self._count = known.producer_id, 0
-        # Asking has the coordinators' log made, without which no record is taken.
+        # This lookup creates the coordination log, without which brokers reject the records.
         where = TopicPartition(COORDINATION_TOPIC, self._coordinator)
         until = max(deadline, self._session.clock() + attempt_s_min)
         yield from leader(self._session, where, until)
 
     def deadline(self) -> float:
-        """Until when all that was sent has to be acknowledged, from now on."""
+        """The deadline for acknowledging all sent records, counted from now."""
         until = self._session.clock() + self._delivery_timeout_s
         for batch in self._core.accumulator.pending():
             batch.deadline = min(batch.deadline, until)
         return until
 
     def commit(self, consumed: Consumed, deadline: float) -> Operation[None]:
-        """Commit: every record is acknowledged.
+        """Commit the transaction; all its records must already be acknowledged.
 
         Raises:
             TransactionAbortedError: it was aborted meanwhile.
-            PartitionLostError: others read a partition that it has read from.
-            TransactionUncertainError: the coordinator has not answered, or too late to know.
-            ClientError: it was refused. In all cases but the last but one it is not committed.
+            PartitionLostError: an input partition was reassigned.
+            TransactionUncertainError: the coordinator did not respond, or responded too late for
+                the outcome to be known.
+            ClientError: the commit was rejected. Only after ``TransactionUncertainError`` can the
+                transaction be committed.
         """
         if not self._has_written and not consumed.claims:
             return
         if self._has_written and self._since_s(self._began) > AGE_S_MAX:
-            detail = "it was open for too long; begin another"
+            detail = "the transaction was open for too long; begin a new one"
             raise TransactionAbortedError(ErrorCode.TRANSACTION_ENDED, "the transaction", detail)
         if self._sequencer is None:
             yield from self._new_sequencer(deadline)
@@ -209,7 +212,7 @@ class TransactionCore:
         except (BrokerUnreachableError, CertificateRefusedError) as error:
             raise uncertain(error) from error
         except BrokerError as error:
-            # An earlier attempt may have been carried out.
+            # An earlier attempt may have been executed.
             if error.retriable or self._since_s(sent) > KNOWN_S:
                 raise uncertain(error) from error
             raise
@@ -236,7 +239,7 @@ class TransactionCore:
                 yield from self._end(NOTHING, self._session.clock() + ABORT_S, commit=False)
 
     def ended(self) -> None:
-        """The transaction is over, however it went."""
+        """Reset the state after the transaction, whatever its outcome."""
         self.is_open = False
         if self._has_written:
             self._ended_s = self._session.clock()
@@ -259,13 +262,13 @@ class TransactionCore:
 
 
 def uncertain(error: ClientError) -> TransactionUncertainError:
-    """The error for a commit that was sent and not answered."""
+    """The error for a commit that was sent but got no response."""
     return TransactionUncertainError(
-        f"whether the transaction is committed is not known, as no answer came in time: {error}"
+        f"the transaction's outcome is not known, as the commit got no response in time: {error}"
     )
 
 
 def repeats(error: BaseException) -> bool:
-    """Whether a transaction that failed so succeeds when its records are read again."""
+    """Whether this failure can be resolved by redelivering the transaction's input."""
     again = (TransactionAbortedError, PartitionLostError, TransactionUncertainError)
     return isinstance(error, again) or (isinstance(error, ClientError) and error.retriable)
