@@ -101,7 +101,7 @@ def test_a_dead_broker_shows_in_the_check(cluster: Cluster) -> None:
     wait_until(lambda: state.brokers[3].fenced, "the death noticed")
     code, output = run(cluster_command, "health", "-b", cluster.bootstrap, "-o", "json")
     assert code == 8
-    away = f"broker 3 at {cluster.addresses[2]} is away: no response was received"
+    away = f"broker 3 at {cluster.addresses[2]} is down: no response was received"
     assert away in json.loads(output)["problems"]
 
 

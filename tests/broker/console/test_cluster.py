@@ -61,7 +61,7 @@ def test_partitions_of_other_brokers_are_read_and_missed_when_they_are_away(tmp_
         finally:
             second.stop()
         wait_until(lambda: "have no leader; the election waits for broker 2" in site.get("").text)
-        wait_until(lambda: re.search(r"Broker 2 at \S+ is away", site.get("").text))
+        wait_until(lambda: re.search(r"Broker 2 at \S+ is down", site.get("").text))
         page = site.get("topic", name="orders")
         assert "2 partitions are missing here" in page.text
         assert not re.search(r"4 partitions · \d", page.text), "the sums are unknown"
@@ -176,6 +176,6 @@ def test_a_page_that_has_waited_for_a_silent_broker_refreshes_soon(tmp_path: Pat
             page = site.get("")
         finally:
             second.end(signal.SIGKILL)
-    assert re.search(r"Broker 2 at \S+ is away", page.text)
+    assert re.search(r"Broker 2 at \S+ is down", page.text)
     [pace_s] = re.findall(r'hx-trigger="every (\d+)s"', page.source)
     assert int(pace_s) < 50, "the waiting counts as work"

@@ -170,7 +170,7 @@ def _of_addresses(facts: ClusterFacts, statuses: _Statuses) -> Iterator[HealthPr
             reason = facts.silent.get(node, "it runs, but the controller has fenced it")
             if member.state == "fenced" and node not in statuses:
                 reason = "no response was received"
-            yield describe("broker_down", f"{address} is away: {reason}", [node])
+            yield describe("broker_down", f"{address} is down: {reason}", [node])
 
 
 def _of_links(facts: ClusterFacts) -> Iterator[HealthProblem]:
