@@ -1,4 +1,4 @@
-"""Announce transactions to their coordinators, before partitions of this broker take records."""
+"""Adds this broker's partitions to transactions before they accept transactional records."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class AddPartitionsManager:
         self._transport = transport
 
     async def enlist(self, asked: Sequence[Enlistment]) -> list[PartitionAnswer]:
-        """Ask the coordinators; the answers are in the order of the questions."""
+        """Send each partition to its coordinator; return the results in request order."""
         by_coordinator: dict[int, list[Enlistment]] = {}
         for each in asked:
             number = transaction_coordinator(each.transaction_id)
@@ -85,7 +85,7 @@ class AddPartitionsManager:
         """Add partitions to their transactions at a coordinator on this broker.
 
         Raises:
-            RefusedError: The coordinator is on another broker, one of the two brokers has old
+            RefusedError: The coordinator is on another broker, one of the two brokers has stale
                 metadata, or the write's outcome is unknown.
         """
         coordinator = await self._coordinators.loaded(number)

@@ -1,10 +1,10 @@
-"""One partition of the coordination log that this broker leads: state and log, joined.
+"""The coordinator of one partition of the coordination log that this broker leads.
 
 Rules:
     1. The state belongs to a leader epoch. A coordinator ends when its broker loses the leadership.
        The next coordinator replays the log.
-    2. A decision is appended as one batch, and is the state from then on. Every response, even to a
-       read, waits until the state that it reflects is committed.
+    2. A decision is appended as one batch, and is applied to the state at once. Every response,
+       even to a read, waits until the state that it reflects is committed.
     3. A decision that cannot be appended changes nothing, and the client gets the error.
     4. A heartbeat is a long poll: it is held until the member's assignment changes, or it times
        out.
@@ -74,10 +74,10 @@ class Coordinator:
 
     Args:
         node: This broker.
-        replica: The partition, which it leads.
+        replica: The partition, which this broker leads.
         replay: The replay of the partition's log so far.
-        catalogue: Gives the topics as they are now.
-        markers: Brings the outcome of transactions to partitions.
+        catalogue: Returns the current topics.
+        markers: Sends transaction markers to partitions.
 
     Attributes:
         shard: The groups.
@@ -119,8 +119,8 @@ class Coordinator:
     def is_leader(self) -> bool:
         """Whether this broker still leads the partition, in the same epoch.
 
-        A no is final, also where the lease comes back. Work that saw it has stopped, such as the
-        sending of markers; only a new coordinator begins that again.
+        False is final, even if the lease is renewed. Work such as sending markers stops on seeing
+        False, and only a new coordinator restarts it.
         """
         if self.replica.leading is not self._leading or self._node.lapsed():
             self._leading = None
@@ -168,10 +168,10 @@ class Coordinator:
     # --- requests ------------------------------------------------------------------------------
 
     def heartbeat(self, call: Call, request: GroupHeartbeatRequest) -> None:
-        """Take in a heartbeat; answer it now, or when there is news.
+        """Handle a heartbeat; respond now, or when the member's assignment changes.
 
         Raises:
-            RefusedError: It is refused, or cannot be stored; nothing changed.
+            RefusedError: The request is invalid or cannot be stored; nothing changed.
         """
         self._refuse_mixing(request.group)
         now_s = self._node.loop.time()
@@ -179,7 +179,7 @@ class Coordinator:
         name, sessions = group.name, self._sessions_of(group.name)
         call.body = b""  # the call is kept for seconds
         if sessions.is_overtaken(request):
-            self._answer(Later(call), self._told(request.topics, NO_NEWS))  # nobody waits for it
+            self._answer(Later(call), self._told(request.topics, NO_NEWS))  # a stale heartbeat
             return
         entries = membership.heartbeat(group, sessions, request, call.connection.address)
         if entries:
@@ -189,7 +189,7 @@ class Coordinator:
             self._heartbeats.forget(pending)
         else:
             sessions.heard(request, now_s)
-            pending.topics = self._group(name).members[request.member_id].topics  # kept only once
+            pending.topics = self._group(name).members[request.member_id].topics  # share the tuple
         if not sessions.settled:
             if sessions.rests_until_s <= now_s:
                 self._settle(name, now_s)
@@ -207,12 +207,12 @@ class Coordinator:
     def repeat(
         self, connection: Connection, version: int, correlation_id: int, fields: tuple[Any, ...]
     ) -> bool:
-        """Hold a heartbeat that only repeats the last one; False if it has to go to `heartbeat`.
+        """Hold a heartbeat that repeats the last one; return False if `heartbeat` is needed.
 
         Args:
-            connection: Where it came from.
+            connection: The member's connection.
             version: The request's version.
-            correlation_id: The id of its answer.
+            correlation_id: The request's correlation id.
             fields: The heartbeat's fields; `requests.fast_path` has checked some types.
         """
         name, kind, member_id, sequence = fields[:4]
@@ -224,7 +224,7 @@ class Coordinator:
         ):
             return False
         member = group.members.get(member_id)
-        if member is None:  # the group was deleted and made again, and its count of moves with it
+        if member is None:  # the group was recreated, which reset `Group.moves`
             return False
         sessions = self._sessions[name]
         session = sessions.present[member_id]
@@ -260,7 +260,7 @@ class Coordinator:
         self._answer(Later(call), CommitOffsetsResponse(0, None, tuple(results)))
 
     def _end_of(self, claim: ClaimValue, leader_epoch: int) -> int | None:
-        """Where a partition ends; None if another broker leads it, or may by now."""
+        """A partition's log end offset; None if another broker may be its leader."""
         log = self._node.logs.get((claim.topic, claim.partition))
         if log is None or not log.leads or leader_epoch > log.leader_epoch:
             return None
@@ -279,7 +279,7 @@ class Coordinator:
             self._write(self.overwriting(name, entries, [each.partition_id for each in offsets]))
 
     def delete(self, name: str, *, dry_run: bool) -> None:
-        """Forget a group.
+        """Delete a group.
 
         Raises:
             RefusedError: The group does not exist, or as for `heartbeat`.
@@ -304,7 +304,7 @@ class Coordinator:
     def overwriting(
         self, name: str, entries: list[Entry], partition_ids: Sequence[int] | None
     ) -> list[Entry]:
-        """Complete a write of offsets: it replaces those that open transactions hold."""
+        """Extend a write of offsets so that it drops pending transactional offsets."""
         dropped = overwrite(self.shard.transactions, name, partition_ids)
         group = self.shard.groups.get(name)
         if dropped and group is not None and group.members:
@@ -327,7 +327,7 @@ class Coordinator:
             )
 
     def sessions(self, name: str) -> GroupSessions:
-        """The liveness of a group's members."""
+        """The sessions of a group's members."""
         return self._sessions_of(name)
 
     def current_claims(self, group: Group) -> list[ClaimValue]:
@@ -398,7 +398,7 @@ class Coordinator:
         if due_s > now_s:
             self._wake(name, due_s)
             return
-        with contextlib.suppress(RefusedError):  # the next look tries again
+        with contextlib.suppress(RefusedError):  # the next `look` retries
             self._settle(name, now_s)
 
     def expire(self, retention_ms: int) -> None:
@@ -444,7 +444,7 @@ class Coordinator:
         self._notice_sleep(now_s)
         group, sessions = self._group(name), self._sessions_of(name)
         sessions.meet(group, now_s)
-        sessions.settled = False  # until all of it is stored
+        sessions.settled = False  # until every change is stored
         silent = membership.dead(group, sessions, now_s)
         if silent:
             self._decide(name, membership.leave(group, silent))
@@ -491,21 +491,21 @@ class Coordinator:
         return GroupHeartbeatResponse(*self._nothing_new[:4], *news, unmatched)
 
     def _over(self, pending: PendingHeartbeat, later: Later) -> None:
-        """Answer a held heartbeat that has timed out. With news, `_tell` would have ended it."""
+        """Respond to a held heartbeat that timed out without an assignment change."""
         self._answer(later, self._told(pending.topics, NO_NEWS))
 
     def _ready_answer(self, topics: tuple[str, ...]) -> GroupHeartbeatResponse | None:
-        """The answer of `_over` for a subscription; None while it has to wait for a commit."""
+        """The response that `_over` would send; None while the state is uncommitted."""
         is_ready = self._responses.is_committed(self.shard.next_offset)
         return self._told(topics, NO_NEWS) if is_ready else None
 
     # --- the log -------------------------------------------------------------------------------
 
     def _write(self, entries: Sequence[Entry]) -> None:
-        """Append a decision as one batch, and make it the state.
+        """Append a decision as one batch, and apply it to the state.
 
         Raises:
-            RefusedError: It could not be appended; the state is as before.
+            RefusedError: The append failed; the state is unchanged.
         """
         if not entries:
             return
@@ -522,11 +522,11 @@ class Coordinator:
             self.shard.apply(appended.base_offset + place, entry, size_bytes)
 
     def _answer(self, later: Later, message: Any) -> None:
-        """Answer once the current state is committed."""
+        """Respond once the current state is committed."""
         self._responses.give(self.shard.next_offset, later, message)
 
     def when_committed(self, call: Callable[[str | None], None]) -> None:
-        """Call back with None once the present state is committed, or with why that is unknown."""
+        """Call back with None once the current state is committed, or with an error message."""
         when_committed(self._node, self.replica, self.shard.next_offset, call)
 
     def has_committed(self, key: Key) -> bool:

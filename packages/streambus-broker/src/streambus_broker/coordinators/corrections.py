@@ -1,10 +1,10 @@
-"""Makes the coordination log consistent with partitions that have lost their ends. Pure.
+"""Makes the coordination log consistent with truncated partitions. Pure.
 
 After a restore or a recovery, a group may have committed a record that no longer exists. Its offset
 is set back to the partition's end; otherwise the group would skip new records.
 
-A producer that still runs may have written lost records. Its commit would count only for the
-remaining ones. So open transactions are aborted, and all transactional ids are fenced.
+A producer that still runs may have written lost records. Its commit would cover only the surviving
+records. So open transactions are aborted, and all transactional ids are fenced.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from streambus_broker.coordinators.shard import Shard
 
 _ENTRIES_MAX = 500
-"""So many entries fit into one batch, even with the longest names."""
+"""This many entries fit into one batch, even with the longest names."""
 
 
 def corrections(shard: Shard, ends: Mapping[int, int], now_ms: int) -> list[Entry]:

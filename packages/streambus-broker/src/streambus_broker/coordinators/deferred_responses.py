@@ -1,6 +1,7 @@
-"""A coordinator's answers, each held back until the state that it reflects is committed.
+"""A coordinator's responses, each held back until the state that it reflects is committed.
 
-They wait in a queue, and only the first has a timer. Ten thousand members may join within one sync.
+The responses wait in a queue, and only the first has a timer, because ten thousand members may join
+within one fsync.
 """
 
 from __future__ import annotations
@@ -18,11 +19,11 @@ if TYPE_CHECKING:
 
 
 class DeferredResponses:
-    """The answers that wait for one partition of the coordination log.
+    """The responses that wait for one partition of the coordination log.
 
     Args:
         node: This broker.
-        replica: The partition, which it leads.
+        replica: The partition, which this broker leads.
     """
 
     def __init__(self, node: Node, replica: Replica) -> None:
@@ -31,7 +32,7 @@ class DeferredResponses:
         self._waiting: deque[tuple[int, Later, Any]] = deque()
 
     def give(self, end: int, later: Later, message: Any) -> None:
-        """Answer once everything before ``end`` is committed; ``end`` never falls."""
+        """Respond once everything before ``end`` is committed; ``end`` never decreases."""
         if self.is_committed(end):
             later.answer(message)
             return
@@ -40,12 +41,12 @@ class DeferredResponses:
             when_committed(self._node, self._replica, end, self._heard)
 
     def is_committed(self, end: int) -> bool:
-        """Whether an answer that reflects everything before ``end`` may be given now."""
+        """Whether a response that reflects everything before ``end`` may be given now."""
         leading = self._replica.leading
         return leading is not None and leading.high_watermark >= end
 
     def _heard(self, problem: str | None) -> None:
-        """The first answer's wait is over. Where it has failed, the later ones fail with it."""
+        """Send the responses that are committed; after a failed commit, fail all of them."""
         waiting = self._waiting
         while waiting and (problem is not None or self.is_committed(waiting[0][0])):
             _, later, message = waiting.popleft()

@@ -1,4 +1,4 @@
-"""The lag of this broker's groups, for metrics: from local replicas, or sampled at leaders."""
+"""Consumer lag for metrics, computed from local replicas or sampled from leaders."""
 
 from __future__ import annotations
 
@@ -32,14 +32,14 @@ _PARTITIONS_MAX = 5_000
 
 
 class _Sample(NamedTuple):
-    """End offsets by partition, and the lag of each group that has markers ahead there."""
+    """End offsets by partition, and the lags that are corrected for transaction markers."""
 
     ends: dict[tuple[str, int], int]
     lags: dict[tuple[str, str, int], int]
 
 
 class Ends:
-    """Computes lag, and caches what it needs of other brokers' partitions.
+    """Computes consumer lag, and caches the end offsets of other brokers' partitions.
 
     Args:
         node: This broker, which knows the ends of its in-sync replicas.
@@ -55,7 +55,7 @@ class Ends:
         self._elsewhere = _Sample({}, {})
 
     def lag(self, group: str, claim: ClaimValue) -> int | None:
-        """Count a group's unfinished records; None where the partition's end is not known."""
+        """Count a group's unfinished records; None if the partition's end is not known."""
         where = (claim.topic, claim.partition)
         if claim.offset < 0:
             return None

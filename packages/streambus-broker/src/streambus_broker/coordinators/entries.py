@@ -1,7 +1,7 @@
-"""The entries of the coordination log: `key → value`, where the last value counts.
+"""The entries of the coordination log: `key → value`, where the last value wins.
 
-An entry stands alone: playing the log judges nothing, so no order and no gap can break it. The
-bytes are described in docs/formats/coordination.md.
+Entries are self-contained. Replay does not validate them against the state, so it cannot fail on
+their order or on gaps. The bytes are described in docs/formats/coordination.md.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ from streambus_protocol import NO_OFFSET, NamedTuple
 
 ENTRY_VERSION = 2
 NOBODY = ""
-"""The owner of a partition that nobody reads."""
+"""The owner of an unassigned partition."""
 LIVING = -1
-"""In place of the time at which a group lost its last member: it has some."""
+"""The value of ``emptied_ms`` while a group has members."""
 
 
 class Kind(StrEnum):
@@ -46,7 +46,7 @@ class Key(NamedTuple):
 
 
 def classic_key(group: str) -> Key:
-    """The key of a group's last round among Kafka's clients."""
+    """The key of a classic group's latest generation."""
     return Key(Kind.CLASSIC, group, "")
 
 
@@ -60,10 +60,10 @@ class GroupValue(NamedTuple):
 
     Attributes:
         kind: The group's protocol type, such as ``consumer``.
-        epoch: The last epoch that a claim of this group was given; it never falls.
-        emptied_ms: When the last member left; `LIVING` while there are some.
-        new_from: Partitions from this id on were made after the group had begun to read: of those
-            it reads everything. 0 before it has begun.
+        epoch: The highest claim epoch issued in this group; it never decreases.
+        emptied_ms: When the last member left; `LIVING` while the group has members.
+        new_from: Partitions with this id or higher were created after the group started consuming,
+            and are read from the beginning. 0 until the group starts.
         transactional: Whether a transaction has ever committed offsets of the group.
     """
 
@@ -75,7 +75,7 @@ class GroupValue(NamedTuple):
 
 
 class MemberValue(NamedTuple):
-    """A member: see `GroupHeartbeatRequest`. ``host``: the address that it came from."""
+    """A member: see `GroupHeartbeatRequest`. ``host`` is the client's address."""
 
     name: str | None
     client_id: str
@@ -85,17 +85,17 @@ class MemberValue(NamedTuple):
 
 
 class ClaimValue(NamedTuple):
-    """Who reads a partition for a group, and how far it is read.
+    """A partition's owner and committed offset within a group.
 
     Attributes:
         topic: Name of the topic.
-        partition: Number in it.
+        partition: The partition's number.
         owner: Id of the member; `NOBODY` for none. An owner that has left the group counts as none.
         epoch: The epoch of this ownership; unique within the group.
-        offset: The next offset to be read, or one of the values below 0 of `GroupClaim`.
+        offset: The next offset to read, or one of the negative values of `GroupClaim`.
         leader_epoch: The partition's leader epoch at the commit; -1 for unknown.
         finished: Ranges beyond ``offset`` that are done, ascending.
-        committed_ms: When; -1 for never.
+        committed_ms: The time of the last commit; -1 if there was none.
         metadata: The text that a Kafka client commits with its offset.
     """
 
@@ -118,16 +118,16 @@ class ClaimValue(NamedTuple):
 
 
 class ClassicMember(NamedTuple):
-    """A member of a group whose members deal the partitions themselves.
+    """A member of a classic group, which uses client-side assignment.
 
     Attributes:
-        member_id: Its id.
-        name: Its fixed name, or None.
+        member_id: The member's id.
+        name: The static member's ``group.instance.id``, or None.
         client_id: The name that the client reports.
-        host: The address that it came from.
-        session_ms: Silence after which it counts as dead.
+        host: The client's address.
+        session_ms: The session timeout.
         rebalance_ms: How long a rebalance waits for this member.
-        protocols: Ways of dealing that it knows, each with its metadata; the best first.
+        protocols: The supported assignment protocols with their metadata, in order of preference.
         assignment: The member's assignment.
     """
 
@@ -142,13 +142,13 @@ class ClassicMember(NamedTuple):
 
 
 class ClassicValue(NamedTuple):
-    """The last round of a group whose members deal the partitions themselves, as Kafka's do.
+    """The latest generation of a classic group.
 
     Attributes:
-        generation: Number of the round.
-        protocol: The way of dealing that was chosen.
-        leader: Id of the member that dealt.
-        members: All of them; each one has the fields of `ClassicMember`.
+        generation: The generation id.
+        protocol: The selected assignment protocol.
+        leader: The id of the group leader, which computed the assignment.
+        members: The members, each with the fields of `ClassicMember`.
     """
 
     generation: int
@@ -158,7 +158,7 @@ class ClassicValue(NamedTuple):
 
 
 class State(StrEnum):
-    """How a transaction is."""
+    """The state of a transaction."""
 
     OPEN = "open"
     COMMITTED = "committed"
@@ -177,15 +177,15 @@ class TransactionValue(NamedTuple):
     """A transaction.
 
     Attributes:
-        state: How it is.
-        epoch: The producer's epoch; 0 except for Kafka's clients.
-        began_ms: When its first partition was noted.
+        state: Open, committed or aborted.
+        epoch: The producer's epoch; 0 except for Kafka clients.
+        began_ms: When its first partition was added.
         ended_ms: When its outcome was decided; -1 while it is open.
         client: The address of its producer.
         partitions: The participating partitions; after the end, only those still lacking the
             marker.
-        reused: Whether the producer's next transaction has the same id, as with Kafka's clients.
-        reserved: Whether it was opened before its producer began it: see `reserving`.
+        reused: Whether the producer's next transaction has the same id, as with Kafka clients.
+        reserved: Whether it was opened before its producer began it: see `txn.reservation`.
         imposed: Whether a timeout or an operator has aborted it, so that its producer may not know.
         owner: The writer whose limit it counts against; empty in entries of version 1.
     """
@@ -203,7 +203,7 @@ class TransactionValue(NamedTuple):
 
 
 class ProducerValue(NamedTuple):
-    """A producer that is known by a name: Kafka's ``transactional.id``.
+    """A producer with a Kafka ``transactional.id``.
 
     Attributes:
         transaction_id: The id of all its transactions.
@@ -246,7 +246,7 @@ class Kept(NamedTuple):
 
 
 class PendingValue(NamedTuple):
-    """Offsets of a group that count once a transaction of a Kafka client is committed.
+    """A group's offsets that take effect when a Kafka client's transaction commits.
 
     Attributes:
         offsets: Each with the fields of `Kept`.
@@ -264,7 +264,7 @@ class RecoveryValue(NamedTuple):
     """The truncations of partitions that a coordinator has handled: see `recovery`.
 
     Attributes:
-        handled: (partition id, leader epoch) of the latest one of each partition.
+        handled: (partition id, leader epoch) of the latest truncation of each partition.
     """
 
     handled: tuple[tuple[int, int], ...] = ()
@@ -287,7 +287,7 @@ _VALUES: dict[str, type[Value]] = {
 
 
 class Entry(NamedTuple):
-    """One change of the state; None deletes what the key names."""
+    """One change of the state; a value of None deletes the key."""
 
     key: Key
     value: Value | None
@@ -306,7 +306,7 @@ def decode_entry(key: bytes, value: bytes | None) -> Entry | None:
     """Read an entry; None for a kind that a later release has added.
 
     Raises:
-        ValueError: These are not the bytes of an entry.
+        ValueError: The bytes are not a valid entry.
     """
     try:
         kind, group, part = msgpack.unpackb(key)

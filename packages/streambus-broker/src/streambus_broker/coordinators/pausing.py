@@ -1,8 +1,8 @@
-"""A short pause of all commits, in which a backup notes where the logs end.
+"""Briefly pauses transaction commits while a backup records the log end offsets.
 
-Leaders note their ends some milliseconds apart. A transaction that commits between two of these
-notes would count in one partition and not in another. So no coordinator decides a commit meanwhile,
-and the markers of earlier commits arrive first. Aborts go on: a restore aborts open transactions.
+Leaders record their end offsets a few milliseconds apart. A transaction that committed in between
+would be restored in some partitions only. So coordinators defer new commits, and first deliver the
+markers of earlier commits. Aborts continue, since a restore aborts open transactions.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class Commits:
 
     Args:
         node: This broker.
-        serving: Gives its coordinators, once all have read their logs.
+        serving: Returns this broker's coordinators, once all have loaded their logs.
     """
 
     def __init__(self, node: Node, serving: Callable[[], Awaitable[list[Coordinator]]]) -> None:
@@ -38,7 +38,7 @@ class Commits:
         self._timer: asyncio.TimerHandle | None = None
 
     async def allowed(self) -> None:
-        """Wait until there is no pause. The caller decides before it awaits anything else."""
+        """Wait until commits are allowed. The caller must commit before its next ``await``."""
         while not self._allowed.is_set():
             await self._allowed.wait()
 
@@ -49,10 +49,10 @@ class Commits:
         self._allowed.set()
 
     async def pause(self, duration_s: float) -> bool:
-        """Begin a pause; say whether the earlier commits were finished within half of it.
+        """Pause commits; return whether earlier commits completed within half of the pause.
 
-        A commit that is older than the pause is long may wait for an unreachable partition. The
-        pause fails at once then, or every pause would take that long.
+        A commit older than ``duration_s`` may be waiting for an unreachable partition. In that case
+        the pause fails immediately; otherwise every pause would run into its timeout.
         """
         self.resume()
         self._allowed.clear()

@@ -1,9 +1,9 @@
-"""What a coordinator changes after partitions have lost committed records. Pure.
+"""Corrects offsets and transactions after partitions have lost committed records. Pure.
 
 Rules:
     1. A group's offset goes back to the end of the surviving log, so that it skips no new record.
-       So does a native member's late commit that names a leader epoch from before the loss.
-       Kafka's clients validate the epochs that they commit themselves.
+       So does a native member's late commit that names a leader epoch from before the loss. Kafka
+       clients validate the epochs that they commit themselves.
     2. An open transaction that has written to such a partition is aborted.
     3. If the coordinator's own log has lost records, all its transactions are aborted, and all its
        transactional ids are fenced.
@@ -60,7 +60,7 @@ def _without_lost(entry: Entry, known: Truncations) -> Entry:
 def aborts(
     known: Transactions, ends: Mapping[int, int], own_id: int, now_ms: int
 ) -> list[list[Entry]]:
-    """Abort the transactions that may have lost a part; each decision fits into one batch."""
+    """Abort the transactions that may have lost records; each decision fits into one batch."""
     if own_id in ends:
         return [[each] for each in fence_all(known, now_ms)]
     return [

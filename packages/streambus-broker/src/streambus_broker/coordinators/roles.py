@@ -1,10 +1,11 @@
-"""Coordinators and leaders of partitions check each other's roles. Pure.
+"""Fencing between transaction coordinators and partition leaders. Pure.
 
-A deposed broker may still have its lease, and answer from memory. So the receiver's metadata must
-name the sender in its role, and in its leader epoch. The broker's id alone would also fit the
-metadata from before a move away and back. The receiver would then turn to the broker in between.
+A deposed broker may still hold its lease and respond from memory. So the receiver's metadata must
+show the sender in its role and leader epoch. The broker id alone is not enough: after leadership
+moves away and back, it also matches stale metadata, and the receiver would later contact the
+interim leader.
 
-A broker of an earlier release tells no epoch, and is judged by its id.
+A broker of an earlier release sends no epoch, so only its id is checked.
 """
 
 from __future__ import annotations
@@ -25,12 +26,12 @@ _UNTOLD = -1
 
 
 def check_leader(state: ClusterState, broker_id: int, asked: Iterable[Enlistment]) -> None:
-    """See that a broker leads the partitions that it enlists.
+    """Check that a broker leads the partitions that it adds to a transaction.
 
     Otherwise the marker could go to a deposed leader, which finds nothing open and confirms it.
 
     Raises:
-        RefusedError: One of the two brokers has old metadata.
+        RefusedError: One of the two brokers has stale metadata.
     """
     for each in asked:
         record = _led_by(state, each.topic, each.partition, broker_id, each.leader_epoch)
@@ -45,13 +46,13 @@ def check_leader(state: ClusterState, broker_id: int, asked: Iterable[Enlistment
 def check_coordinator(
     state: ClusterState, broker_id: int, markers: Iterable[TransactionMarker]
 ) -> None:
-    """See that a broker coordinates the transactions whose markers it sends.
+    """Check that a broker coordinates the transactions whose markers it sends.
 
     If the sender is deposed, its marker could end a later transaction of the same id. If the
-    metadata here is old, a deposed coordinator could admit a batch behind the marker.
+    metadata here is stale, a deposed coordinator could admit a batch after the marker.
 
     Raises:
-        RefusedError: One of the two brokers has old metadata.
+        RefusedError: One of the two brokers has stale metadata.
     """
     for each in markers:
         number = transaction_coordinator(each.transaction_id)

@@ -37,15 +37,15 @@ UNTOLD_MS = 30_000
 
 
 class Coordinators:
-    """Starts, finds and ends the coordinators of this broker.
+    """Starts, looks up and stops the coordinators of this broker.
 
     Args:
         node: This broker.
-        markers: Brings the outcome of transactions to partitions.
+        markers: Sends transaction markers to partitions.
 
     Attributes:
         markers: Sends transaction markers for all coordinators.
-        commits: Has to allow each commit of a transaction.
+        commits: Pauses transaction commits for backups.
         on_read: If set, called with each coordinator that has replayed its log.
     """
 
@@ -70,12 +70,12 @@ class Coordinators:
         """The coordinator of a group.
 
         Raises:
-            RefusedError: It is another broker, or has not read its log yet.
+            RefusedError: The coordinator is on another broker, or is still loading its log.
         """
         return self.at(coordination_partition(group))
 
     def last_of(self, group: str) -> Coordinator | None:
-        """The latest coordinator of a group here, be it in office or not."""
+        """A group's most recent coordinator on this broker, even if it has lost leadership."""
         return self._by_partition.get(coordination_partition(group))
 
     def at(self, number: int) -> Coordinator:
@@ -95,10 +95,10 @@ class Coordinators:
         return coordinator
 
     async def loaded(self, number: int) -> Coordinator:
-        """As `at`, once it has read its log.
+        """Like `at`, but wait until the coordinator has loaded its log.
 
         Raises:
-            RefusedError: It is another broker, or its log cannot be read.
+            RefusedError: The coordinator is on another broker, or its log cannot be read.
         """
         self._begun(number)
         loading = self._loading.get(number)
@@ -115,7 +115,7 @@ class Coordinators:
         self.at(number).transactor.release(marker)
 
     async def all(self) -> list[Coordinator]:
-        """Every coordinator here, once it has read its log."""
+        """Every coordinator here, once it has loaded its log."""
         for number in self._led():
             self._begun(number)
         if self._loading:
@@ -123,10 +123,10 @@ class Coordinators:
         return self._serving()
 
     async def _all_loaded(self) -> list[Coordinator]:
-        """As `all`, but for those that a restore is filling: these have decided nothing.
+        """Like `all`, but empty during a restore, when no coordinator has decided anything.
 
         Raises:
-            RefusedError: A coordinator that belongs here does not serve.
+            RefusedError: One of this broker's coordinators is unavailable.
         """
         topic = self._node.state.topics.get(COORDINATION_TOPIC)
         if topic is None or topic.overrides.get("importing"):
@@ -137,7 +137,7 @@ class Coordinators:
         return [each for each in self._by_partition.values() if each.loaded and each.is_leader]
 
     def groups(self) -> Iterator[Group]:
-        """The groups of every coordinator here that has read its log."""
+        """The groups of every coordinator here that has loaded its log."""
         for coordinator in list(self._by_partition.values()):
             if coordinator.loaded and coordinator.is_leader:
                 yield from coordinator.shard.groups.values()
@@ -233,7 +233,7 @@ class Coordinators:
                 while replay.follow():
                     await asyncio.sleep(0)
                     if self._played.get(number) is not replay:
-                        break  # this broker leads by now
+                        break  # this broker has become the leader
             except (StorageError, ValueError) as error:
                 del self._played[number]
                 self._cannot_read(number, error)
@@ -241,7 +241,7 @@ class Coordinators:
     # --- background ----------------------------------------------------------------------------
 
     async def look(self) -> float | None:
-        """Start and end coordinators, and run the periodic work of each.
+        """Start and stop coordinators, and run the periodic work of each.
 
         Returns:
             Seconds until the next call is needed; None while there is a coordination log.
@@ -267,7 +267,7 @@ class Coordinators:
                 coordinator.transactor.forget()
 
     def catalogue(self) -> Catalogue:
-        """The topics as this broker knows them now; another object whenever they have changed."""
+        """The current topics; a new object is returned after each change."""
         state = self._node.state
         if state.index == self._index:
             return self._known
@@ -284,7 +284,7 @@ class Coordinators:
         return self._known
 
     def close(self) -> None:
-        """End all coordinators and answer their held requests: the broker shuts down."""
+        """Stop all coordinators at shutdown, and fail their held requests."""
         for task in self._loading.values():
             task.cancel()
         for coordinator in self._by_partition.values():

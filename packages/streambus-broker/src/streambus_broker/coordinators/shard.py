@@ -1,8 +1,8 @@
 """The state of one partition of the coordination log: its replay and its compaction.
 
 The log is kept short by rewriting live entries, the oldest first. When they are committed,
-everything before the oldest live entry can be deleted. To replicas that is ordinary appending and
-an ordinary start of the log.
+everything before the oldest live entry can be deleted. Replicas see only ordinary appends and an
+advancing log start offset.
 """
 
 from __future__ import annotations
@@ -31,27 +31,27 @@ if TYPE_CHECKING:
     from streambus_broker.coordinators.entries import Value
 
 REFRESH_BYTES_MIN = 16 * 1024 * 1024
-"""A log below this is short enough."""
+"""A log smaller than this is not compacted."""
 REFRESH_RATIO = 4
-"""A log is refreshed when it is so many times as large as its live entries."""
+"""A log is compacted when it is this many times the size of its live entries."""
 _REWRITTEN_BYTES_MAX = 4 * 1024 * 1024
 _SIZES = 1 << 32
-"""More than the bytes of any record."""
+"""An upper bound on the size of a record."""
 
 
 class Group:
     """One group's state, built from its entries; changed by `apply` alone.
 
     Attributes:
-        name: Its name.
+        name: The group's name.
         value: The group's own entry.
         members: Its members, by id.
         claims: Its claims, by partition id.
-        owned: The partitions of each owner, sorted, by its id.
+        owned: The sorted partition ids of each owner, by member id.
         by_epoch: The partition that a claim's epoch belongs to.
         classic: The latest generation, if the members are Kafka clients that assign partitions
             themselves.
-        moves: Rises with every change, except for that of an offset.
+        moves: Incremented by every change except an offset commit.
     """
 
     __slots__ = ("by_epoch", "claims", "classic", "members", "moves", "name", "owned", "value")
@@ -68,7 +68,7 @@ class Group:
 
     @property
     def is_gone(self) -> bool:
-        """Whether nothing is left of it."""
+        """Whether all of the group's entries are deleted."""
         return not (self.value or self.members or self.claims or self.classic)
 
     def is_read(self, partition_id: int) -> bool:
@@ -85,7 +85,7 @@ class Group:
         return (partition_id, claim) if claim.owner == member_id else None
 
     def apply(self, entry: Entry) -> None:
-        """Make an entry part of the state."""
+        """Apply an entry to the state."""
         part, value = entry.key.part, entry.value
         if isinstance(part, int):
             self._apply_claim(part, value if isinstance(value, ClaimValue) else None)
@@ -127,7 +127,7 @@ class Shard:
         groups: The groups, by name.
         transactions: The transactions that this partition coordinates.
         next_offset: The offset after the last replayed record.
-        live_bytes: Size of the records that still count.
+        live_bytes: The size of the records that are not superseded.
     """
 
     def __init__(self) -> None:
@@ -135,7 +135,7 @@ class Shard:
         self.transactions = Transactions()
         self.next_offset = 0
         self.live_bytes = 0
-        # Each live entry's record, the oldest first, as offset * _SIZES + size: a pair is larger.
+        # Each live entry's record, oldest first, packed as offset * _SIZES + size to save memory.
         self._written: dict[Key, int] = {}
 
     def play(self, offset: int, key: bytes | None, value: bytes | None) -> None:

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 TOPIC_ID = b"\0coordination\0\0\1"
 """The id is equal in every cluster, so two requests to create the topic create it once."""
 _SETTINGS: dict[str, int | bool | str] = {
-    "retention_ms": -1,  # its leaders shorten it: see `Shard`
+    "retention_ms": -1,  # the coordinators compact the log: see `Shard`
     "retention_bytes": -1,
     "max_message_bytes": 15 * MIB,  # a decision is one batch, and may concern 10,000 partitions
 }
@@ -37,7 +37,7 @@ def refuse_clients(topic: str) -> None:
 
 
 def creation(node: Node) -> CreateTopic:
-    """The command that makes the topic, on as many brokers as others are on."""
+    """The command that creates the topic, with the default replication factor."""
     return CreateTopic(
         COORDINATION_TOPIC,
         TOPIC_ID,

@@ -1,7 +1,7 @@
 """The transactions of one coordinator: their timeouts and their markers.
 
-State that must survive the coordinator is in its log (`transactions`). Deadlines are not: a
-successor gives each transaction its full timeout again.
+State that must survive the coordinator is in its log (`txn.state`). Deadlines are not: a successor
+gives each transaction its full timeout again.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ if TYPE_CHECKING:
 _TELL_S = 10.0
 _TURN_S = 0.002
 _FORGOTTEN_AT_ONCE = 1_000
-"""So many entries fit into one batch, even with the longest names."""
+"""This many entries fit into one batch, even with the longest names."""
 
 
 class Transactor:
@@ -59,8 +59,8 @@ class Transactor:
 
     Args:
         node: This broker.
-        coordinator: Whose log it is.
-        markers: Brings outcomes to partitions, and counts them.
+        coordinator: The coordinator that owns the state and the log.
+        markers: Sends markers to partitions, and counts the outcomes.
     """
 
     def __init__(self, node: Node, coordinator: CoordinatorRuntime, markers: Markers) -> None:
@@ -71,7 +71,7 @@ class Transactor:
         self._expires_s: dict[int, float] = {}
         self._commits_from_s = -math.inf
         self._telling: set[int] = set()  # transactions whose markers are in flight
-        self._told: dict[int, set[int]] = {}  # which partitions have been; not stored yet
+        self._told: dict[int, set[int]] = {}  # partitions that have the marker; not stored yet
 
     @property
     def known(self) -> transactions.Transactions:
@@ -85,14 +85,15 @@ class Transactor:
     # --- requests ------------------------------------------------------------------------------
 
     def authorise(self, user: str, transaction_id: int) -> None:
-        """See that a user may write in a transaction, or end it; an empty name needs no grant.
+        """Check that a user may write to or end a transaction; an empty ``user`` always may.
 
-        A transaction with a name needs the grant for that name, any other the grants for its
-        topics. Ids are no secret: readers see them in batches. A later transaction ends the one
-        before it, so both count. A user who may write nowhere has no transaction at all.
+        A transaction with a transactional ID requires the grant for that ID; any other requires the
+        grants for its topics. Transaction ids are not secret, since consumers see them in batches.
+        A new transaction ends its predecessor, so both are checked. A user who cannot write to any
+        topic cannot use transactions.
 
         Raises:
-            RefusedError: The user may not.
+            RefusedError: The user is not authorized.
         """
         if not user:
             return
@@ -109,7 +110,7 @@ class Transactor:
             raise RefusedError(ErrorCode.NOT_ALLOWED, detail)
 
     def enlist(self, asked: Sequence[Enlistment]) -> list[PartitionAnswer]:
-        """Note partitions; the answers count once the state is committed."""
+        """Add partitions to transactions; the results are valid once the state is committed."""
         by_transaction: dict[tuple[int, int], list[Enlistment]] = {}
         for each in asked:
             by_transaction.setdefault((each.transaction_id, each.epoch), []).append(each)
@@ -131,18 +132,18 @@ class Transactor:
                 answers[transaction_id, epoch] = PartitionAnswer(error.code, error.detail)
             else:
                 answers[transaction_id, epoch] = PartitionAnswer(0, None)
-                if transaction_id in self._reservations.unused:  # its time begins only now
+                if transaction_id in self._reservations.unused:  # the timeout starts now
                     self._expires_s.pop(transaction_id, None)
                 self._reservations.enlisted(transaction_id, partitions)
                 self._expires_s.setdefault(transaction_id, self._expiry_s(transaction_id))
         return [answers[each.transaction_id, each.epoch] for each in asked]
 
     def end(self, request: EndTransactionRequest, owner: str = "") -> None:
-        """Decide how a transaction ends, with the offsets of its group.
+        """Commit or abort a transaction, together with its group's offsets.
 
         Raises:
-            RefusedError: It has ended otherwise, or others read a partition that it has read from:
-                then it stays open, and nothing is stored.
+            RefusedError: The transaction already has the other outcome, or an input partition was
+                reassigned. In the latter case it stays open, and nothing is stored.
         """
         now_ms, commit = self._node.own_time_ms(), request.commit
         if commit and self._node.loop.time() < self._commits_from_s:
@@ -171,7 +172,7 @@ class Transactor:
         """Abort a transaction whose producer does not end it.
 
         Raises:
-            RefusedError: There is none, or it was committed.
+            RefusedError: The transaction does not exist, or was committed.
         """
         if transaction_id not in self.known.by_id:
             detail = f"there is no transaction {transaction_id}; see `streambus transaction list`"
@@ -180,10 +181,11 @@ class Transactor:
         self._store(transactions.abort(self.known, transaction_id, now_ms))
 
     def abort_truncated(self, ends: Mapping[int, int]) -> None:
-        """Carry out `recovery.aborts`.
+        """Apply `recovery.aborts`.
 
         A truncated coordination log lacks transactions that are open in partitions. Commits wait
-        until the leaders have reported these (`hanging`); else only their later parts would count.
+        until the leaders have reported these (`hanging`); otherwise a commit would cover only the
+        later writes.
 
         Raises:
             RefusedError: A decision could not be stored.
@@ -195,7 +197,7 @@ class Transactor:
             self._store(entries)
 
     def recover(self, asked: OpenTransaction) -> State:
-        """Carry out `transactions.recover`; the result counts once the state is committed.
+        """Apply `transactions.recover`; the result is valid once the state is committed.
 
         Raises:
             RefusedError: The decision could not be stored.
@@ -217,7 +219,7 @@ class Transactor:
         timeout_ms: int,
         owner: str = "",
     ) -> tuple[int, int]:
-        """Carry out `named_producers.initialize`; return the producer's id and epoch.
+        """Apply `transactional_ids.initialize`; return the producer's id and epoch.
 
         Raises:
             RefusedError: The producer is fenced, or as `_settle`.
@@ -231,7 +233,7 @@ class Transactor:
     async def add(
         self, name: str, claimed: tuple[int, int], partitions: Sequence[Participant], client: str
     ) -> None:
-        """Add partitions to the transaction of a name, at the request of its producer.
+        """Add partitions to a transactional ID's transaction, at its producer's request.
 
         Raises:
             RefusedError: The producer is fenced, its last transaction still lacks markers, or the
@@ -250,7 +252,7 @@ class Transactor:
     async def end_named(
         self, name: str, claimed: tuple[int, int], spare_id: int, *, commit: bool, bump: bool
     ) -> tuple[int, int]:
-        """Carry out `named_producers.end`; return the id and epoch of the next transaction.
+        """Apply `transactional_ids.end`; return the id and epoch of the next transaction.
 
         Raises:
             RefusedError: The producer is fenced, or as `_settle`.
@@ -284,11 +286,11 @@ class Transactor:
         return producer.transaction_id, producer.epoch
 
     async def take_part(self, group: str, transaction_id: int, epoch: int, user: str) -> None:
-        """Enlist this coordinator in a transaction, as a partition does, before it holds offsets.
+        """Add this coordinator's partition to a transaction, before storing pending offsets.
 
         Raises:
             RefusedError: The producer is fenced, ``user`` may not write in the transaction, or its
-                coordinator has not answered.
+                coordinator did not respond.
         """
         held = self.known.pending.get((group, transaction_id))
         if held is not None and held.epoch == epoch:
@@ -309,7 +311,7 @@ class Transactor:
             raise RefusedError(ErrorCode.TOO_BUSY, "a marker or an election came first; ask again")
 
     def hold(self, group: str, transaction_id: int, epoch: int, offsets: Sequence[Kept]) -> None:
-        """Keep offsets until their transaction ends. Call it right after `take_part`.
+        """Store pending offsets until their transaction ends. Call directly after `take_part`.
 
         Raises:
             RefusedError: They could not be stored.
@@ -319,10 +321,10 @@ class Transactor:
         self._coordinator.store(entries)
 
     def release(self, marker: TransactionMarker) -> None:
-        """A transaction has ended: the offsets that were held for it count, or are forgotten.
+        """Apply a marker: commit or discard the transaction's pending offsets.
 
         Raises:
-            RefusedError: That could not be stored.
+            RefusedError: The change could not be stored.
         """
         now_ms, entries = self._node.own_time_ms(), []
         held = transactions.held_for(self.known, marker.transaction_id, marker.epoch)
@@ -367,7 +369,7 @@ class Transactor:
         """Abort timed-out transactions, and send outstanding markers.
 
         Raises:
-            RefusedError: A decision could not be stored; the next look makes it again.
+            RefusedError: A decision could not be stored; the next call retries.
         """
         self._note_told()
         self._coordinator.store(self._reservations.withdraw(self.known, now_s))
@@ -393,7 +395,7 @@ class Transactor:
         """Drop transactions that ended long ago.
 
         Raises:
-            RefusedError: That could not be stored.
+            RefusedError: The deletions could not be stored.
         """
         entries = transactions.forget(self.known, self._node.own_time_ms())
         for start in range(0, len(entries), _FORGOTTEN_AT_ONCE):
@@ -410,7 +412,7 @@ class Transactor:
     # --- outcomes ------------------------------------------------------------------------------
 
     def oldest_commit_ms(self) -> float:
-        """When the oldest commit was decided whose marker a partition lacks; infinite for none."""
+        """The time of the oldest commit with an outstanding marker; infinity if there is none."""
         lacking = (
             value.ended_ms
             for transaction_id in self.known.unsettled
@@ -421,7 +423,7 @@ class Transactor:
         return min(lacking, default=math.inf)
 
     def _store(self, entries: Sequence[Entry], owner: str = "") -> None:
-        """Store a decision; once it is committed, the partitions are told.
+        """Store a decision, and send its markers once it is committed.
 
         Raises:
             RefusedError: ``owner`` has reached its limit, or the append failed.
@@ -445,7 +447,7 @@ class Transactor:
             self._coordinator.when_committed(partial(self._tell, transaction_id))
 
     def _tell(self, transaction_id: int, problem: str | None) -> None:
-        """Tell the partitions how a transaction has ended, if that is committed."""
+        """Send a transaction's markers, if its outcome is committed to the log."""
         value = self.known.by_id.get(transaction_id)
         if problem is not None or value is None or transaction_id in self._telling:
             return
@@ -468,12 +470,12 @@ class Transactor:
         value = self.known.by_id.get(transaction_id)
         if value is None or all(each.partition_id in told for each in value.partitions):
             self._telling.discard(transaction_id)
-            if value is not None and value.reused:  # its producer waits for that
-                with contextlib.suppress(RefusedError):  # the next look does it
+            if value is not None and value.reused:  # the producer is waiting
+                with contextlib.suppress(RefusedError):  # the next `look` retries
                     self._note_told()
 
     def _note_told(self) -> None:
-        """Store which partitions know by now: many at once, as nobody waits for it."""
+        """Store which partitions have their markers; batched, since this is rarely urgent."""
         entries = [
             entry
             for transaction_id, partition_ids in self._told.items()

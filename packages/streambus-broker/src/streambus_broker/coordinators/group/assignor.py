@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
 CHAINS_MAX = 2000
-"""The most searches for a better balance; each visits every member once at most."""
+"""The maximum number of balancing searches; each visits a member at most once."""
 
 
 class Placed(NamedTuple):
@@ -41,7 +41,7 @@ class Reader(NamedTuple):
 def assign(
     readers: Mapping[str, Reader], partitions: Sequence[Placed], owners: Mapping[int, str]
 ) -> dict[int, str]:
-    """Choose a reader for every partition that anybody wants.
+    """Assign every subscribed partition to a member.
 
     Args:
         readers: The members, by id.
@@ -51,13 +51,13 @@ def assign(
     Returns:
         By partition id, the member that should have it.
 
-    Cost: O(partitions x log members) where all want the same topics.
+    Cost: O(partitions x log members) if all members subscribe to the same topics.
     """
     return _Plan(readers, partitions, owners).made()
 
 
 def assign_ranges(readers: Mapping[str, Reader], partitions: Sequence[Placed]) -> dict[int, str]:
-    """Give the same partitions of all its topics to a reader, so that it can join their records.
+    """Range assignor: give a member the same partition numbers of each topic, for joins.
 
     Topics with equal partition counts and equal readers are divided alike. If the partitions do not
     divide evenly, the first readers get one more of every topic.
@@ -85,7 +85,7 @@ def assign_ranges(readers: Mapping[str, Reader], partitions: Sequence[Placed]) -
 
 
 class _Plan:
-    """One assignment in the making."""
+    """An assignment under construction."""
 
     def __init__(
         self,
@@ -183,7 +183,7 @@ class _Plan:
         return None
 
     def _even_out(self) -> None:
-        """Move partitions from heavy members to light ones, by way of others if need be."""
+        """Move partitions from the most to the least loaded members, via others if needed."""
         for _ in range(CHAINS_MAX):
             lightest = min(self.loads.values())
             heavy = sorted(self.loads, key=self.loads.__getitem__, reverse=True)

@@ -1,4 +1,4 @@
-"""Which member of one of Kafka's classic groups reads which partition. Pure.
+"""Decodes the partition assignments of Kafka's classic groups. Pure.
 
 The clients of such a group assign partitions among themselves, and the coordinator only stores the
 result. It is decoded here to show the group to operators.
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 def classic_members(group: Group) -> list[ClassicMember]:
-    """Give the members of the last generation; none for a group of another kind."""
+    """Return the members of the last generation; none for a group of another kind."""
     return [ClassicMember(*each) for each in group.classic.members] if group.classic else []
 
 

@@ -1,4 +1,4 @@
-"""Members of a group, and how partitions move between them without stopping anybody.
+"""Group membership and incremental rebalancing.
 
 Rules:
     1. A partition has one owner. It is reassigned only after its owner has released it, was silent
@@ -8,8 +8,9 @@ Rules:
     3. Entries hold all that has to survive the coordinator. They do not hold a member's last
        heartbeat or its pending revocations. A successor gives each member a full session timeout.
 
-A partition moves in three steps: its owner is asked for it (`news`), gives it back (`heartbeat`),
-and the new owner gets it (`place`). All other partitions are read without a pause.
+A partition moves in three steps: the coordinator revokes it (`news`), the owner releases it
+(`heartbeat`), and the coordinator assigns it (`place`). All other partitions are read without a
+pause.
 """
 
 from __future__ import annotations
@@ -53,7 +54,7 @@ TOPICS_MAX = 1_000
 NAME_CHARACTERS_MAX = 249
 
 
-# --- Who is a member ------------------------------------------------------------------------------
+# --- Membership -----------------------------------------------------------------------------------
 
 
 def heartbeat(
@@ -77,7 +78,7 @@ def heartbeat(
     epoch = value.epoch
     if known is None:
         twin = _refuse_twin(group, sessions, beat)
-        if twin is not None:  # a named member is back: it regains its partitions at once
+        if twin is not None:  # a static member rejoins, and regains its partitions at once
             entries.append(Entry(Key(Kind.MEMBER, group.name, twin), None))
             for partition_id in group.owned.get(twin, ()):
                 epoch += 1
@@ -108,14 +109,14 @@ def leave(group: Group, member_ids: Sequence[str]) -> list[Entry]:
 
 
 def emptied(group: Group, now_ms: int) -> list[Entry]:
-    """Note since when a group has had no members."""
+    """Record the time at which a group became empty."""
     if group.value is None or group.members or group.value.emptied_ms != LIVING:
         return []
     return [Entry(group_key(group.name), group.value._replace(emptied_ms=now_ms))]
 
 
 def dead(group: Group, sessions: GroupSessions, now_s: float) -> list[str]:
-    """The members that were silent for too long."""
+    """The members whose sessions have expired."""
     return [
         member_id
         for member_id, member in group.members.items()
@@ -125,7 +126,7 @@ def dead(group: Group, sessions: GroupSessions, now_s: float) -> list[str]:
 
 
 def _refuse_twin(group: Group, sessions: GroupSessions, beat: GroupHeartbeatRequest) -> str | None:
-    """Find another member of the same name; refuse if it lives."""
+    """Find another static member with the same name; refuse if it is still active."""
     if beat.member_name is None:
         return None
     for member_id, member in group.members.items():
@@ -177,7 +178,7 @@ def check_name(name: str) -> None:
         )
 
 
-# --- Who reads what -------------------------------------------------------------------------------
+# --- Assignment -----------------------------------------------------------------------------------
 
 
 class Catalogue:
@@ -197,7 +198,7 @@ class Catalogue:
         self._matches: dict[str, list[str]] = {}
 
     def matching(self, wanted: str) -> list[str]:
-        """The topics that a name or a pattern stands for; internal ones only by their name."""
+        """The topics that match a name or pattern; patterns never match internal topics."""
         if "*" not in wanted:
             return [wanted] if wanted in self.topics else []
         found = self._matches.get(wanted)
@@ -210,7 +211,7 @@ class Catalogue:
 def fits(pattern: str, name: str) -> bool:
     """Whether a name matches a pattern in which ``*`` stands for any characters, also none.
 
-    Cost: O(length of the name), for every pattern: there is no backtracking (KIP-848 needs RE2).
+    Cost: O(length of the name), forevery pattern: there is no backtracking (KIP-848 needs RE2).
     """
     first, *others = pattern.split("*")
     if not others:
@@ -232,7 +233,7 @@ class Placement(NamedTuple):
 
     Attributes:
         entries: The changes, to be stored.
-        asked_back: The revocation deadlines, for `GroupSessions.follow` once the entries are stored.
+        asked_back: The revocation deadlines, for `GroupSessions.follow` after storing the entries.
         concerned: The members whose assignment has changed.
     """
 
@@ -288,7 +289,7 @@ def place(
             Entry(Key(Kind.CLAIM, group.name, part), claim._replace(owner=taker, epoch=epoch))
         )
     for part in owners:
-        if part not in kept and part not in target and part not in gone:  # nobody wants it
+        if part not in kept and part not in target and part not in gone:  # no new owner
             free = group.claims[part]._replace(owner=NOBODY)
             entries.append(Entry(Key(Kind.CLAIM, group.name, part), free))
     asked_now = asked.keys() - sessions.asked_back.keys()
@@ -311,7 +312,7 @@ def _keep_or_ask(
     target: Mapping[int, str],
     now_s: float,
 ) -> tuple[set[int], dict[int, float]]:
-    """The partitions that stay with their owners for now, and which of them are asked back."""
+    """Return the partitions that keep their owners for now, and the revocation deadlines."""
     kept: set[int] = set()
     asked: dict[int, float] = {}
     for part, owner in owners.items():
@@ -340,7 +341,7 @@ def _readers(group: Group, sessions: GroupSessions, catalogue: Catalogue) -> dic
 
 
 def deleted_partitions(group: Group, catalogue: Catalogue) -> set[int]:
-    """The ids of a group's deleted partitions: a new topic of an old name inherits nothing."""
+    """The ids of a group's deleted partitions; a recreated topic inherits no offsets."""
     deleted = set()
     for partition_id, claim in group.claims.items():
         placed, number = catalogue.topics.get(claim.topic, ()), claim.partition
@@ -350,7 +351,7 @@ def deleted_partitions(group: Group, catalogue: Catalogue) -> set[int]:
     return deleted
 
 
-# --- What a member is told ------------------------------------------------------------------------
+# --- Assignment updates ---------------------------------------------------------------------------
 
 
 class News(NamedTuple):
@@ -373,7 +374,7 @@ def news(
 ) -> News:
     """Compare a member's claims with its assignment; return `NO_NEWS` if they match."""
     reads, gives = set(held), set(returning)
-    others = reads | gives  # in the end: those that are not its own
+    others = reads | gives  # reduced below to the claims that the member has lost
     is_member = member_id in group.members
     gained, asked_back = [], []
     for partition_id in group.owned.get(member_id, ()):
@@ -399,5 +400,5 @@ def _told(claim: ClaimValue) -> GroupClaim:
 
 
 def unmatched(catalogue: Catalogue, topics: Iterable[str]) -> tuple[str, ...]:
-    """Those names and patterns that stand for no topic."""
+    """The names and patterns that match no topic."""
     return tuple(filterfalse(catalogue.matching, topics))

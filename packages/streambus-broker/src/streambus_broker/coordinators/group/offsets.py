@@ -1,8 +1,8 @@
-"""How far groups have read: commits by the owners of partitions, changes by operators, expiry.
+"""Committed offsets: commits by partition owners, resets by operators, and expiry.
 
 Rules:
-    1. Only the owner of a partition moves its offset, in the epoch in which it was given it.
-    2. An offset goes back only by an order to do so: a commit that is late changes nothing.
+    1. Only the owner of a partition commits its offset, and only with the current claim epoch.
+    2. An offset moves back only on an explicit rewind: a late commit changes nothing.
     3. Offsets expire by the time since the last member left, never by their own age. An expired
        offset stays marked as expired, so that no consumer silently rereads everything.
 
@@ -36,17 +36,17 @@ if TYPE_CHECKING:
     from streambus_broker.coordinators.shard import Group
 
 FINISHED_RANGES_MAX = 1000
-"""Ranges of finished records beyond the offset that one commit may name."""
+"""The maximum number of finished ranges beyond the offset in one commit."""
 USE_NOTED_MS = 60_000
 """How often a group's use is recorded while its Kafka clients commit no new offsets."""
 FORGET_AFTER = 12
-"""A group whose offsets expired is forgotten after so many times the retention."""
+"""A group with expired offsets is deleted after this many retention periods."""
 _STORED = ClaimResult(ErrorCode.NONE, None)
 _progress = attrgetter("offset", "leader_epoch", "finished", "metadata")
 
 
 class Committed(NamedTuple):
-    """A commit's changes, and the answer for each of its claims."""
+    """A commit's entries, and the result for each claim."""
 
     entries: list[Entry]
     results: list[ClaimResult]
@@ -65,7 +65,7 @@ def commit(
         group: The group.
         member_id: The committing member.
         offsets: The offset to commit for each claim.
-        now_ms: The time.
+        now_ms: The current time.
         end_of: Gives the end of a claim's partition, as of a leader epoch; None for unknown.
 
     Raises:
@@ -121,7 +121,7 @@ def _problem(offset: ClaimOffset, end: int | None) -> str | None:
 
 
 class NewOffset(NamedTuple):
-    """An operator's order for one partition; ``offset`` may be ``NO_OFFSET``."""
+    """An operator's offset reset for one partition; ``offset`` may be ``NO_OFFSET``."""
 
     partition_id: int
     topic: str
@@ -150,10 +150,10 @@ def reset(group: Group | None, name: str, offsets: Sequence[NewOffset], now_ms: 
 
 
 def keep(group: Group | None, name: str, offsets: Sequence[Kept], now_ms: int) -> list[Entry]:
-    """Store the offsets of clients that have no claims, or do not know them.
+    """Store offsets for clients that commit without claims.
 
-    Members keep the partitions that they read. A group without members counts as used until now;
-    that is written down now and then, even if no offset changes.
+    Partition ownership does not change. A commit restarts the retention of an empty group; if no
+    offset changes, that is stored at most once per `USE_NOTED_MS`.
     """
     known = None if group is None else group.value
     value = known or GroupValue("consumer", 0, now_ms)
@@ -206,7 +206,7 @@ def keep_generation(
 
 
 def delete(group: Group) -> list[Entry]:
-    """Forget a group and its offsets.
+    """Delete a group and its offsets.
 
     Raises:
         RefusedError: The group has members.

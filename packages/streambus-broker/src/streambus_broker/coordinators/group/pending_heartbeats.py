@@ -1,7 +1,7 @@
-"""The connections of a coordinator's members, and their heartbeats that wait for news.
+"""Members' connections, and their heartbeats that wait for an assignment change.
 
-A coordinator may hold ten thousand heartbeats. So it keeps of each only what its answer needs, and
-those that end at nearly the same time share a timer, a turn of the loop and an encoded answer.
+A coordinator may hold ten thousand heartbeats, so it keeps only what each response needs.
+Heartbeats with nearly equal deadlines share a timer, a loop iteration and an encoded response.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _STEP_S, _SHORT_STEP_S = 0.1, 0.005
 
 
 def shared_end(now_s: float, at_s: float) -> float:
-    """When a wait ends together with others: early by a ninth of its length at most, never late."""
+    """Round a deadline down, by at most a ninth of the wait, so that waits share a timer."""
     if at_s - now_s < 9 * _SHORT_STEP_S:
         return at_s
     step_s = _STEP_S if at_s - now_s >= 10 * _STEP_S else _SHORT_STEP_S
@@ -40,17 +40,17 @@ class PendingHeartbeat:
 
     Attributes:
         group: The name of its group.
-        member_id: Its id.
-        connection: Where its last heartbeat came from.
-        waiting: The answer to the waiting heartbeat; None if none waits. Of a repetition only the
-            correlation id is kept, and its connection counts it as pending.
-        ends_s: When that heartbeat is answered at the latest.
-        held: The claims that the member reads, by that heartbeat.
-        returning: The claims that it is about to give back.
+        member_id: The member's id.
+        connection: The connection of the last heartbeat.
+        waiting: The deferred response; None if no heartbeat is held. For a fast path heartbeat this
+            is only the correlation id, which the connection counts as pending.
+        ends_s: The deadline for the response.
+        held: The claims that the member reported as owned.
+        returning: The claims that the member is about to release.
         topics: Its subscription.
         steady_at: `Group.moves` at its last heartbeat, if a repetition of that needs no decision;
             otherwise -1.
-        generation: The server's lane generation at that heartbeat.
+        generation: The server's fast path generation at that heartbeat.
         principal: The caller of that heartbeat.
         version: The version of that heartbeat.
     """
@@ -85,14 +85,14 @@ class PendingHeartbeat:
         self.version = 0
 
     def judged(self, call: Call, moves: int) -> None:
-        """Remember that the rules have let a heartbeat pass, and that it has changed nothing."""
+        """Record that a heartbeat was authorized and changed nothing; enables the fast path."""
         connection = call.connection
         if call.meter is None and connection.server.fast_path_generation >= 0:
             self.steady_at, self.principal = moves, connection.principal
             self.generation, self.version = connection.server.fast_path_generation, call.version
 
     def is_judged(self, connection: Connection, version: int, moves: int) -> bool:
-        """Whether that verdict still holds, and the member has its last answer."""
+        """Whether the cached checks are still valid, and no heartbeat is held."""
         return (
             self.steady_at == moves
             and self.connection is connection
@@ -103,7 +103,7 @@ class PendingHeartbeat:
         )
 
     def take(self) -> Later | None:
-        """Give up the waiting heartbeat's answer; None if none waits."""
+        """Remove and return the deferred response; None if no heartbeat is held."""
         waiting, self.waiting = self.waiting, None
         if not isinstance(waiting, int):
             return waiting
@@ -112,11 +112,11 @@ class PendingHeartbeat:
 
 
 class PendingHeartbeats:
-    """The lines of one coordinator's members.
+    """The pending heartbeats of one coordinator's members.
 
     Args:
         loop: The event loop.
-        over: Called with each line whose heartbeat has waited long enough, and with its answer.
+        over: Called with each heartbeat that times out, and its deferred response.
         ready_answer: Gives the message that ``over`` would send at once for a subscription, or
             None. Repetitions get that message without a call of ``over``.
     """
@@ -135,14 +135,14 @@ class PendingHeartbeats:
         self._ending: dict[float, tuple[dict[PendingHeartbeat, None], asyncio.TimerHandle]] = {}
 
     def find(self, group: str, member_id: str) -> PendingHeartbeat | None:
-        """A member's line; None while it has no connection."""
+        """A member's entry; None while the member has no connection."""
         lines = self._by_group.get(group)
         return None if lines is None else lines.get(member_id)
 
     def heard(
         self, group: str, beat: GroupHeartbeatRequest, connection: Connection
     ) -> PendingHeartbeat:
-        """Note a heartbeat, and drop the member's earlier heartbeat if that still waits."""
+        """Record a heartbeat, and drop the member's previous heartbeat if it is still held."""
         pending = self.find(group, beat.member_id)
         if pending is not None and pending.connection is connection:
             self._drop(pending)
@@ -159,7 +159,7 @@ class PendingHeartbeats:
     def hold(
         self, pending: PendingHeartbeat, waiting: Later | int, now_s: float, wait_s: float
     ) -> None:
-        """Let a heartbeat wait, until `take` or for ``wait_s`` at most."""
+        """Hold a heartbeat until `take` is called, for at most ``wait_s``."""
         ends_s = shared_end(now_s, now_s + wait_s)
         ending = self._ending.get(ends_s)
         if ending is None:
@@ -168,7 +168,7 @@ class PendingHeartbeats:
         pending.waiting, pending.ends_s = waiting, ends_s
 
     def take(self, pending: PendingHeartbeat) -> Later | None:
-        """End a heartbeat's wait, and give its answer to the caller; None if none waits."""
+        """Stop holding a heartbeat; return its deferred response, or None if none is held."""
         later = pending.take()
         if later is not None:
             lines, timer = self._ending[pending.ends_s]
@@ -179,7 +179,7 @@ class PendingHeartbeats:
         return later
 
     def forget(self, pending: PendingHeartbeat) -> None:
-        """A member has left, or has another connection."""
+        """Remove the entry of a member that has left or reconnected."""
         self._drop(pending)
         of_group, of_connection = (
             self._by_group[pending.group],
@@ -192,7 +192,7 @@ class PendingHeartbeats:
             del self._by_connection[pending.connection]
 
     def closed(self, connection: Connection) -> list[PendingHeartbeat]:
-        """Forget the lines of a connection that has ended, and return them."""
+        """Remove and return the entries of a closed connection."""
         lines = list(self._by_connection.get(connection, ()))
         for pending in lines:
             self.forget(pending)
@@ -211,7 +211,7 @@ class PendingHeartbeats:
             later.drop()
 
     def _end(self, ends_s: float) -> None:
-        """Answer the heartbeats that have waited long enough."""
+        """Respond to the heartbeats whose deadline has passed."""
         lines, _ = self._ending.pop(ends_s)
         for (version, topics), alike in groupby(lines, _ANSWERED_BY):
             answer = self._ready_answer(topics)

@@ -1,6 +1,6 @@
-"""The liveness of a group's members, which a coordinator keeps in memory only.
+"""The sessions of group members and their expiry, kept in memory only.
 
-A new coordinator starts without it, and gives each member a full session timeout.
+A new coordinator starts without sessions, and gives each member a full session timeout.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ if TYPE_CHECKING:
     from streambus_protocol import BusyRange, GroupHeartbeatRequest
 
 SESSION_S = 10.0
-"""A member that is silent for so long counts as dead; it stops reading by its own clock."""
+"""The session timeout. A member also stops reading after this time, by its own clock."""
 BROKEN_S = 1.5
-"""A member counts as dead this long after its connection closes, unless it reconnects."""
+"""A session expires this long after its connection closes, unless the member reconnects."""
 RETURN_S = 30.0
-"""How long an owner may take to finish the record in hand and give a partition back."""
+"""How long an owner may take to finish its current record and release a revoked partition."""
 REST_S = 50e-6
-"""For each member and partition: settling a group takes up to a tenth of it. So members that come
-by the thousand are given their partitions together."""
+"""The pause after a rebalance, per member and partition: at least ten times the rebalance's cost.
+Members that join in large numbers are therefore assigned their partitions together."""
 
 _BUSY_RANGES_MAX = 256
 """How many entries of a heartbeat's ``busy_at`` are kept."""
@@ -32,8 +32,8 @@ class MemberTimeouts(NamedTuple):
     """A member's timeouts.
 
     Attributes:
-        session_s: Silence after which it counts as dead.
-        broken_s: Time without a connection after which it counts as dead.
+        session_s: The time without a heartbeat after which the session expires.
+        broken_s: The time without a connection after which the session expires.
         return_s: Time to return a revoked partition before the coordinator takes it away.
     """
 
@@ -43,7 +43,7 @@ class MemberTimeouts(NamedTuple):
 
 
 DEFAULT_TIMEOUTS = MemberTimeouts()
-"""The timeouts of every member that names none."""
+"""The timeouts of members that do not specify their own."""
 
 
 class MemberSession:
@@ -52,11 +52,11 @@ class MemberSession:
     Attributes:
         heard_s: The time of its last heartbeat; initially, when this coordinator took over.
         greeted: Whether it has sent this coordinator a heartbeat.
-        broken_s: When its connection ended; None while it has one.
+        broken_s: When its connection closed; None while it is connected.
         sequence: The sequence number of its last heartbeat.
         takes_more: Whether it may be given partitions.
-        busy_ms: How long its program has been at one record.
-        busy_at: The records that its program is working on.
+        busy_ms: How long the application has been processing one record.
+        busy_at: The records that the application is processing.
         timeouts: Its timeouts.
     """
 
@@ -89,7 +89,7 @@ class MemberSession:
         self.sequence, self.busy_ms, self.busy_at = sequence, busy_ms, busy_at
 
     def dies_at(self, *, named: bool) -> float:
-        """When the member expires if it stays silent. A named member gets its full session."""
+        """When the session expires without a heartbeat. Static members get the full timeout."""
         dies_s = self.heard_s + self.timeouts.session_s
         if self.broken_s is None or named:
             return dies_s
@@ -100,11 +100,11 @@ class GroupSessions:
     """A coordinator's in-memory state of one group.
 
     Attributes:
-        present: Each member's liveness, by member id.
+        present: Each member's session, by member id.
         asked_back: The deadline for returning each revoked partition, by claim epoch.
         settled: Whether `place` has nothing to do until something changes.
-        rests_until_s: When it may be rebalanced again: the larger a group, the less often.
-        by_range: Whether members want the same partitions of all their topics.
+        rests_until_s: The earliest time of the next rebalance; larger groups wait longer.
+        by_range: Whether the group uses the range assignor.
     """
 
     __slots__ = ("asked_back", "by_range", "present", "rests_until_s", "settled")
@@ -125,7 +125,7 @@ class GroupSessions:
             del self.present[member_id]
 
     def is_overtaken(self, beat: GroupHeartbeatRequest) -> bool:
-        """Whether a later heartbeat of this member was here first."""
+        """Whether a newer heartbeat of this member has already arrived."""
         session = self.present.get(beat.member_id)
         return session is not None and beat.sequence < session.sequence
 

@@ -1,7 +1,7 @@
 """Ends hanging transactions: those that are open in a partition, and lack a coordinator.
 
 Coordinators push markers, and forget a partition once it has committed its marker. An unclean
-election can remove that marker again. Readers of committed records would then wait for ever. So a
+election can remove that marker again. Readers of committed records would then wait forever. So a
 leader asks the coordinator about each transaction that stays open, and writes a missing marker.
 
 Source: KIP-664, finding and aborting hanging transactions.
@@ -34,14 +34,14 @@ if TYPE_CHECKING:
     from streambus_broker.quorum.raft_transport import RaftTransport
 
 CHECK_S = 5.0
-"""A transaction is checked if it has not written for so long."""
+"""A transaction is checked after this long without a write."""
 _TIMEOUT_S = 5.0
 _REST_S = 3600.0
 _ASKED_MAX = 1_000
 
 
 async def decide(coordinators: Coordinators, asked: Sequence[OpenTransaction]) -> tuple[str, ...]:
-    """Have a coordinator on this broker decide about transactions that it coordinates.
+    """Look up or decide the outcome of transactions at a coordinator on this broker.
 
     Raises:
         RefusedError: The coordinator is on another broker, or its decision is not committed.
@@ -96,7 +96,7 @@ class HangingTransactions:
         return None
 
     def _open_in(self, replica: Replica | None) -> dict[OpenTransaction, object]:
-        """A led partition's open transactions, each with a value that changes when it writes."""
+        """The open transactions of a leader replica, each with a token that changes on writes."""
         if replica is None or replica.leading is None or replica.stored.log.settings.importing:
             return {}
         log, where = replica.stored.log, (replica.partition_id, replica.topic, replica.partition)
@@ -142,7 +142,7 @@ class HangingTransactions:
             transaction=asked.transaction_id, topic=asked.topic, partition=asked.partition,
             outcome="committed" if commit else "aborted",
         )  # fmt: skip
-        # As a marker of a reused id it is appended at once, before another batch can arrive.
+        # With ``reused``, the marker is appended at once, before another batch can arrive.
         marker = TransactionMarker(
             asked.partition_id, asked.transaction_id, asked.epoch, commit, reused=True
         )

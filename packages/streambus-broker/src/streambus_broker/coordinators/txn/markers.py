@@ -1,7 +1,8 @@
-"""Brings the outcome of transactions to the leaders of their partitions, until each has it.
+"""Sends transaction markers to partition leaders, retrying until each is committed.
 
-One request for each leader is in flight at a time, with all that has gathered meanwhile. A marker
-is sent for committed decisions only. So even a coordinator that was deposed says nothing wrong.
+One request per leader is in flight at a time, and carries the markers queued since the last.
+Markers are sent only for committed decisions, so even a deposed coordinator sends the right
+outcome.
 """
 
 from __future__ import annotations
@@ -86,7 +87,7 @@ class Markers:
         told: Callable[[int], None],
         counts: Callable[[], bool],
     ) -> None:
-        """Tell partitions how a transaction has ended.
+        """Queue a transaction's markers for its partitions.
 
         Args:
             transaction_id: The transaction's id.

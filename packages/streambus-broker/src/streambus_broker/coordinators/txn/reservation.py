@@ -1,13 +1,13 @@
 """Open a busy producer's next transaction together with the commit of its last one. Pure.
 
-A partition takes records only of a transaction that the coordinator's committed log knows. That
-costs a replicated append for each transaction. A producer in a loop writes to the same partitions
-again, and its next id is known. So the batch that commits one transaction also opens the next one,
-as *reserved*, and its partitions are enlisted without a write.
+A partition accepts transactional records only after the coordinator has committed the partition's
+addition. That costs a replicated append for each transaction. A producer in a loop writes to the
+same partitions again, and its next id is known. So the batch that commits one transaction also
+opens the next one, as *reserved*, and its partitions are added without a write.
 
 Rules:
-    1. A reserved transaction is an open one. It only does not count as its producer's latest: the
-       producer may still ask for the outcome of the one before.
+    1. A reserved transaction is open, but does not count as its producer's latest: the producer may
+       still ask for the outcome of the one before.
     2. The log does not say whether a reserved transaction is in use. So only the coordinator that
        has reserved it may withdraw it. A successor treats it as any open transaction.
 """
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from streambus_broker.coordinators.txn.state import Transactions
 
 LEVEL = 2
-"""The cluster's level from which every broker knows reserved transactions."""
+"""The first cluster version in which every broker supports reserved transactions."""
 BUSY_S = 0.5
 """A producer is busy if it commits again within this time. A reservation lasts as long."""
 PARTITIONS_MAX = 16
@@ -46,12 +46,12 @@ class Reservations:
     """One coordinator's reservations; in memory only.
 
     Attributes:
-        unused: When each transaction was reserved that no partition has asked for yet.
+        unused: The reservation time of each transaction that no partition has joined yet.
     """
 
     def __init__(self) -> None:
         self.unused: dict[int, float] = {}
-        self._used: dict[int, set[int]] = {}  # the partitions that have asked, by transaction
+        self._used: dict[int, set[int]] = {}  # the partitions that have joined, by transaction
         self._committed_s: dict[int, float] = {}  # each busy producer's last commit
 
     def reserve(
@@ -76,14 +76,14 @@ class Reservations:
         return [Entry(key_of(following), opened)]
 
     def enlisted(self, transaction_id: int, partitions: Iterable[Participant]) -> None:
-        """Partitions are about to be told that they may take records of a transaction."""
+        """Record that partitions have joined a transaction, which puts its reservation in use."""
         if self.unused.pop(transaction_id, None) is not None:
             self._used[transaction_id] = set()
         if transaction_id in self._used:
             self._used[transaction_id].update(each.partition_id for each in partitions)
 
     def withdraw(self, known: Transactions, now_s: float) -> list[Entry]:
-        """The entries that delete the reservations which nobody has used in time."""
+        """The entries that delete expired, unused reservations."""
 
         def is_open(transaction_id: int) -> bool:
             value = known.by_id.get(transaction_id)

@@ -1,16 +1,16 @@
-"""Transactions as their coordinator sees them: who takes part, and how one ends.
+"""The coordinator's transaction state machine: participating partitions and outcomes.
 
 Rules:
-    1. A partition takes records of a transaction only after the coordinator has noted that it takes
-       part (`enlist`). So no partition holds a transaction that nobody ends.
+    1. A partition accepts records of a transaction only after the coordinator has added the
+       partition (`enlist`). So no partition holds a transaction that its coordinator does not know.
     2. A transaction ends once. Later requests get the first outcome.
     3. An outcome goes to the partitions once it is committed here. It is kept until each of them
-       has committed it, and then for `KEEP_MS`: the producer may ask again.
+       has committed it, and then for `KEEP_MS`: the producer may retry.
     4. A producer's transactions follow each other. A later transaction ends the earlier ones, and a
        late request never reopens them.
     5. The later write of a group's offset wins, even if the earlier one is committed later.
 
-All functions judge and give the entries that would make it so; the state stays as it is.
+The functions validate a request and return the entries to store; they leave the state unchanged.
 """
 
 from __future__ import annotations
@@ -45,12 +45,13 @@ KEEP_MS = 3600 * 1000
 KEEP_ABORTED_MS = 7 * 24 * KEEP_MS
 """How long that outcome is kept if it is an imposed abort, of which the producer may not know.
 
-Once it is forgotten, a batch would open the transaction again, and a commit would count for the
-later records alone. So clients commit no transaction of nearly that age."""
+Once it is forgotten, a batch would open the transaction again, and a commit would cover only the
+later records. So clients refuse to commit a transaction of nearly that age.
+"""
 KEEP_NAME_MS = 7 * 24 * KEEP_MS
-"""How long a name is kept that no producer uses."""
+"""How long an unused transactional ID is kept."""
 EPOCHS_END = 2**15 - 1
-"""No producer gets this epoch: it is kept for fencing all before it."""
+"""No producer gets this epoch: it is reserved for fencing all earlier epochs."""
 OF_TRANSACTIONS = frozenset({Kind.TRANSACTION, Kind.PRODUCER, Kind.PENDING, Kind.RECOVERY})
 """The kinds of entries that belong to transactions."""
 
@@ -79,10 +80,10 @@ class Transactions:
     """The transactions of one partition of the coordination log; changed by `apply` alone.
 
     Attributes:
-        by_id: All that are known.
+        by_id: All known transactions, by id.
         unsettled: Transactions that are open or have markers outstanding.
-        producers: Those of Kafka's clients, by name.
-        names: The names of these, by the id that counts.
+        producers: Kafka's transactional producers, by transactional ID.
+        names: The transactional ID of each current producer id.
         pending: Offsets that wait for the end of a transaction, by group and transaction.
         recovery: The truncations after which transactions and offsets were corrected.
         outcome_usage: Counts the entries of ``by_id``.
@@ -116,7 +117,7 @@ class Transactions:
         self._reserved: dict[int, int] = {}
 
     def apply(self, entry: Entry) -> None:
-        """Make an entry part of the state."""
+        """Apply an entry to the state."""
         (kind, name, part), value = entry
         if isinstance(value, RecoveryValue):
             self.recovery = value
@@ -200,20 +201,20 @@ def enlist(
     *,
     reused: bool = False,
 ) -> list[Entry]:
-    """Note that partitions take part; the first ones begin the transaction.
+    """Add partitions to a transaction; the first addition begins the transaction.
 
     Args:
-        known: The state.
-        transaction_id: Its id.
+        known: The coordinator's transactions.
+        transaction_id: The transaction's id.
         epoch: The producer's epoch.
         partitions: The participating partitions.
         client: The address of its producer.
-        now_ms: The time.
-        reused: Whether the producer has one id for all its transactions: then only its name says
-            whether it still counts.
+        now_ms: The current time.
+        reused: Whether the producer has one id for all its transactions. If so, it is fenced
+            through its transactional ID.
 
     Raises:
-        RefusedError: It has ended, or there is too much.
+        RefusedError: The transaction has ended, the producer is fenced, or a limit is exceeded.
     """
     value = known.by_id.get(transaction_id)
     latest = known.latest_of(transaction_id)
@@ -247,18 +248,18 @@ def enlist(
 def end(
     known: Transactions, transaction_id: int, now_ms: int, *, commit: bool, wrote: bool
 ) -> list[Entry]:
-    """Decide how a transaction ends; nothing to write where that was decided before.
+    """Commit or abort a transaction; a repeated request yields no entries.
 
     Args:
-        known: The state.
-        transaction_id: Its id.
-        now_ms: The time.
-        commit: The outcome that is wanted.
+        known: The coordinator's transactions.
+        transaction_id: The transaction's id.
+        now_ms: The current time.
+        commit: True to commit, False to abort.
         wrote: Whether it has written records. An unknown transaction that has written records was
             aborted.
 
     Raises:
-        RefusedError: It has ended otherwise.
+        RefusedError: The transaction already has the other outcome.
     """
     wanted = State.COMMITTED if commit else State.ABORTED
     value, latest = known.by_id.get(transaction_id), known.latest_of(transaction_id)
@@ -284,7 +285,7 @@ def abort(known: Transactions, transaction_id: int, now_ms: int) -> list[Entry]:
     """Abort a transaction without its producer, which learns of it later.
 
     Raises:
-        RefusedError: It was committed.
+        RefusedError: The transaction was committed.
     """
     entries = end(known, transaction_id, now_ms, commit=False, wrote=True)
     name = known.names.get(transaction_id)
@@ -299,7 +300,7 @@ def abort(known: Transactions, transaction_id: int, now_ms: int) -> list[Entry]:
 
 
 def told(known: Transactions, transaction_id: int, partition_ids: Collection[int]) -> list[Entry]:
-    """Note which partitions have committed the outcome of a transaction."""
+    """Record which partitions have committed the outcome of a transaction."""
     value = known.by_id.get(transaction_id)
     if value is None or value.state is State.OPEN:
         return []
@@ -336,13 +337,13 @@ def forget(known: Transactions, now_ms: int) -> list[Entry]:
 def recover(
     known: Transactions, transaction_id: int, epoch: int, partition: Participant, now_ms: int
 ) -> tuple[State, list[Entry]]:
-    """Decide about a transaction that has long been open in a partition.
+    """Resolve a transaction that has been open in a partition for a long time.
 
     An unclean election can remove a marker from the partition, or a participant from this log.
 
     Returns:
-        The outcome that the partition has to write itself, or OPEN if it will get a marker; and
-        the entries to store first. An outcome that is no longer known for certain is an abort.
+        The outcome that the partition has to write itself, or OPEN if it will get a marker; and the
+        entries to store first. An outcome that is no longer known for certain is an abort.
     """
     value = known.by_id.get(transaction_id)
     name = known.names.get(transaction_id)
@@ -373,14 +374,14 @@ def recover(
     return State.ABORTED, []
 
 
-# --- producers with names -------------------------------------------------------------------------
+# --- transactional IDs ----------------------------------------------------------------------------
 
 
 def check_producer(known: Transactions, transaction_id: int, epoch: int, name: str = "") -> None:
-    """See that a producer still has its name.
+    """Check that a producer still owns its transactional ID.
 
     Raises:
-        RefusedError: Another one has taken over, or its last transaction was aborted without it.
+        RefusedError: Another producer has taken over, or the coordinator aborted the transaction.
     """
     held = known.names.get(transaction_id)
     if held is None or (name and name != held) or known.producers[held].epoch != epoch:
@@ -399,7 +400,7 @@ def hold(
     offsets: Sequence[Kept],
     log_end: int = 0,
 ) -> list[Entry]:
-    """Keep offsets of a group until a transaction ends; later ones replace earlier ones."""
+    """Store a group's pending offsets, replacing earlier offsets of the same transaction."""
     held = _held(known.pending.get((group, transaction_id), PendingValue(())))
     held |= {each.partition_id: (each, log_end) for each in offsets}
     return [_pending(group, transaction_id, epoch, held)]
@@ -408,7 +409,7 @@ def hold(
 def overwrite(
     known: Transactions, group: str, partition_ids: Collection[int] | None
 ) -> list[Entry]:
-    """Drop the held offsets that a write outside transactions replaces; None stands for all."""
+    """Drop pending offsets that a non-transactional commit replaces; None means all."""
     if not known.pending:
         return []
     replaced = known.unstable(group) if partition_ids is None else partition_ids
@@ -458,12 +459,12 @@ def held_for(known: Transactions, transaction_id: int, epoch: int) -> dict[str, 
 
 
 def release(group: str, transaction_id: int) -> Entry:
-    """Hold the offsets of a group no more."""
+    """The entry that deletes a transaction's pending offsets for a group."""
     return Entry(Key(Kind.PENDING, group, transaction_id), None)
 
 
 def _supersede(known: Transactions, transaction_id: int, now_ms: int) -> list[Entry]:
-    """End a producer's earlier transactions because it has begun this one: abort open ones."""
+    """Abort or drop a producer's earlier transactions when it begins a new one."""
     entries = []
     for earlier in (known.latest_of(transaction_id), known.reserved_of(transaction_id)):
         value = known.by_id.get(earlier)

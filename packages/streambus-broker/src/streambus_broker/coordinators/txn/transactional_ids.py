@@ -1,15 +1,17 @@
-"""Producers with a name, Kafka's ``transactional.id``: their epochs, and who is fenced. Pure.
+"""Kafka's transactional IDs: producer epochs and fencing. Pure.
 
 Rules:
-    1. A name has one valid identity: an id and an epoch. The coordinator fences every other one.
-    2. The epoch rises when a producer initializes, and when the coordinator aborts a transaction.
-    3. With transactions v2 it also rises at the end of each transaction. A late batch or marker
+    1. A transactional ID has one valid identity: an id and an epoch. The coordinator fences every
+       other one.
+    2. The epoch is bumped when a producer initializes, and when the coordinator aborts a
+       transaction.
+    3. With transactions v2 it is also bumped at the end of each transaction. A late batch or marker
        therefore cannot join the next transaction.
-    4. Without v2 the epoch stays. From the first end on, only the producer itself adds partitions
-       to a transaction. A late batch therefore cannot add its own partition.
-    5. A producer that missed the last rise may repeat its request, and learns the new identity. A
+    4. Without v2 the epoch is not bumped. After the first transaction ends, only the producer
+       itself adds partitions to a transaction. A late batch therefore cannot add its own partition.
+    5. A producer that missed the last bump may repeat its request, and learns the new identity. A
        producer that was replaced may not.
-    6. A name whose epochs are used up gets a new id.
+    6. A transactional ID whose epochs are used up gets a new producer id.
 
 The functions return the entries to be stored, and leave the state unchanged.
 
@@ -33,7 +35,7 @@ if TYPE_CHECKING:
     from streambus_broker.coordinators.txn.state import Transactions
 
 NAME_LENGTH_MAX = 1_000
-"""Characters of a new name, which the coordinator keeps in memory for a week."""
+"""The maximum length of a new transactional ID, which stays in memory for a week."""
 
 
 def initialize(
@@ -44,15 +46,15 @@ def initialize(
     timeout_ms: int,
     now_ms: int,
 ) -> list[Entry]:
-    """Give a name its next identity, and abort its open transaction.
+    """Bump a transactional ID's epoch, and abort its open transaction.
 
     Args:
-        known: The state.
+        known: The coordinator's transactions.
         name: The ``transactional.id``.
         claimed: Id and epoch of a producer that recovers from an error; None for a new producer.
         spare_id: An unused id, for a name that is new or has no epoch left.
         timeout_ms: How long the producer's transactions may stay open.
-        now_ms: The time.
+        now_ms: The current time.
 
     Raises:
         RefusedError: The claimed identity is fenced, or a new name is too long.
@@ -82,16 +84,16 @@ def end(
     commit: bool,
     bump: bool,
 ) -> list[Entry]:
-    """End the transaction of a name. A transaction may be empty.
+    """Commit or abort a transactional ID's transaction, which may be empty.
 
     Args:
-        known: The state.
+        known: The coordinator's transactions.
         name: The ``transactional.id``.
         claimed: Id and epoch of the producer that asks.
-        spare_id: An unused id; needed only where the claimed epoch is the last one.
-        now_ms: The time.
+        spare_id: An unused id; needed only if the claimed epoch is the last one.
+        now_ms: The current time.
         commit: The outcome that the producer wants.
-        bump: Whether the producer speaks transactions v2, and expects a new epoch.
+        bump: Whether the producer uses transactions v2, and expects a new epoch.
 
     Raises:
         RefusedError: The producer is fenced, or the transaction has ended the other way.
@@ -113,10 +115,10 @@ def end(
 
 
 def fence_all(known: Transactions, now_ms: int) -> list[Entry]:
-    """Abort every open transaction, and fence every name; for a log that has lost its end.
+    """Abort all open transactions and fence all transactional IDs, after a log truncation.
 
-    A running producer may hold any later epoch. So each name gets the epoch that no producer has,
-    and its next initialization a new id.
+    A running producer may hold any later epoch. So each transactional ID gets `EPOCHS_END`, and
+    receives a new producer id at its next initialization.
     """
     entries = []
     for transaction_id in known.unsettled:
@@ -133,7 +135,7 @@ def fence_all(known: Transactions, now_ms: int) -> list[Entry]:
 def check_added(
     known: Transactions, transaction_id: int, epoch: int, partitions: Iterable[Participant]
 ) -> None:
-    """See that leaders may announce these partitions in the place of a producer (rule 4).
+    """Check that leaders may add these partitions on the producer's behalf (rule 4).
 
     Raises:
         RefusedError: The producer is fenced, or has not added them to its open transaction.
