@@ -84,7 +84,7 @@ def test_an_import_is_the_only_way_in_until_it_is_ended(
             producer.send("copy", b"too early")
         admin.alter_topic("copy", config={"importing": None})
         assert producer.send("copy", b"new").offset == 9
-    with pytest.raises(BrokerError, match="takes no imported records") as caught:
+    with pytest.raises(BrokerError, match="accepts no imported records") as caught:
         importer.append(COPY, batch(10, b"too late"), start=10, end=11)
     assert caught.value.code == ErrorCode.TOPIC_NOT_IMPORTING
     assert read(broker) == [(5, b"a"), (9, b"new")]

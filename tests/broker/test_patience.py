@@ -6,12 +6,12 @@ import asyncio
 
 import pytest
 
-from streambus_broker.quorum.shared_timeout import Patience
+from streambus_broker.quorum.shared_timeout import SharedTimeout
 
 LIMIT_S = 0.05
 
 
-async def wait_for_ever(patience: Patience) -> float:
+async def wait_for_ever(patience: SharedTimeout) -> float:
     """Return how long the timeout took."""
     loop = asyncio.get_running_loop()
     began_s = loop.time()
@@ -25,7 +25,7 @@ async def wait_for_ever(patience: Patience) -> float:
 
 def test_each_task_gets_the_whole_limit_and_one_that_has_left_is_not_cancelled() -> None:
     async def test() -> None:
-        patience = Patience(LIMIT_S)
+        patience = SharedTimeout(LIMIT_S)
         for _ in range(2):  # the timer starts again after a time without tasks
             with patience:
                 pass
@@ -40,7 +40,7 @@ def test_each_task_gets_the_whole_limit_and_one_that_has_left_is_not_cancelled()
 
 @pytest.mark.parametrize("is_late", [False, True])
 def test_a_cancellation_from_outside_is_no_timeout(is_late: bool) -> None:
-    async def wait(patience: Patience) -> None:
+    async def wait(patience: SharedTimeout) -> None:
         task = asyncio.current_task()
         assert task is not None
         with patience:
@@ -53,7 +53,7 @@ def test_a_cancellation_from_outside_is_no_timeout(is_late: bool) -> None:
                     task.cancel()
 
     async def test() -> None:
-        task = asyncio.create_task(wait(Patience(LIMIT_S)))
+        task = asyncio.create_task(wait(SharedTimeout(LIMIT_S)))
         await asyncio.wait([task], timeout=60)
         assert task.cancelled()
 
@@ -69,7 +69,7 @@ def test_a_task_that_cleans_up_after_a_cancellation_gets_a_timeout() -> None:
         task.cancel()
         with pytest.raises(asyncio.CancelledError):
             await asyncio.Event().wait()
-        with pytest.raises(TimeoutError), Patience(LIMIT_S):
+        with pytest.raises(TimeoutError), SharedTimeout(LIMIT_S):
             await asyncio.Event().wait()
         assert task.uncancel() == 0
 

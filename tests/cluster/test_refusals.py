@@ -104,7 +104,7 @@ def test_a_copy_of_a_living_brokers_directory_is_refused(
 def test_a_broker_that_joins_with_a_living_ones_id_is_refused(
     cluster: Cluster, untouched: Untouched
 ) -> None:
-    with pytest.raises(JoinError, match="has a living broker 3 already; choose another node id"):
+    with pytest.raises(JoinError, match="has a live broker 3 already; choose another node id"):
         EmbeddedBroker(joining(cluster, 3, cluster.addresses[0])).start()
 
 
@@ -204,7 +204,7 @@ sys.exit(run_arguments(sys.argv[1:]))
 @pytest.mark.parametrize(
     ("release", "reason"),
     [
-        (LATER_LEVEL, "broker 4 speaks metadata of level 9 to 9, broker "),
+        (LATER_LEVEL, "broker 4 supports metadata of level 9 to 9, broker "),
         (LATER_WIRE, "they share no version of RAFT_MESSAGES, REPLICA_FETCH"),
     ],
     ids=["metadata", "wire"],
@@ -224,7 +224,7 @@ def test_a_release_too_far_away_is_refused(
     assert ended.returncode == 1
     last = ended.stderr.splitlines()[-1]
     assert reason in last
-    assert "upgrade the older one" in last
+    assert "upgrade the older broker" in last
     membership = cluster.broker(1).quorum
     wait_until(lambda: not membership.membership.learners, "it is no member")
 

@@ -58,7 +58,7 @@ def test_the_commands_of_an_upgrade_fail_no_send(tmp_path: Path) -> None:
         (("--run", "ssh {hots}"), 2, "'hots'; {node}, {host} and {port} stand for the broker"),
         (("--run", "no-such-program"), 2, "No such file or directory"),
         (("7",), 2, "there is no broker 7 in this cluster"),
-        ((), 1, "this broker is part of another program, which alone can restart it"),
+        ((), 1, "this broker is embedded in another program; only that program can restart it"),
     ],
 )
 def test_a_restart_that_cannot_be_ends_with_the_reason(

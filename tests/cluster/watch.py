@@ -48,7 +48,7 @@ if TYPE_CHECKING:
 
 _PAUSE_S = 0.05
 _LOOKS_AFTER_TRUNCATION = 3  # the replacement records are being synced
-SENT_WHAT_DOES_NOT_FIT = "a leader sent what cannot be appended"
+SENT_WHAT_DOES_NOT_FIT = "the leader sent an invalid batch"
 """As `cluster.fetcher` says it."""
 _NO_DICE = random_source(0, "nothing is drawn in this mode")
 

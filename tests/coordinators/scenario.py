@@ -51,7 +51,7 @@ _BLACKOUTS = 0.2
 _COUNTED = {
     "members were silent for too long": "exclusions of members",
     "a transaction was open for too long": "transactions that timed out",
-    "a replica went back to its leader's log": "truncated replicas",
+    "replica truncated to match its leader": "truncated replicas",
 }
 """Events in the brokers' logs that show what the troubles brought about, and their names here."""
 

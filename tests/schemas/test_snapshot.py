@@ -51,5 +51,5 @@ def test_a_change_that_was_decided_on_older_schemas_is_not_made() -> None:
 def test_an_id_keeps_its_meaning_whatever_is_proposed() -> None:
     state = changed()
     other = SchemaRecord(7, "AVRO", b"another", "x")
-    with pytest.raises(RefusedError, match="never given twice"):
+    with pytest.raises(RefusedError, match="ids are never reused"):
         state_machine.judge(state, 2, ChangeSchemas(1, (other,)))

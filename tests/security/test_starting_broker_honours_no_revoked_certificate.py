@@ -54,7 +54,7 @@ def test_a_broker_that_missed_a_revocation_changes_nothing_for_its_owner(tmp_pat
             ):
                 answer = thief.call(request)
                 assert answer.error == ErrorCode.NO_QUORUM
-                assert "cannot check the caller's rights" in answer.detail
+                assert "cannot check the caller's permissions" in answer.detail
 
             cluster.start(2, configs[2])
             cluster.start(3, configs[3])

@@ -29,7 +29,7 @@ EARLIER_LEVELS, NEW = range(LEVEL_MIN, LEVEL_MAX), LEVEL_MAX
 _earlier = LEVEL_MIN
 _HERE = f"__import__('sys').modules[{__name__!r}]"
 _DIFFERENCES = (
-    ("liveness.registration", "_founding", "c.LEVEL_MAX", f"{_HERE}.level()"),
+    ("liveness.registration", "_bootstrap_command", "c.LEVEL_MAX", f"{_HERE}.level()"),
     ("liveness.registration", "Registration._register", "c.LEVEL_MAX", f"{_HERE}.level()"),
     ("quorum.metadata", "MetadataMachine._apply", "decode_command", f"{_HERE}.decode"),
 )

@@ -261,7 +261,9 @@ def test_the_command_for_a_right_leaves_nothing_to_the_shell(browser: Browser) -
     """A shell replaces a bare ``*`` by the names of files; a link may fill in the form."""
     command = command_of(browser.send("grant", name="alice", right="read *"))
     assert command == "streambus grant alice read '*'"
-    assert "is no grant" in browser.send("grant", name="alice", right="monitor; reboot").text
+    assert (
+        "is not a valid grant" in browser.send("grant", name="alice", right="monitor; reboot").text
+    )
 
 
 def test_a_group_is_moved_in_all_partitions_or_in_none(tmp_path: Path) -> None:
@@ -328,7 +330,7 @@ def test_a_group_skips_one_record_of_one_partition(
     ("setting", "refusal"),
     [
         ("cleanup_policy=compact", "without a key"),
-        ("importing=true", "takes imported records alone"),
+        ("importing=true", "accepts only imported records"),
         ("schema_validation=known", "names a schema"),
         ("max_message_bytes=1024", "1024"),
     ],

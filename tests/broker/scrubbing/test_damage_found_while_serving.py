@@ -66,7 +66,7 @@ def test_records_whose_merges_meet_damage_are_copied_back() -> None:
         tree.put(b"\xff", b"")  # now there is something to merge it with
         with pytest.raises(CorruptionError):
             tree.compact()
-        await cluster.until(lambda: scrubber.mended and not scrubber.wounds, "it is mended")
+        await cluster.until(lambda: scrubber.mended and not scrubber.findings, "it is mended")
         tree.compact()
         assert tree.background_error is None
         assert host.process is first, "it serves all the time"

@@ -29,8 +29,8 @@ def test_a_round_goes_on_behind_lost_records(tmp_path: Path) -> None:
         key = batch_key(broker.node.logs["t", 0].partition_id, COUNT - 1)
         tree.put(key, tree[key][:-1] + b"?")  # only the batch's own checksum shows this
 
-        wait_until(lambda: len(scrubber.wounds) == 2 or "scrub" in broker.jobs.failing)
-        assert len(scrubber.wounds) == 2, broker.jobs.failing
+        wait_until(lambda: len(scrubber.findings) == 2 or "scrub" in broker.jobs.failing)
+        assert len(scrubber.findings) == 2, broker.jobs.failing
         before = scrubber.done_ms
         wait_until(lambda: scrubber.done_ms > before, "a whole round")
         assert scrubber.found == 2

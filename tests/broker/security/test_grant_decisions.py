@@ -54,7 +54,7 @@ def test_grants_without_a_meaning_are_refused() -> None:
         "role:a b",
         "role:shop t",
     ):
-        with pytest.raises(RefusedError, match="is no grant"):
+        with pytest.raises(RefusedError, match="is not a valid grant"):
             parse_grant(text)
     for text in (
         "read t",

@@ -427,13 +427,19 @@ def test_users_survive_a_snapshot_and_the_log() -> None:
 @pytest.mark.parametrize(
     ("command", "problem"),
     [
-        (SetPassword("a b", True, keys_of("a"), b""), "is no name of a user"),
+        (SetPassword("a b", True, keys_of("a"), b""), "is not a valid user name"),
         (SetPassword("ann", True, keys_of("a"), b""), "user ann exists"),
         (SetPassword("bob", False, keys_of("a"), b""), "there is no user 'bob'"),
         (RemoveUser("bob"), "there is no user 'bob'"),
-        (SetPassword("bob", True, (), b""), "no keys of a password"),
-        (SetPassword("bob", True, (("MD5", b"s" * 16, 4096, b"", b""),), b""), "no keys"),
-        (SetPassword("bob", True, ((SCRAM_SHA_256, b"s" * 16, 1, b"", b""),), b""), "no keys"),
+        (SetPassword("bob", True, (), b""), "not valid credentials"),
+        (
+            SetPassword("bob", True, (("MD5", b"s" * 16, 4096, b"", b""),), b""),
+            "not valid credentials",
+        ),
+        (
+            SetPassword("bob", True, ((SCRAM_SHA_256, b"s" * 16, 1, b"", b""),), b""),
+            "not valid credentials",
+        ),
     ],
 )
 def test_what_is_no_user_is_refused(command: Any, problem: str) -> None:

@@ -194,7 +194,7 @@ def test_the_command_sets_lists_and_removes(
     assert b"10485760" in done.stdout
     with pytest.raises(InvalidSettingError, match="handler_percent"):
         limited.admin.alter_quota("bob", {"handler_percent": 101})
-    with pytest.raises(BrokerError, match="no name of a user"):
+    with pytest.raises(BrokerError, match="not a valid user name"):
         limited.admin.alter_quota("b*b", {"handler_percent": 10})
     assert streambus("quota", "*", "--remove", address=limited.address).returncode == 0
     assert "*" not in limited.admin.alter_quota()

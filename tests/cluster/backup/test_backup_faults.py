@@ -213,7 +213,7 @@ def test_a_restore_that_the_target_refuses_raises_the_refusal() -> None:
             await site.write(b"a")
             await asyncio.sleep(LOSS_S_MAX)
             plan, names = await planned(place, NEWEST_MS), {TOPIC: "open", "open": "open"}
-            with pytest.raises(BrokerError, match="takes no imported records"):
+            with pytest.raises(BrokerError, match="accepts no imported records"):
                 await restore_records(
                     place, plan, site.importer, names, whole=False, told=lambda _: None
                 )

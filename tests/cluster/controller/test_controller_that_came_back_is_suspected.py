@@ -6,12 +6,12 @@ successor then suspected it as its silent predecessor.
 
 from __future__ import annotations
 
-from streambus_broker.controller.failure_detector import Living
+from streambus_broker.controller.failure_detector import FailureDetector
 from tests.cluster.scenario import Scenario
 
 
 def test_whoever_was_heard_of_in_this_office_is_not_silent() -> None:
-    sessions = Living(2.0, 0.5)
+    sessions = FailureDetector(2.0, 0.5)
     sessions.heard(2, 0.1)
     sessions.follow({2: 11, 3: 7}, 0.2)
     assert not sessions.is_silent(2)

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import math
 
-from streambus_broker.controller.failure_detector import Living
+from streambus_broker.controller.failure_detector import FailureDetector
 from streambus_broker.partitions.throttle import UNLIMITED, Throttle
 
 
 def test_a_session_ends_after_silence() -> None:
-    sessions = Living(2.0, 0.5)
+    sessions = FailureDetector(2.0, 0.5)
     sessions.follow({1: 5, 2: 6}, 0.0)
     sessions.heard(1, 1.5)
     assert sessions.over(1.9) == []
@@ -18,7 +18,7 @@ def test_a_session_ends_after_silence() -> None:
 
 
 def test_a_broken_connection_shortens_a_session_and_a_keepalive_mends_it() -> None:
-    sessions = Living(2.0, 0.5)
+    sessions = FailureDetector(2.0, 0.5)
     sessions.follow({1: 5}, 0.0)
     sessions.suspect(1, 1.0)
     assert sessions.over(1.5) == [1]
@@ -27,7 +27,7 @@ def test_a_broken_connection_shortens_a_session_and_a_keepalive_mends_it() -> No
 
 
 def test_the_next_end_is_known() -> None:
-    sessions = Living(2.0, 0.5)
+    sessions = FailureDetector(2.0, 0.5)
     assert sessions.next_end_s() == math.inf
     sessions.follow({1: 5, 2: 6}, 0.0)
     sessions.heard(1, 1.0)
@@ -37,14 +37,14 @@ def test_the_next_end_is_known() -> None:
 
 
 def test_suspicion_never_lengthens_a_session() -> None:
-    sessions = Living(2.0, 0.5)
+    sessions = FailureDetector(2.0, 0.5)
     sessions.follow({1: 5}, 0.0)
     sessions.suspect(1, 1.9)
     assert sessions.over(2.0) == [1]
 
 
 def test_only_the_living_are_watched() -> None:
-    sessions = Living(2.0, 0.5)
+    sessions = FailureDetector(2.0, 0.5)
     sessions.follow({1: 5, 2: 6}, 0.0)
     sessions.follow({2: 6, 3: 7}, 1.0)
     assert sessions.over(10.0) == [2, 3]
@@ -54,7 +54,7 @@ def test_only_the_living_are_watched() -> None:
 
 def test_a_session_that_is_to_end_is_prolonged_by_nothing() -> None:
     """The command that fences it may take long, and elects others when it is carried out."""
-    sessions = Living(2.0, 0.5)
+    sessions = FailureDetector(2.0, 0.5)
     sessions.follow({1: 5}, 0.0)
     assert not sessions.end(1, 1.9)
     assert sessions.heard(1, 1.9)
@@ -67,7 +67,7 @@ def test_a_session_that_is_to_end_is_prolonged_by_nothing() -> None:
 
 
 def test_a_broker_that_registered_anew_is_not_judged_by_its_past() -> None:
-    sessions = Living(2.0, 0.5)
+    sessions = FailureDetector(2.0, 0.5)
     sessions.follow({1: 5}, 0.0)
     assert sessions.end(1, 2.0)
     sessions.follow({1: 9}, 2.1)

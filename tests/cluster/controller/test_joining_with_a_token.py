@@ -189,7 +189,7 @@ def test_the_token_is_shown_to_its_own_cluster_alone(world: World, tmp_path: Pat
 def test_a_token_ends(world: World) -> None:
     token = world.token(8, lasts_s=0.001)
     time.sleep(0.01)  # longer than it lasts
-    with pytest.raises(JoinError, match="has ended"):
+    with pytest.raises(JoinError, match="has expired"):
         world.joining(8, token).start()
 
 

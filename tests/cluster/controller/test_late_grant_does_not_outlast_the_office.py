@@ -40,7 +40,7 @@ def test_what_another_controller_granted_counts_no_more(seed: int, late_s: float
         ends_s = loop.time() + _WATCHED_S
         while loop.time() < ends_s:
             left_s = registration.lease.until_s - heir.broker.node.steady_s()
-            assert left_s <= heir.broker.control.office.own_lease_s * (1 - DRIFT) + 1e-9
+            assert left_s <= heir.broker.control.leadership.own_lease_s * (1 - DRIFT) + 1e-9
             await asyncio.sleep(0.001)
         await handing
 

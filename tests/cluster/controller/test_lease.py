@@ -7,8 +7,8 @@ import random
 
 import pytest
 
-from streambus_broker.controller.failure_detector import Living
-from streambus_broker.controller.lease import Lease, Office
+from streambus_broker.controller.failure_detector import FailureDetector
+from streambus_broker.controller.lease import Leadership, Lease
 
 SESSION_S = 1.8
 
@@ -30,9 +30,9 @@ def test_a_late_answer_to_an_old_keepalive_shortens_nothing() -> None:
 
 
 def test_a_new_controllers_lease_is_no_longer_than_its_successors_patience() -> None:
-    lease, office = Lease(), Office(2.0)
+    lease, leadership = Lease(), Leadership(2.0)
     lease.granted(10.0, 2.0)
-    lease.shortened(10.1, office.own_lease_s)
+    lease.shortened(10.1, leadership.own_lease_s)
     assert lease.holds(10.9)
     assert not lease.holds(11.0)
 
@@ -45,15 +45,15 @@ def test_a_session_that_is_over_takes_the_lease_with_it() -> None:
 
 
 def test_a_controller_grants_nothing_beyond_what_it_knows_of_its_own_office() -> None:
-    office = Office(2.0)
-    assert office.grant_s(10.0) == 0.0
-    office.confirmed(10.0)
-    assert office.grant_s(10.5) == pytest.approx(1.5)
-    assert office.grant_s(13.0) == 0.0
-    assert office.holds(10.9)
-    assert not office.holds(11.0)  # it has slept, perhaps: it must not fence
-    office.left()
-    assert office.grant_s(10.0) == 0.0
+    leadership = Leadership(2.0)
+    assert leadership.grant_s(10.0) == 0.0
+    leadership.confirmed(10.0)
+    assert leadership.grant_s(10.5) == pytest.approx(1.5)
+    assert leadership.grant_s(13.0) == 0.0
+    assert leadership.holds(10.9)
+    assert not leadership.holds(11.0)  # it has slept, perhaps: it must not fence
+    leadership.left()
+    assert leadership.grant_s(10.0) == 0.0
 
 
 class Controller:
@@ -61,8 +61,8 @@ class Controller:
 
     def __init__(self, starts_s: float) -> None:
         self.starts_s = starts_s
-        self.office = Office(SESSION_S)
-        self.sessions = Living(SESSION_S, 0.4)
+        self.leadership = Leadership(SESSION_S)
+        self.sessions = FailureDetector(SESSION_S, 0.4)
         self.sessions.follow({1: 5}, starts_s)
         self.fences_s = math.inf
 
@@ -85,7 +85,7 @@ def test_nobody_is_elected_while_a_lease_holds() -> None:
                 next_s = now_s + 6.0 * dice.random()
             present = controllers[-1]
             if dice.random() < 0.5:  # its majority answers: nobody was elected before it was asked
-                present.office.confirmed(now_s)
+                present.leadership.confirmed(now_s)
             if dice.random() < 0.3:  # a keepalive, to one that may be deposed and not know it
                 to = dice.choice(controllers[-2:])
                 arriving.append((now_s + 0.1 * dice.random(), controllers.index(to), now_s))
@@ -94,7 +94,7 @@ def test_nobody_is_elected_while_a_lease_holds() -> None:
                 arriving.remove(first)
                 judge, asked_s = controllers[first[1]], first[2]
                 if judge.sessions.heard(1, now_s):
-                    lease.granted(asked_s, judge.office.grant_s(now_s))
+                    lease.granted(asked_s, judge.leadership.grant_s(now_s))
             holds = lease.holds(now_s)
             held += holds
             if present.sessions.end(1, now_s) and math.isinf(present.fences_s):

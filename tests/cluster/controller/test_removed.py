@@ -215,7 +215,7 @@ def test_the_others_away_as_well_is_no_removal() -> None:
 
 def test_the_error_says_what_to_do() -> None:
     assert str(RemovedBrokerError(3)) == (
-        "broker 3 was removed from this cluster; to have it back, empty its data directory and"
+        "broker 3 was removed from this cluster; to add it again, empty its data directory and"
         " start it with --join, under this node id or another one"
     )
 

@@ -57,6 +57,6 @@ def test_a_replaced_process_ends_with_an_error_and_its_reason(tmp_path: Path) ->
     log = (tmp_path / "2" / "broker.log").read_text()
     assert code == 1
     assert json.loads(log.splitlines()[-1])["event"] == (
-        "the broker stopped: broker 2 was removed from this cluster; to have it back, empty its"
+        "the broker stopped: broker 2 was removed from this cluster; to add it again, empty its"
         " data directory and start it with --join, under this node id or another one"
     )

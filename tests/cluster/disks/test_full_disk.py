@@ -65,7 +65,7 @@ def test_a_broker_without_room_for_metadata_resumes_by_itself(role: str) -> None
             assert broker is not None
             await cluster.until(lambda: broker.quorum.full is not None, "it stands still")
             assert not broker.health().ready
-            assert "no room for metadata" in str(broker.health())
+            assert "no disk space for metadata" in str(broker.health())
             for partition in range(6):  # regardless of its former leader
                 await producer.send(TOPIC, b"full", partition=partition)
             found = 0

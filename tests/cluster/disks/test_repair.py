@@ -9,7 +9,7 @@ import pytest
 
 from streambus_broker.log.keys import STAMP_BYTES, TOTALS_BYTES, batch_key, partition_prefix
 from streambus_broker.partitions.delete_records import shorten
-from streambus_broker.scrubbing.repair import Mender
+from streambus_broker.scrubbing.repair import Repairer
 from streambus_client import TopicPartition
 from streambus_storage import Damage
 from tests.cluster.backup.test_backup_faults import create_on, roles
@@ -44,7 +44,7 @@ def test_a_batch_whose_first_records_were_deleted_is_repaired() -> None:
             shorten(leader.node, leader.node.logs[TOPIC, 0], 1)
             await site.write(b"later")
             await asyncio.sleep(1)
-            await Mender(leader.node, leader.quorum.transport.link).mend(ALL_LOGS)
+            await Repairer(leader.node, leader.quorum.transport.link).repair(ALL_LOGS)
             return stored_records(leader, TOPIC)
 
     assert site.run(program) == 3
@@ -61,9 +61,9 @@ def test_a_log_that_arrives_during_a_repair_is_kept() -> None:
             await site.write(b"a")
             await site.write(b"b", topic="moves")
             broker = broker_of(site, damaged)
-            mender = Mender(broker.node, broker.quorum.transport.link)
+            repairer = Repairer(broker.node, broker.quorum.transport.link)
             site.pause(peer)
-            repair = asyncio.create_task(mender.mend(ALL_LOGS))
+            repair = asyncio.create_task(repairer.repair(ALL_LOGS))
             await site.admin.reassign({TopicPartition("moves", 0): (damaged,)})
             await asyncio.sleep(0.5)
             assert (stored_records(broker, "moves"), repair.done()) == (1, False)
@@ -111,6 +111,6 @@ def test_a_leaders_fault_does_not_spread(
             for broker in reversed(brokers):
                 assert (broker.data_tree.get(key) or b"")[TOTALS_BYTES:] == right[TOTALS_BYTES:]
                 assert broker.scrubber is not None
-                assert not broker.scrubber.wounds
+                assert not broker.scrubber.findings
 
     site.run(program)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_broker.log.keys import batch_key
-from streambus_broker.scrubbing.repair import Mender, NotMendedError
+from streambus_broker.scrubbing.repair import NotRepairedError, Repairer
 from streambus_client import TopicPartition
 from tests.cluster.backup.test_backup_faults import create_on
 from tests.cluster.disks.test_repair import ALL_LOGS, broker_of
@@ -59,7 +59,7 @@ def lose(broker: Broker, offset: int) -> None:
 
 def found(broker: Broker) -> int:
     assert broker.scrubber is not None
-    assert not broker.scrubber.wounds
+    assert not broker.scrubber.findings
     return broker.scrubber.found
 
 
@@ -136,8 +136,8 @@ def test_followers_that_know_of_no_compaction_yet_bring_no_value_back() -> None:
             assert leader.scrubber is not None
             await leader.scrubber._read_through(leader.node.replicas[log_of(leader).partition_id])
             assert not found(leader)
-            with pytest.raises(NotMendedError, match="has to clean its log"):
-                await Mender(leader.node, leader.quorum.transport.link).mend(ALL_LOGS)
+            with pytest.raises(NotRepairedError, match="has to clean its log"):
+                await Repairer(leader.node, leader.quorum.transport.link).repair(ALL_LOGS)
             assert [log_of(each).high_watermark for each in followers] == [MARK, MARK]
             assert offsets(leader) == [KEPT, NEW, MARK]
 

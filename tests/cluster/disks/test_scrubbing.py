@@ -69,7 +69,7 @@ def test_a_flipped_bit_is_found_and_mended(tmp_path: Path, role: str) -> None:
         damage(broker)
         wait_until(lambda: scrubber.mended > 0, "the damage is mended")
         wait_until(lambda: scrubber.done_ms > before, "a whole round")
-        assert (scrubber.found, scrubber.wounds, broker.node.storage.error) == (1, {}, None)
+        assert (scrubber.found, scrubber.findings, broker.node.storage.error) == (1, {}, None)
         cluster.wait_ready()  # on a busy machine a controller may be elected at any moment
         assert read_all(cluster.bootstrap) == [b"%d" % each * 100 for each in range(COUNT)]
         with Admin(cluster.bootstrap) as admin:
@@ -109,7 +109,7 @@ def test_damage_that_is_repaired_while_a_round_reads_it_counts_once(
         before = scrubber.done_ms
         resumed.set()
         wait_until(lambda: scrubber.done_ms > before, "the round ends")
-        assert (scrubber.found, scrubber.wounds) == (1, {})
+        assert (scrubber.found, scrubber.findings) == (1, {})
 
 
 @pytest.mark.parametrize("size_bytes", [300, 5_000])
@@ -132,7 +132,7 @@ def test_bad_sectors_over_adjacent_batches_are_mended(tmp_path: Path, size_bytes
         with path.open("r+b") as file:
             file.seek(path.stat().st_size // 2)
             file.write(bytes(12_288))
-        wait_until(lambda: scrubber.mended > 0 and not scrubber.wounds, "the damage is mended")
+        wait_until(lambda: scrubber.mended > 0 and not scrubber.findings, "the damage is mended")
         assert all(tree[key] == value for key, value in stored.items())
 
 
@@ -164,7 +164,7 @@ def test_adjacent_damage_in_two_tables_is_mended(tmp_path: Path) -> None:
                 flip(*place)
 
         broker.node.loop.call_soon_threadsafe(flip_both)  # no repair runs between the two
-        wait_until(lambda: scrubber.mended > 0 and not scrubber.wounds, "the damage is mended")
+        wait_until(lambda: scrubber.mended > 0 and not scrubber.findings, "the damage is mended")
         assert all(tree[key] == value for key, value in stored.items())
 
 
@@ -184,7 +184,7 @@ def test_other_records_than_the_leaders_are_replaced(tmp_path: Path) -> None:
         wait_until(
             lambda: tree.get(batch_key(log.partition_id, 200)) == right, "the batch is as it was"
         )
-        wait_until(lambda: not scrubber.wounds, "the damage is noted as mended")
+        wait_until(lambda: not scrubber.findings, "the damage is noted as mended")
 
 
 def test_damage_that_nobody_can_mend_is_named_with_the_way_out(tmp_path: Path) -> None:

@@ -31,7 +31,7 @@ async def flip(cluster: CalmCluster, random: Random) -> None:
         host.disk.flip_bit(path, random.randrange(host.disk.files()[path]), random.randrange(8))
         await end_of_round(cluster, scrubber)  # this round may have read the table before the flip
         await end_of_round(cluster, scrubber)
-        await cluster.until(lambda: not scrubber.wounds, f"{path} is mended", 60.0)
+        await cluster.until(lambda: not scrubber.findings, f"{path} is mended", 60.0)
         if scrubber.found > found:
             await cluster.until(lambda: path not in host.disk.files(), f"{path} is gone", 60.0)
 

@@ -49,7 +49,7 @@ from streambus_broker.network.server import DataServer
 from streambus_broker.partitions.compacting import Compactor
 from streambus_broker.partitions.fetch_sessions import FetchSessions
 from streambus_broker.partitions.fetcher import Fetchers
-from streambus_broker.partitions.housekeeping import CHECKPOINT_S, Upkeep
+from streambus_broker.partitions.housekeeping import CHECKPOINT_S, Housekeeping
 from streambus_broker.partitions.isr_shrink_expand import CHECK_S, InSyncRequests
 from streambus_broker.partitions.node import Node
 from streambus_broker.partitions.stamps import LOOK_S as STAMP_S
@@ -363,7 +363,7 @@ class Broker(BrokerAliases):
         """Start the background jobs."""
         node, quorum, control = self.node, self.quorum, self.control
         jobs = self.jobs
-        upkeep = Upkeep(node, self.logger("retention"), quorum.server.take_snapshot)
+        housekeeping = Housekeeping(node, self.logger("retention"), quorum.server.take_snapshot)
         compactor = Compactor(node, self.logger("retention"))
         in_sync = InSyncRequests(node)
         storage = StorageWatch(node, quorum, self.data_tree, self.meta_tree)
@@ -379,7 +379,7 @@ class Broker(BrokerAliases):
             "watch_loop", lambda: self.lag.watch(lambda: node.server.bytes_in, self._sink.tick)
         )
         jobs.keep("control", control.run)
-        jobs.keep("watch_office", self.registration.watch_office)
+        jobs.keep("watch_office", self.registration.watch_leadership)
         jobs.every(CHECK_S, "in_sync_sets", in_sync.look)
         jobs.every(COORDINATE_S, "coordinate", self.coordinators.look)
         hanging = HangingTransactions(node, self.coordinators, quorum.transport)
@@ -394,12 +394,12 @@ class Broker(BrokerAliases):
         jobs.every(REPORT_S, "topic_defaults", DefaultsReporter(node, quorum).look)
         outage = Outage(self._cluster_problem, node.cluster_logger, node.steady_s)
         jobs.every(OUTAGE_LOOK_S, "watch_outage", outage.look)
-        jobs.every(CHECKPOINT_S, "checkpoints", upkeep.checkpoint)
+        jobs.every(CHECKPOINT_S, "checkpoints", housekeeping.checkpoint)
         jobs.every(CHECKPOINT_S, "addresses", quorum.follow_addresses)
         begin_upkeep(jobs, node, quorum, self._logger)
         self.conductor.begin(jobs)
         self.links.begin(jobs)
-        jobs.every(self.config.retention_check_ms / 1000, "retention", upkeep.retain)
+        jobs.every(self.config.retention_check_ms / 1000, "retention", housekeeping.retain)
         jobs.every(self.config.retention_check_ms / 1000, "compaction", compactor.compact)
 
     def _is_settled(self) -> bool:

@@ -152,8 +152,8 @@ def restore(state: ClusterState, command: c.Restore) -> Changes:
         raise RefusedError(
             ErrorCode.INVALID_REQUEST,
             f"this cluster has had {'schemas' if has_schemas else 'topics'}: a whole backup is"
-            " restored into a new cluster, begun with empty data directories;"
-            " `--topic` restores single topics into any",
+            " restored into a new cluster, started with empty data directories;"
+            " `--topic` restores single topics into any cluster",
         )
     if saved.cluster.level > state.cluster.level:
         raise RefusedError(
@@ -163,7 +163,7 @@ def restore(state: ClusterState, command: c.Restore) -> Changes:
         )
     loads = [each for each in state.loads() if each.able]
     if not loads:
-        raise RefusedError(ErrorCode.NOT_ENOUGH_REPLICAS, "no broker can take partitions now")
+        raise RefusedError(ErrorCode.NOT_ENOUGH_REPLICAS, "no broker is available for partitions")
     epoch = saved.index + saved.cluster.epochs_from + EPOCHS_AHEAD
     topics = tuple(_restored(topic, epoch, loads) for topic in saved.topics.values())
     # All other saved state is restored too, including fields that later releases add.
@@ -216,8 +216,8 @@ def _is_begun(state: ClusterState, saved: ClusterState) -> bool:
         if other := other_moment(*sources):
             raise RefusedError(
                 ErrorCode.INVALID_REQUEST,
-                f"a restore to another moment was begun here: go on with `--at '{other}'`, or begin"
-                " again with empty data directories",
+                f"a restore to another moment is in progress: resume it with `--at '{other}'`,"
+                " or start again with empty data directories",
             )
     return bool(saved.topics)
 

@@ -74,6 +74,6 @@ def check_broker(state: ClusterState, command: c.RegisterBroker) -> None:
     )
     raise RefusedError(
         ErrorCode.UNSUPPORTED_VERSION,
-        f"broker {command.broker_id} speaks metadata of level {command.level_min} to"
+        f"broker {command.broker_id} supports metadata of level {command.level_min} to"
         f" {command.level_max}, and the cluster is at level {level}: {remedy}",
     )

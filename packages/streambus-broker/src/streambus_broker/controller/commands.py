@@ -777,6 +777,6 @@ def decode_command(data: bytes) -> Command:
         command: Command = KINDS[kind](*row)
     except (TypeError, ValueError, msgpack.UnpackException) as exc:
         raise ValueError(
-            f"not a metadata command: {exc}; where a later release wrote it, install that one"
+            f"not a metadata command: {exc}; if a later release wrote it, install that release"
         ) from exc
     return command

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
 
-class Living:
+class FailureDetector:
     """The keepalive deadline of each registered broker.
 
     Args:

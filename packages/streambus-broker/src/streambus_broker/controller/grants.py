@@ -119,8 +119,8 @@ def parse_grant(text: str) -> Grant:
         kind, pattern = "topic", on
     if kind not in _FOR.get(right, ()) or not _PATTERN.fullmatch(pattern):
         detail = (
-            f"{text!r:.300} is no grant: write `read`, `write` or `manage` and a topic, group:NAME,"
-            " transaction:NAME, subject:NAME, user:NAME or a beginning with * at its end; or"
+            f"{text!r:.300} is not a valid grant: use `read`, `write` or `manage` and a topic,"
+            " group:NAME, transaction:NAME, subject:NAME, user:NAME or a prefix followed by *; or"
             " `monitor`, `operate`, `audit`, `admin` or role:NAME alone"
         )
         raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
@@ -132,7 +132,7 @@ def altered(
 ) -> dict[str, tuple[Grant, ...]]:
     """Return all grants after a change of one user or role; raises as `security.alter_grants`."""
     if not is_holder(holder):
-        raise RefusedError(ErrorCode.INVALID_REQUEST, f"{holder!r:.300} is no name of a user")
+        raise RefusedError(ErrorCode.INVALID_REQUEST, f"{holder!r:.300} is not a valid user name")
     held = dict.fromkeys(before.get(holder, ()))
     for grant in map(Grant._make, remove):
         if grant not in held:
@@ -163,7 +163,7 @@ def _check_role(grants: Grants, holder: str, grant: Grant) -> None:
         raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
     if grant.right not in grants:
         name = grant.right.removeprefix(ROLE)
-        detail = f"there is no role {name}: `streambus role {name} RIGHT ...` makes it"
+        detail = f"there is no role {name}: `streambus role {name} RIGHT ...` creates it"
         raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
 
 

@@ -42,7 +42,7 @@ def alter_many(state: ClusterState, command: c.AlterInSyncs) -> Changes:
             if state.partition(topic, number).partition_id != partition_id:
                 raise RefusedError(ErrorCode.UNKNOWN_PARTITION, f"{topic!r} was re-created")
             if number in changed.get(topic, ()):
-                raise RefusedError(ErrorCode.STALE_PARTITION_EPOCH, "it was named twice")
+                raise RefusedError(ErrorCode.STALE_PARTITION_EPOCH, "duplicate partition")
             altered = _altered(state, one, electable)
         except RefusedError as error:
             answer.append(int(error.code))
@@ -98,7 +98,7 @@ def _altered(state: ClusterState, command: c.AlterInSync, electable: Electable) 
             broker_id not in record.in_sync
             and not state.registered_broker(broker_id, epoch).keeps_up
         ):
-            problem = f"broker {broker_id} is shutting down, or its storage takes no writes"
+            problem = f"broker {broker_id} is shutting down, or its storage refuses writes"
             raise RefusedError(ErrorCode.STALE_BROKER_EPOCH, problem)
     registrations = state.registrations if record.unproven else {}
     caught_up = [each for each, epoch in command.members if registrations.get(each) == epoch]

@@ -39,12 +39,12 @@ def add(state: ClusterState, command: AddJoinToken) -> Changes:
     taken = [each for each in command.brokers if each in state.brokers]
     if taken:
         detail = (
-            f"broker {taken[0]} is in the cluster already; choose another number, or after the loss"
+            f"broker {taken[0]} is in the cluster already; choose another id, or after the loss"
             f" of its disk run `streambus security issue {taken[0]}@HOST`"
         )
         raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
     if not command.brokers or min(command.brokers) < 1 or len(tokens) >= _TOKENS_MAX:
-        detail = "a token is for brokers with numbers from 1 on; and there may be 1,000 of them"
+        detail = "a token needs broker ids of 1 or more, and at most 1,000 tokens may exist"
         raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
     keys = dict.fromkeys(command.brokers, b"")
     tokens[command.token_id] = JoinToken(command.digest, command.ends_ms, keys)
@@ -59,7 +59,7 @@ def use(state: ClusterState, command: UseJoinToken) -> Changes:
     """
     token = state.join_tokens.get(command.token_id)
     if token is None or token.ends_ms <= command.now_ms:
-        detail = "the token has ended; make a new one: `streambus security token`"
+        detail = "the token has expired; create a new one: `streambus security token`"
         raise RefusedError(ErrorCode.NOT_AUTHENTICATED, detail)
     broker_id = command.broker_id
     if broker_id not in token.keys:

@@ -58,7 +58,7 @@ class Lease:
         return now_s < self.until_s
 
 
-class Office:
+class Leadership:
     """The controller's own lease: when a majority last confirmed its leadership.
 
     Args:

@@ -37,14 +37,14 @@ class Quota:
         NO_LIMIT, "bytes of requests per second", minimum=1, maximum=INT64_MAX, unlimited=True
     )
     bytes_out_per_s: int = setting(
-        NO_LIMIT, "bytes of answers per second", minimum=1, maximum=INT64_MAX, unlimited=True
+        NO_LIMIT, "bytes of responses per second", minimum=1, maximum=INT64_MAX, unlimited=True
     )
     handler_percent: int = setting(
         NO_LIMIT, "time in request handlers, in percent of a core", minimum=1, maximum=100,
         unlimited=True,
     )  # fmt: skip
     changes_per_min: int = setting(
-        NO_LIMIT, "topics and other things created, changed or deleted per minute", minimum=6,
+        NO_LIMIT, "topics and other resources created, changed or deleted per minute", minimum=6,
         maximum=1_000_000, unlimited=True,
     )  # fmt: skip
 
@@ -72,7 +72,7 @@ def alter(state: ClusterState, command: AlterQuota) -> Changes:
     """
     holder = command.holder
     if holder != EVERYBODY and not is_holder(holder):
-        raise RefusedError(ErrorCode.INVALID_REQUEST, f"{holder!r:.300} is no name of a user")
+        raise RefusedError(ErrorCode.INVALID_REQUEST, f"{holder!r:.300} is not a valid user name")
     held = {**state.quotas.get(holder, {})}
     for key, value in command.limits:
         held.pop(key, None)
@@ -83,7 +83,7 @@ def alter(state: ClusterState, command: AlterQuota) -> Changes:
 
 
 def quota_of(quotas: Quotas, grants: Grants, user: str) -> dict[str, int]:
-    """A user's effective limits: the user's own, else the highest of its roles, else the default."""
+    """A user's effective limits: its own, else the highest of its roles, else the default."""
     roles = [grant.right for grant in grants.get(user, ()) if grant.right.startswith(ROLE)]
     found: dict[str, int] = {}
     for key in settings_of(Quota):

@@ -82,7 +82,7 @@ def cancel(record: PartitionRecord, electable: Electable, overrides: Overrides) 
         RefusedError: No reassignment is in progress, or too few original replicas are in sync.
     """
     if not record.adding and not record.removing:
-        raise RefusedError(ErrorCode.NO_REASSIGNMENT, "no reassignment is under way")
+        raise RefusedError(ErrorCode.NO_REASSIGNMENT, "no reassignment is in progress")
     back = record._replace(
         replicas=settled(record),
         adding=(),

@@ -32,7 +32,7 @@ def register(state: ClusterState, index: int, command: c.RegisterBroker) -> Chan
     if known is None and state.removed.get(command.broker_id) == command.storage_id:
         raise RefusedError(
             ErrorCode.UNKNOWN_BROKER,
-            f"broker {command.broker_id} was removed from this cluster; to have it back, empty its"
+            f"broker {command.broker_id} was removed from this cluster; to add it again, empty its"
             " data directory and start it with --join, under this node id or another one",
         )
     if known is not None and not command.alone:
@@ -96,7 +96,7 @@ def register(state: ClusterState, index: int, command: c.RegisterBroker) -> Chan
         warnings += (
             (
                 f"the metadata has lost topics: broker {broker.broker_id} has records of partition"
-                f" ids up to {last}, which it never gave out; they stay on disk, unreadable"
+                f" ids up to {last}, which were never allocated; they stay on disk, unreadable"
             ),
         )
     ends = dict(command.repaired_ends)
@@ -149,9 +149,9 @@ def _check_levels(state: ClusterState, command: c.RegisterBroker) -> None:
         if command.level_min > each.level_max or command.level_max < each.level_min:
             raise RefusedError(
                 ErrorCode.UNSUPPORTED_VERSION,
-                f"broker {command.broker_id} speaks metadata of level {command.level_min} to"
+                f"broker {command.broker_id} supports metadata of level {command.level_min} to"
                 f" {command.level_max}, broker {each.broker_id} of {each.level_min} to"
-                f" {each.level_max}: they share none; upgrade the older one, one release at a time",
+                f" {each.level_max}: no overlap; upgrade the older broker, one release at a time",
             )
 
 

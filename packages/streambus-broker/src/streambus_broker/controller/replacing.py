@@ -54,7 +54,7 @@ def plan(state: ClusterState, old_id: int, new_id: int) -> list[Move]:
     if old.replaced_by not in (NOBODY, new_id):
         raise _refused(f"broker {old_id} is being replaced by {old.replaced_by}; cancel that first")
     if any(each.replaced_by == old_id for each in state.brokers.values()):
-        raise _refused(f"broker {old_id} is just replacing another one; cancel that first")
+        raise _refused(f"broker {old_id} is replacing another broker; cancel that first")
     loads = [each for each in state.loads() if each.able and each.broker_id != old_id]
     moves = []
     for name, number, record in held_by(state, old_id):

@@ -62,7 +62,7 @@ def set_password(state: ClusterState, command: SetPassword) -> Changes:
     """
     user, known = command.user, state.users.passwords
     if not is_name(user):
-        detail = f"{user!r:.300} is no name of a user: use 1 to 100 of a-z A-Z 0-9 . _ -"
+        detail = f"{user!r:.300} is not a valid user name: use 1 to 100 of a-z A-Z 0-9 . _ -"
         raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
     if command.is_new and user in known:
         detail = f"user {user} exists; `streambus user password {user}` changes the password"
@@ -73,7 +73,7 @@ def set_password(state: ClusterState, command: SetPassword) -> Changes:
     if (command.is_new and not keys) or not all(
         _is_usable(mechanism, each) for mechanism, each in keys.items()
     ):
-        detail = "these are no keys of a password for SCRAM-SHA-256 or SCRAM-SHA-512"
+        detail = "these are not valid credentials for SCRAM-SHA-256 or SCRAM-SHA-512"
         raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
     secret = state.users.secret or command.secret
     passwords = {**known, user: keys}

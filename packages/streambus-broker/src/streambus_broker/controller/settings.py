@@ -114,7 +114,7 @@ def parse_level(value: str | None) -> int:
     if value is None or not value.isdecimal() or len(value) > 9:
         raise RefusedError(
             ErrorCode.INVALID_CONFIG,
-            f"level: {value!r:.40} is no level; `streambus cluster upgrade` shows which there are",
+            f"level: {value!r:.40} is not a level; `streambus cluster upgrade` lists the levels",
         )
     return int(value)
 

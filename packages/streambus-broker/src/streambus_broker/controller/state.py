@@ -243,7 +243,7 @@ class ClusterState:
         if epoch > self.index:
             raise RefusedError(
                 ErrorCode.OFFSET_NOT_AVAILABLE,
-                f"registration {epoch} of broker {broker_id} is not known here yet; ask again",
+                f"registration {epoch} of broker {broker_id} is not known here yet; retry",
             )
         broker = self.registered_broker(broker_id, epoch)
         if broker.incarnation != incarnation:

@@ -176,7 +176,7 @@ def _change_schemas(state: ClusterState, command: c.ChangeSchemas) -> Changes:
         record = record_from(row)
         known = schemas.records.get(record.schema_id)
         if known is not None and known.digest != record.digest:
-            detail = f"schema id {record.schema_id} is taken, and never given twice"
+            detail = f"schema id {record.schema_id} is taken, and ids are never reused"
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
     return Changes(schemas=command, answer=True)
 

@@ -92,7 +92,7 @@ def delete(state: ClusterState, command: c.DeleteTopic) -> Changes:
     if command.topic_id not in (b"", topic.topic_id):
         raise RefusedError(
             ErrorCode.UNKNOWN_TOPIC,
-            f"topic {command.name!r} was deleted already; the one of that name is another one",
+            f"topic {command.name!r} was deleted already; the current topic has a different id",
         )
     return Changes(deleted=(command.name,))
 
@@ -196,6 +196,6 @@ def _check_factor(state: ClusterState, factor: int, loads: list[placement.Load])
     if living < factor // 2 + 1:
         raise RefusedError(
             ErrorCode.NOT_ENOUGH_REPLICAS,
-            f"replication factor {factor}, and only {living} of {brokers} brokers live; start"
+            f"replication factor {factor}, and only {living} of {brokers} brokers are alive; start"
             " the others first",
         )

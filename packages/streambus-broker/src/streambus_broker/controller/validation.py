@@ -34,7 +34,7 @@ def check_command(command: c.Command) -> None:
     kind: type = type(command)
     for name, hint in _hints(kind).items():
         if not _fits(getattr(command, name), hint):
-            raise ValueError(f"{kind.__name__}.{name} is no {hint}")
+            raise ValueError(f"{kind.__name__}.{name} is not of type {hint}")
     match command:
         case c.CreateTopic() | c.AlterTopic() if command.overrides:
             TopicSettings().overridden(command.overrides)

@@ -82,7 +82,7 @@ def harm(status: Status, changes: Iterable[Change]) -> str | None:
     have = sum(answers(status, each) for each in voters)
     if have >= need:
         return None
-    return f"of the {len(voters)} voters that there would be {have} can be reached, {need} must be"
+    return f"only {have} of the resulting {len(voters)} voters are reachable; {need} are required"
 
 
 def pending(state: ClusterState, status: Status, broker: BrokerRecord) -> str | None:
@@ -96,7 +96,7 @@ def pending(state: ClusterState, status: Status, broker: BrokerRecord) -> str | 
         return f"replaced by {broker.replaced_by}: {left}"
     known = status.members.get(number)
     if known is not None and known.foreign:
-        return "its vote was its old disk's; it gets another one"
+        return "its disk was replaced; it will be promoted to voter again"
     if broker.vote and number not in status.membership.voters:
         behind = lag(status, number)
         return "to be a voter: " + (

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.controller import commands as c
 from streambus_broker.controller.common_time import UNKNOWN_MS
-from streambus_broker.controller.failure_detector import Living
-from streambus_broker.controller.lease import Office
+from streambus_broker.controller.failure_detector import FailureDetector
+from streambus_broker.controller.lease import Leadership
 from streambus_broker.controller.replication_growth import more_replicas
 from streambus_broker.controller.votes import answers, strangers
 from streambus_broker.errors import BrokerError, RefusedError, UncertainError
@@ -59,8 +59,8 @@ class Control:
     def __init__(self, node: Node, quorum: MetadataQuorum) -> None:
         timeout_s = node.config.broker_timeout_ms / 1000
         self.elections = 0
-        self.living = Living(timeout_s, min(_SUSPECT_S, timeout_s / 4))
-        self.office = Office(timeout_s)
+        self.living = FailureDetector(timeout_s, min(_SUSPECT_S, timeout_s / 4))
+        self.leadership = Leadership(timeout_s)
         self._finalizing = Finalizing(node)
         self.keepalive_s = min(KEEPALIVE_S, timeout_s / 10)
         self._node = node
@@ -87,17 +87,17 @@ class Control:
         node, quorum = self._node, self._quorum
         try:
             term = quorum.term
-            known_s = await self._known_in_office_s(term)
+            known_s = await self._leadership_confirmed_s(term)
         except (TimeoutError, RaftError):
             return None
         if not quorum.is_controller or quorum.term != term:
             return None
         node.common_time.told(self._common_time_ms(), node.steady_s())
         self._confirmed_term = term
-        self.office.confirmed(known_s)
+        self.leadership.confirmed(known_s)
         return known_s
 
-    async def _known_in_office_s(self, term: int) -> float:
+    async def _leadership_confirmed_s(self, term: int) -> float:
         """Return the last time at which a majority followed this controller, in this term.
 
         Usually the responses to Raft's own heartbeats are enough. This asks the majority explicitly
@@ -134,7 +134,7 @@ class Control:
         # A broker that is being fenced gets no lease, even before the metadata shows the fencing:
         # other leaders are elected as soon as it does.
         goes_on = self.living.heard(request.broker_id, now_s)
-        grant_s = self.office.grant_s(now_s) if goes_on else 0.0
+        grant_s = self.leadership.grant_s(now_s) if goes_on else 0.0
         return KeepaliveResponse(0, None, int(grant_s * 1000), self._common_time_ms())
 
     def _common_time_ms(self) -> int:
@@ -166,12 +166,12 @@ class Control:
             await set_or_later(self._due, pause_s)
             now_s = node.steady_s()
             if not quorum.is_controller:
-                self._leave_office()
+                self._resign()
                 if quorum.controller is not None:
                     self._predecessor = (quorum.controller, quorum.term)
                 continue
             if self._term != quorum.term:
-                self._leave_office()
+                self._resign()
             self.living.follow(node.state.registrations, now_s)
             if not self._term:
                 self._term, balanced_s = quorum.term, now_s
@@ -180,7 +180,7 @@ class Control:
                     "control", "this broker is the controller", term=quorum.term
                 )
                 self._suspect_at_first(now_s)
-            if self.office.holds(now_s):
+            if self.leadership.holds(now_s):
                 await self._fence_dead(now_s)
                 if now_s - stepped_s >= _STEP_S:
                     stepped_s = now_s
@@ -194,9 +194,9 @@ class Control:
                 balanced_s = now_s
                 await self._balance()
 
-    def _leave_office(self) -> None:
+    def _resign(self) -> None:
         if self._term:
-            event = "this broker is the controller no more"
+            event = "this broker is no longer the controller"
             if self._quorum.controller is None:
                 self._node.cluster_logger.warning("control", event, category="cluster")
             else:
@@ -206,7 +206,7 @@ class Control:
             self.living.clear()
             self._finalizing.left()
             self._node.common_time.left()
-            self.office.left()
+            self.leadership.left()
 
     def _suspect_at_first(self, now_s: float) -> None:
         """Shorten the timeout of brokers that are likely dead when this controller starts.
@@ -226,7 +226,7 @@ class Control:
             # The predecessor was silent for an election timeout, and holds a controller's short
             # lease at most. If another controller had led between the two, that one could have
             # granted the predecessor an ordinary lease, which lasts longer.
-            self.living.suspect(broker_id, now_s, self.office.own_lease_s)
+            self.living.suspect(broker_id, now_s, self.leadership.own_lease_s)
 
     def _watch_removed(self, now_s: float) -> None:
         """Note since when removed brokers have not been heard from."""
@@ -247,7 +247,7 @@ class Control:
             self.living.follow(node.state.registrations, node.steady_s())
             if not self.living.end(broker_id, node.steady_s()):
                 continue  # it was heard, or has registered again, while others were fenced
-            event = "a broker's registration is over"
+            event = "a broker's registration has expired"
             node.cluster_logger.warning(
                 "fence", event, category="cluster", broker=broker_id, epoch=record.epoch
             )

@@ -20,15 +20,15 @@ PATIENCE_S = 5.0
 def why_apart(node: Node, quorum: MetadataQuorum) -> str | None:
     """Why this running broker cannot participate in the cluster, or None."""
     if quorum.full is not None:
-        return f"no room for metadata: {quorum.full}"
+        return f"no disk space for metadata: {quorum.full}"
     if not quorum.has_quorum:
         return quorum.why_no_quorum()
     if node.me is None:
         return "this broker is not registered with the controller"
     if node.me.read_only:
-        return "its storage takes no writes, or is not known to yet"
+        return "its storage refuses writes, or has not passed a trial write yet"
     if node.lapsed():
-        return "the controller has not answered for too long"
+        return "the controller has not responded for too long"
     return None
 
 
@@ -60,7 +60,7 @@ class Outage:
             if self._told and self._since_s is not None:
                 lasted_s = round(now_s - self._since_s, 1)
                 self._logger.info(
-                    "take_part", "this broker takes part in its cluster again", after_s=lasted_s
+                    "take_part", "this broker has rejoined its cluster", after_s=lasted_s
                 )
             self._since_s, self._told = None, False
             return
@@ -68,5 +68,5 @@ class Outage:
             self._since_s = now_s
         if not self._told and now_s - self._since_s >= PATIENCE_S:
             self._told = True
-            event = f"this broker cannot take its part in the cluster: {problem}"
+            event = f"this broker cannot participate in the cluster: {problem}"
             self._logger.error("take_part", event, category="cluster")

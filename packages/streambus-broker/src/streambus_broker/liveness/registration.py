@@ -45,7 +45,7 @@ _DUPLICATE_PATIENCE = 4
 """How many timeouts a duplicate node id is tolerated: it may be this broker's previous process."""
 
 
-def _founding(random: Random) -> c.FormCluster:
+def _bootstrap_command(random: Random) -> c.FormCluster:
     return c.FormCluster(f"{random.getrandbits(88):022x}", c.LEVEL_MAX)
 
 
@@ -67,7 +67,7 @@ class RemovedBrokerError(BrokerError):
     def __init__(self, broker_id: int) -> None:
         self.broker_id = broker_id
         super().__init__(
-            f"broker {broker_id} was removed from this cluster; to have it back, empty its data"
+            f"broker {broker_id} was removed from this cluster; to add it again, empty its data"
             " directory and start it with --join, under this node id or another one"
         )
 
@@ -117,7 +117,7 @@ class Registration:
                 raise RemovedBrokerError(node.config.node_id)
             if self._quorum.is_controller:
                 # Needed even while unregistered: other brokers depend on this controller's leases.
-                await self._lead_by_office()
+                await self._renew_own_lease()
             if node.me is None and not node.closing and not self._storage_failed():
                 await self._try_to_register()
                 continue
@@ -164,7 +164,7 @@ class Registration:
         now_s = self._node.steady_s()
         if self._refused_since_s is None:
             self._refused_since_s = now_s
-            self._node.cluster_logger.warning("register", f"not yet: {detail}")
+            self._node.cluster_logger.warning("register", f"cannot register yet: {detail}")
         if now_s - self._refused_since_s > self._timeout_s * _DUPLICATE_PATIENCE:
             raise DuplicateBrokerError(detail)
 
@@ -219,7 +219,7 @@ class Registration:
                 )
 
     async def _tell_address(self, controller: int) -> None:
-        """Announce this broker's new address: it cannot register until the controller reaches it."""
+        """Announce a new address: a broker cannot register until the controller reaches it."""
         link = self._quorum.transport.link(controller)
         if link is not None:
             request = AlterMemberRequest("moved", self._node.config.node_id, *self._node.advertised)
@@ -270,7 +270,7 @@ class Registration:
         command = await with_losses(node, quorum, command)
         forming: list[c.Command] = []
         if not node.state.cluster.cluster_id:
-            forming.append(_founding(node.random))
+            forming.append(_bootstrap_command(node.random))
         # Proposed together, they share one write to the disk.
         *_, epoch = await asyncio.gather(*map(quorum.propose, [*forming, command]))
         quorum.vote_floor.caught_up()
@@ -335,7 +335,7 @@ class Registration:
         self.lease.granted(asked_s, lasts_s)
         self._node.leads_until_s = self.lease.until_s
 
-    async def _lead_by_office(self) -> None:
+    async def _renew_own_lease(self) -> None:
         """As the controller, renew this broker's own lease by a majority's confirmation.
 
         A controller whose data tree has failed stays the controller, because it can still write
@@ -354,11 +354,11 @@ class Registration:
 
     def another_votes(self) -> None:
         """Switch to a finite lease: another broker is about to become a voter."""
-        self.lease.shortened(self._node.steady_s(), self._control.office.own_lease_s)
+        self.lease.shortened(self._node.steady_s(), self._control.leadership.own_lease_s)
         self._node.leads_until_s = self.lease.until_s
         self._due.set()  # to renew the lease in time
 
-    async def watch_office(self) -> None:
+    async def watch_leadership(self) -> None:
         """React to every change of the controller, until cancelled.
 
         A broker that becomes the controller shortens its own lease, and has a majority confirm it:
@@ -369,7 +369,7 @@ class Registration:
             async with contextlib.aclosing(self._quorum.server.watch_leadership()) as changes:
                 async for leadership in changes:
                     if leadership.is_leader and not self._quorum.is_alone:
-                        self.lease.shortened(node.steady_s(), self._control.office.own_lease_s)
+                        self.lease.shortened(node.steady_s(), self._control.leadership.own_lease_s)
                         node.leads_until_s = self.lease.until_s
                     if leadership.leader is not None:
                         self._due.set()
@@ -390,5 +390,5 @@ class Registration:
             async with asyncio.timeout(self._timeout_s * 2):
                 await self._quorum.propose(c.LeaveBroker(me.broker_id, me.epoch))
         except (RefusedError, UncertainError, TimeoutError) as error:
-            why = str(error) or "the metadata quorum has not answered in time"
-            self._node.cluster_logger.info("leave", f"leadership could not be handed over: {why}")
+            why = str(error) or "the metadata quorum has not responded in time"
+            self._node.cluster_logger.info("leave", f"leadership could not be transferred: {why}")

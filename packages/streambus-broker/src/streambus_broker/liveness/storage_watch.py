@@ -211,10 +211,10 @@ class StorageWatch:
         try:
             await self._quorum.propose(command)
         except (RefusedError, UncertainError) as error:
-            logger.info("read_only", f"not told yet: {error}", category="storage", sparse=True)
+            logger.info("read_only", f"not reported yet: {error}", category="storage", sparse=True)
             return
         if command.on:
-            event = "storage takes no writes: others lead, where they can"
+            event = "storage refuses writes: leadership moves to other brokers if possible"
             logger.warning("read_only", event, category="storage")
         else:
-            logger.info("read_only", "storage takes writes: may lead again", category="storage")
+            logger.info("read_only", "storage accepts writes: may lead again", category="storage")

@@ -86,7 +86,7 @@ def load_mark(tree: LSMTree, log: PartitionLog) -> tuple[int, int] | None:
             log.transactions.load(known)
     except (TypeError, ValueError, msgpack.UnpackException) as exc:
         _forget(log)
-        raise ValueError(f"not a mark of a log: {exc}") from exc
+        raise ValueError(f"not a log checkpoint: {exc}") from exc
     if known_to > log.next_offset:  # the log lost its tail: the mark is ahead of it
         _forget(log)
         known_to = log.log_start_offset

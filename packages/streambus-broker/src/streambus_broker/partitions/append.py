@@ -132,7 +132,7 @@ def _refuse_importing(node: Node, topic: str, settings: TopicSettings) -> NoRetu
         )
     raise RefusedError(
         ErrorCode.TOPIC_IS_IMPORTING,
-        f"topic {topic!r} takes imported records alone until its import is ended:"
+        f"topic {topic!r} accepts only imported records until its import ends:"
         f" `streambus topic alter {topic} --unset importing`",
     )
 
@@ -204,6 +204,6 @@ def check_living(node: Node, replica: Replica, leading: LeaderReplication) -> No
     if living < leading.min_in_sync:
         raise RefusedError(
             ErrorCode.NOT_ENOUGH_REPLICAS,
-            f"{replica.topic}[{replica.partition}] has {living} living in-sync replicas,"
+            f"{replica.topic}[{replica.partition}] has {living} live in-sync replicas,"
             f" min_insync_replicas is {leading.min_in_sync}",
         )

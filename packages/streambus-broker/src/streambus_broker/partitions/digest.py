@@ -48,10 +48,12 @@ async def digest_of(
     log = node.logs.get((request.topic, request.partition))
     replica = None if log is None else node.replicas.get(log.partition_id)
     if log is None or replica is None:
-        return _problem(ErrorCode.UNKNOWN_PARTITION, "this broker holds no replica of it")
+        return _problem(
+            ErrorCode.UNKNOWN_PARTITION, "this broker holds no replica of the partition"
+        )
     start, stop = request.start_offset, min(request.stop_offset, log.next_offset)
     if start < stop and start < log.log_start_offset:
-        return _problem(ErrorCode.OFFSET_OUT_OF_RANGE, f"it begins at {log.log_start_offset}")
+        return _problem(ErrorCode.OFFSET_OUT_OF_RANGE, f"the log starts at {log.log_start_offset}")
     digest, batches, size_bytes, position = xxhash.xxh3_64(), 0, 0, start
     before = log.compaction
     pace = Pace(is_hurried=is_hurried or node.config.scrub_bytes_per_s > _PACED_BYTES_PER_S_MAX)

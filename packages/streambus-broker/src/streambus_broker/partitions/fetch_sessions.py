@@ -110,7 +110,7 @@ class FetchSessions:
     def fetch(self, call: Call, request: ReplicaFetchRequest) -> ReplicaFetchResponse | None:
         """Serve REPLICA_FETCH."""
         connection = call.connection
-        problem = self._stranger(request)
+        problem = self._check_follower(request)
         if problem is not None:
             self._end(connection)
             return ReplicaFetchResponse(problem.code, problem.detail, ())
@@ -167,7 +167,7 @@ class FetchSessions:
             replica.leading.shortened(session.broker_id, log_start)
             watermark_moved(node, replica)
 
-    def _stranger(self, request: ReplicaFetchRequest) -> RefusedError | None:
+    def _check_follower(self, request: ReplicaFetchRequest) -> RefusedError | None:
         """Return an error unless the sender is a currently registered broker."""
         try:
             self._node.state.broker_asking(

@@ -186,7 +186,7 @@ class Fetcher:
                 heard_s = node.loop.time()
                 self._take(answer.result(), asked_s)
             elif node.loop.time() >= due_s:
-                raise PeerError(f"broker {self.leader} does not answer")
+                raise PeerError(f"broker {self.leader} does not respond")
 
     async def _sleep(
         self, answer: asyncio.Future[ReplicaFetchResponse], timeout_s: float, *, news: bool
@@ -265,7 +265,7 @@ class Fetcher:
             self.session.rests(action.partition_id, node.loop.time())
         except ProtocolError as error:
             node.cluster_logger.error(
-                "follow", "a leader sent what cannot be appended", category="cluster",
+                "follow", "the leader sent an invalid batch", category="cluster",
                 topic=log.topic, partition=log.partition, error=str(error),
             )  # fmt: skip
             self._moved(replica)
@@ -330,7 +330,7 @@ class Fetcher:
             )  # fmt: skip
         else:
             node.cluster_logger.info(
-                "truncate", "a replica went back to its leader's log", topic=log.topic,
+                "truncate", "replica truncated to match its leader", topic=log.topic,
                 partition=log.partition, before=before, after=log.next_offset,
             )  # fmt: skip
         self._moved(replica)

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 CHECKPOINT_S = 5.0
 
 
-class Upkeep:
+class Housekeeping:
     """The retention and checkpoint jobs.
 
     Args:

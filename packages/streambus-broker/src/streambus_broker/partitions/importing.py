@@ -119,7 +119,7 @@ def missing_batches(
     if start_offset > log_end:
         raise RefusedError(
             ErrorCode.IMPORT_CONFLICT,
-            f"the log ends at {log_end}, and the import goes on at {start_offset}: import what is"
+            f"the log ends at {log_end}, and the import resumes at {start_offset}: import what is"
             " missing between them first",
         )
     held = [
@@ -158,7 +158,7 @@ async def import_batches(node: Node, replica: Replica, request: ImportRequest) -
     if not log.settings.importing or (log.settings.moved_to and not request.verbatim):
         raise RefusedError(
             ErrorCode.TOPIC_NOT_IMPORTING,
-            f"topic {log.topic!r} takes no imported records: its import was ended, or never begun",
+            f"topic {log.topic!r} accepts no imported records: its import ended or never started",
         )
     there: list[BatchHeader] = []
     if start < log.next_offset:
@@ -242,7 +242,7 @@ async def _append(
             raise RefusedError(
                 ErrorCode.IMPORT_CONFLICT,
                 f"the log ends at {stored.log.next_offset}, and ended at {position} a moment ago:"
-                " somebody else imports into it, too",
+                " another import is writing to it",
             )
         node.disk.admit(replica.topic, header.length)
         if leading.followers:
@@ -281,7 +281,7 @@ async def _committed(node: Node, replica: Replica, offset: int, stop_s: float) -
         async with asyncio.timeout_at(stop_s):
             problem = await outcome
     except TimeoutError:
-        detail = "written, and not yet on enough replicas when the time ran out"
+        detail = "the records were written, but replication timed out"
         raise RefusedError(ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND, detail) from None
     finally:
         replica.forget(waiting)

@@ -70,7 +70,7 @@ def _cannot_restart() -> None:
     """Refuse to restart a process that is not the broker's own."""
     raise RefusedError(
         ErrorCode.INVALID_REQUEST,
-        "this broker is part of another program, which alone can restart it",
+        "this broker is embedded in another program; only that program can restart it",
     )
 
 
@@ -246,8 +246,8 @@ class Node:
         detail = f"broker {leader} leads {topic}[{partition}]; refresh the metadata"
         if leader == self.config.node_id and self.lapsed():
             detail = (
-                f"broker {leader} led {topic}[{partition}] when it last heard of the controller;"
-                " others may by now"
+                f"broker {leader} led {topic}[{partition}] when it last heard from the controller;"
+                " its lease has expired"
             )
         return ErrorCode.NOT_LEADER, detail
 
@@ -444,7 +444,7 @@ class Node:
                 replica.follows = NOBODY
                 self.fetchers.follow(replica)
             if leading is not None:
-                replica.stop_leading("it is led in a new epoch")
+                replica.stop_leading("the leader epoch has changed")
                 self.fetch_sessions.ended(replica.partition_id)
             self.repaired.clear(replica.partition_id)
             self.learn_producers(replica)
@@ -497,7 +497,7 @@ class Node:
         if replica is None:
             return
         self.unlearnt.pop(partition_id, None)
-        replica.stop_leading("this broker holds it no more")
+        replica.stop_leading("this broker no longer holds the partition")
         replica.follows = NOBODY
         self.fetchers.follow(replica)
         self.fetch_sessions.ended(partition_id)
@@ -673,7 +673,7 @@ def when_committed(
 
     def late() -> None:
         replica.forget(waiting)
-        once("it is not on enough replicas yet")
+        once("the write is not on enough replicas yet")
 
     timer = node.loop.call_later(COMMIT_S, late)
     waiting = call_when_committed(node, replica, end, once)

@@ -69,11 +69,11 @@ class SchemaCheck:
         schemas = self._state.schemas
         if subject is None:
             fits = schema_id in schemas.records and bool(schemas.records[schema_id].text)
-            wanted = "is no schema of the registry"
+            wanted = "is not in the registry"
         else:
             record = schemas.subjects.get(subject)
             fits = record is not None and any(e.schema_id == schema_id for e in record.living)
-            wanted = f"is no version of {subject}"
+            wanted = f"is not a version of {subject}"
         if fits:
             return
         now_s = self._steady_s()

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from streambus_broker.telemetry.logs import Logger
 
 JOIN_TIMEOUT_S = 5.0
-JOIN_PATIENCE_S = 10.0
+JOIN_RETRY_FOR_S = 10.0
 """How long a new broker waits for the cluster that it joins: both may be started at once."""
 _JOIN_PAUSE_S = 0.2
 _FIRST_NODE_ID = 1
@@ -162,7 +162,7 @@ async def _ask_members(
 ) -> Origin:
     """Ask the cluster to join for its members; wait for it if it is still starting."""
     address, loop = config.join, asyncio.get_running_loop()
-    ends_s, told = loop.time() + JOIN_PATIENCE_S, False
+    ends_s, told = loop.time() + JOIN_RETRY_FOR_S, False
     while True:
         try:
             async with ask_member(split_address(address), credentials) as (_, answer):
@@ -184,7 +184,7 @@ async def _ask_members(
     own = taken.get(config.node_id)
     if own is not None and own.state in ANSWERING:
         raise JoinError(
-            address, f"it has a living broker {own.broker_id} already; choose another node id"
+            address, f"it has a live broker {own.broker_id} already; choose another node id"
         )
     members = {each.broker_id: (each.host, each.port) for each in answer.members}
     members.pop(config.node_id, None)

@@ -26,5 +26,5 @@ def check_current(node: Node, quorum: MetadataQuorum) -> None:
     if node.knows_latest and (quorum.is_controller or not node.lapsed()):
         return
     why = "it has not caught up yet" if quorum.has_quorum else quorum.why_no_quorum()
-    detail = f"broker {node.config.node_id} cannot check the caller's rights now: {why}"
+    detail = f"broker {node.config.node_id} cannot check the caller's permissions now: {why}"
     raise RefusedError(ErrorCode.NO_QUORUM, detail)

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.config.addresses import is_every_address, split_address
 from streambus_broker.network.peers import PeerConnection, PeerError
-from streambus_broker.quorum.bootstrap import JOIN_PATIENCE_S, JOIN_TIMEOUT_S, JoinError
+from streambus_broker.quorum.bootstrap import JOIN_RETRY_FOR_S, JOIN_TIMEOUT_S, JoinError
 from streambus_broker.security.join_token import TokenText, hash_of
 from streambus_broker.security.principal import BROKER, principal_of
 from streambus_client.errors import InputError
@@ -50,7 +50,7 @@ async def enrol(config: BrokerConfig, logger: Logger) -> None:
     token = _read_token(config)
     request = await loop.run_in_executor(None, _make_request, folder)
     asked = EnrolRequest(config.node_id, token.token_id, token.secret, request, _hosts(config))
-    ends_s, told = loop.time() + JOIN_PATIENCE_S, False
+    ends_s, told = loop.time() + JOIN_RETRY_FOR_S, False
     while True:
         try:
             answer = await _ask(config.join, token, asked)
@@ -60,7 +60,7 @@ async def enrol(config: BrokerConfig, logger: Logger) -> None:
             if answer.error not in _LATER:
                 raise JoinError(config.join, problem)
         except (PeerError, OSError, TimeoutError) as exc:
-            problem = str(exc) or "it does not answer"
+            problem = str(exc) or "it does not respond"
         if loop.time() >= ends_s:
             raise JoinError(config.join, problem)
         if not told:
@@ -88,7 +88,7 @@ async def _ask(address: str, token: TokenText, request: EnrolRequest) -> EnrolRe
     authorities = (await _exchange(address, anybody, question)).authorities
     if hash_of(authorities) != token.authorities:
         raise JoinError(address, "it is not the cluster that the token is for, or has changed its"
-                        " authority since: make a new token")  # fmt: skip
+                        " CA since: create a new token")  # fmt: skip
     known = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     known.minimum_version = ssl.TLSVersion.TLSv1_3
     known.check_hostname = False  # a broker is known by its certificate's owner: see below
@@ -105,7 +105,7 @@ async def _exchange(address: str, context: ssl.SSLContext, request: EnrolRequest
         if context.verify_mode == ssl.CERT_REQUIRED:
             owner = principal_of(link.certificate)
             if owner is None or owner.kind != BROKER:
-                raise JoinError(address, f"its certificate is that of {owner}, and of no broker")
+                raise JoinError(address, f"its certificate belongs to {owner}, not to a broker")
         await link.greet(None, JOIN_TIMEOUT_S)
         return await link.request(request, EnrolResponse, 4 * JOIN_TIMEOUT_S)
     finally:

@@ -36,7 +36,7 @@ from streambus_broker.network.peers import PeerError
 from streambus_broker.quorum.identity import note_cluster_id, noted_cluster_id
 from streambus_broker.quorum.raft_log import TreeLogStorage
 from streambus_broker.quorum.raft_transport import RaftTransport
-from streambus_broker.quorum.shared_timeout import Patience
+from streambus_broker.quorum.shared_timeout import SharedTimeout
 from streambus_broker.quorum.vote_floor import VoteFloor
 from streambus_broker.security.principal import BROKER
 from streambus_protocol import DescribeClusterRequest, DescribeClusterResponse, ErrorCode
@@ -227,7 +227,7 @@ class MetadataQuorum:
             complain=lambda peer, problem: logger.info("connect", problem, broker=peer),
             credentials=credentials,
         )
-        self._patience = Patience(_ANSWER_S)
+        self._patience = SharedTimeout(_ANSWER_S)
         self._named = origin.addresses
         for member, address in origin.addresses.items():
             self.transport.set_peer(member, address)
@@ -413,7 +413,7 @@ class MetadataQuorum:
     async def _transfer(self, node_id: int) -> None:
         """Make a voter the controller; do nothing if it already is."""
         if node_id not in self.membership.voters:
-            raise RefusedError(ErrorCode.INVALID_REQUEST, f"broker {node_id} is no voter")
+            raise RefusedError(ErrorCode.INVALID_REQUEST, f"broker {node_id} is not a voter")
         if node_id == self.node_id:
             return
         try:
@@ -433,7 +433,7 @@ class MetadataQuorum:
         if wanted and node_id not in self.membership.members():
             raise RefusedError(
                 ErrorCode.INVALID_REQUEST,
-                f"broker {node_id} takes no part in the metadata; start it with --join",
+                f"broker {node_id} is not in the metadata quorum; start it with --join",
             )
         await self.propose(SetVote(node_id, wanted))
 
@@ -559,7 +559,7 @@ class MetadataQuorum:
                 code, detail, answer, warnings = await proposed
         except (ProposalUnknownError, TimeoutError) as exc:
             problem = str(exc) or f"nothing within {_ANSWER_S:g} s"
-            raise UncertainError(f"the metadata quorum has not answered: {problem}") from exc
+            raise UncertainError(f"the metadata quorum has not responded: {problem}") from exc
         except RaftError as exc:
             raise RefusedError(
                 ErrorCode.NO_QUORUM, f"the metadata cannot change now: {exc}"

@@ -217,7 +217,9 @@ class RaftTransport:
             messages = [self._decode(data) for data in request.messages]
             for message in messages:
                 if message.sender != request.sender or message.to != self._node_id:
-                    raise MessageMalformedError(f"node {request.sender} speaks for another")
+                    raise MessageMalformedError(
+                        f"node {request.sender} sent another node's message"
+                    )
         except MessageError:
             self.metrics.garbage += 1
             return
@@ -244,10 +246,10 @@ class RaftTransport:
         try:
             fields = msgpack.unpackb(rest, use_list=False)
         except (ValueError, msgpack.UnpackException) as exc:
-            raise MessageMalformedError(f"no msgpack: {exc}") from exc
+            raise MessageMalformedError(f"invalid msgpack: {exc}") from exc
         expected: Iterable[type] = (int, int, bytes) if kind == _FORWARD else (int,) * 5
         if type(fields) is not tuple or tuple(map(type, fields)) != tuple(expected):
-            raise MessageMalformedError("a forward of another shape")
+            raise MessageMalformedError("a malformed forwarded message")
         return Forward._make(fields) if kind == _FORWARD else ForwardRefused._make(fields)
 
     # --- dialling ------------------------------------------------------------------------------

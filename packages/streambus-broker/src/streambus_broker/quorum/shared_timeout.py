@@ -13,7 +13,7 @@ _DELAY_S_MIN = 0.001
 """uvloop rounds a shorter delay to none, and the timer would spin."""
 
 
-class Patience:
+class SharedTimeout:
     """A context manager like `asyncio.timeout`. Create it on the event loop that uses it.
 
     Several tasks may be inside at once, but no task twice.

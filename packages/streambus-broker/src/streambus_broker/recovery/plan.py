@@ -141,7 +141,7 @@ def _check_members(state: ClusterState, surveys: Mapping[int, Survey]) -> None:
         problem = f"the cluster is at level {state.cluster.level}, beyond this release"
         raise RecoveryError(problem, "use the release that its brokers ran")
     if strangers := surveys.keys() - state.brokers.keys():
-        problem = f"broker {min(strangers)} is no member according to the most recent metadata"
+        problem = f"broker {min(strangers)} is not a member according to the most recent metadata"
         raise RecoveryError(problem, "leave it out")
 
 

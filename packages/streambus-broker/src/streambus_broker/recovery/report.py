@@ -120,7 +120,7 @@ def _next_steps(plan: Plan) -> Iterator[str]:
         if min(counts) < factor and not grows:
             yield f"restore the replicas: `streambus topic alter {name} -r {factor}`"
     if plan.former.backup is not None:
-        yield "start a backup at a new place: `streambus backup start URL`"
+        yield "start a backup in a new repository: `streambus backup start URL`"
 
 
 def lines_of(report: dict[str, Any]) -> Iterator[str]:

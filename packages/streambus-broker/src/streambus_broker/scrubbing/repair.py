@@ -75,7 +75,7 @@ class Span(NamedTuple):
     stop_key: bytes
 
 
-class NotMendedError(Exception):
+class NotRepairedError(Exception):
     """Records could not be repaired; the message names the partition and the reason."""
 
 
@@ -114,7 +114,7 @@ def peers_of(replica: Replica, me: int) -> list[int]:
     ]
 
 
-class Mender:
+class Repairer:
     """Repairs damaged data with copies from other brokers.
 
     Args:
@@ -126,7 +126,7 @@ class Mender:
         self._node = node
         self._link = link
 
-    async def mend(self, damage: Damage, source: int | None = None) -> None:
+    async def repair(self, damage: Damage, source: int | None = None) -> None:
         """Make a damaged range of the data tree readable again.
 
         Args:
@@ -134,12 +134,12 @@ class Mender:
             source: The broker to copy from while it holds a replica; None for any in-sync one.
 
         Raises:
-            NotMendedError: Some data is still missing; the repaired batches stay.
+            NotRepairedError: Some data is still missing; the repaired batches stay.
             StorageError: The tree cannot be written, or another range cannot be read.
         """
         node = self._node
         if not node.knows_latest:
-            raise NotMendedError("this broker does not know yet what it holds")
+            raise NotRepairedError("this broker has not loaded its replica assignment yet")
         self._write_marks(damage)
         known = sorted(node.replicas)
         self._drop_unknown(damage, known)  # now: more replicas may arrive during the copying
@@ -147,7 +147,7 @@ class Mender:
             span = span_of(damage, partition_id)
             replica = node.replicas.get(partition_id)
             if span is not None and replica is not None:
-                await self.mend_span(replica, span, source)
+                await self.repair_span(replica, span, source)
 
     def _write_marks(self, damage: Damage) -> None:
         """Rewrite the marks beside the logs from memory."""
@@ -194,8 +194,8 @@ class Mender:
             batch.delete_range(start, damage.stop)
         self._node.store.tree.write(batch)
 
-    async def mend_span(self, replica: Replica, span: Span, source: int | None) -> None:
-        """Copy the records of one partition back; see `mend`."""
+    async def repair_span(self, replica: Replica, span: Span, source: int | None) -> None:
+        """Copy the records of one partition back; see `repair`."""
         node, log = self._node, replica.stored.log
         span = _with_cleaned(replica, span)
         position, start_key = max(span.first, log.log_start_offset), span.start_key
@@ -278,7 +278,7 @@ class Mender:
         """Fetch intact batches from a peer, starting with the batch that holds an offset.
 
         Raises:
-            NotMendedError: No peer has the batches.
+            NotRepairedError: No peer has the batches.
         """
         reasons, peers = [], peers_of(replica, self._node.config.node_id)
         if source is not None and source in replica.record.replicas:
@@ -286,33 +286,33 @@ class Mender:
         for broker_id in peers:
             try:
                 return await self._ask(replica, broker_id, offset)
-            except (NotMendedError, PeerError, ProtocolError) as error:
+            except (NotRepairedError, PeerError, ProtocolError) as error:
                 reasons.append(f"broker {broker_id}: {error}")
         why = "; ".join(reasons) or "no other broker has a replica that is in sync"
         where = f"{replica.topic}[{replica.partition}]"
-        raise NotMendedError(f"{where} from offset {offset} on is on no other broker ({why})")
+        raise NotRepairedError(f"{where} from offset {offset} on is on no other broker ({why})")
 
     async def _ask(
         self, replica: Replica, broker_id: int, offset: int
     ) -> list[tuple[BatchHeader, bytes]]:
         link = self._link(broker_id)
         if link is None:
-            raise NotMendedError("is not connected")
+            raise NotRepairedError("is not connected")
         topic, partition = replica.topic, replica.partition
         ends = ReplicaDigestRequest(topic, partition, offset, offset, 1)
         known = await link.request(ends, ReplicaDigestResponse, _ANSWER_S)
         if known.error:
-            raise NotMendedError(known.detail or "cannot tell what it holds")
+            raise NotRepairedError(known.detail or "cannot describe its log")
         rack = self._node.state.brokers[broker_id].rack or ""  # a follower serves its own rack
         wanted = FetchPartition(topic, partition, offset, -1, PIECE_BYTES)
         request = FetchRequest(0, 0, PIECE_BYTES, (wanted,), rack)
         (found,) = (await link.request(request, FetchResponse, _ANSWER_S)).partitions
         if found.error or not found.batches:  # an empty response must not erase records
-            raise NotMendedError(found.detail or "has nothing there yet")
+            raise NotRepairedError(found.detail or "has no records at that offset yet")
         log = replica.stored.log
         lacks_mark = known.high_watermark <= log.compaction.mark(log.high_watermark).offset
         if lacks_mark or known.log_start_offset > max(found.log_start_offset, offset):
-            raise NotMendedError("has to clean its log there first")
+            raise NotRepairedError("has to clean its log there first")
         batches = []
         for header, view in iterate_batches(found.batches):
             check_batch(view)

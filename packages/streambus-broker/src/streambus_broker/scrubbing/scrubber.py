@@ -24,7 +24,7 @@ from streambus_broker.partitions.digest import (
     digest_of,
 )
 from streambus_broker.quorum.identity import last_scrub_ms, note_scrub, read_own
-from streambus_broker.scrubbing.repair import Mender, NotMendedError, peers_of, span_of
+from streambus_broker.scrubbing.repair import NotRepairedError, Repairer, peers_of, span_of
 from streambus_broker.scrubbing.voting import UNDECIDED, source_of
 from streambus_protocol import ErrorCode, ReplicaDigestRequest, ReplicaDigestResponse
 from streambus_raft.errors import RaftError
@@ -47,13 +47,13 @@ _ANSWER_S = 30.0
 _AGAIN_S = 10.0
 """The pause after a failed repair: other replicas may be offline, or still compacting."""
 _NO_MAJORITY = (
-    "bring missing replicas back. Of two replicas, make the sound one the leader; if it leads"
+    "bring missing replicas back. Of two replicas, make the intact one the leader; if it leads"
     " already, add a third: `streambus topic alter`"
 )
 
 
 @dataclass(slots=True, eq=False, repr=False)
-class Wound:
+class Finding:
     """Damage that is not repaired yet.
 
     Attributes:
@@ -82,7 +82,7 @@ class Scrubber:
         logger: Logs damage and repairs.
 
     Attributes:
-        wounds: Damage that is not repaired yet, by file and offset.
+        findings: Damage that is not repaired yet, by file and offset.
         read_bytes: Bytes read from the disk and checked since the start.
         found: Damaged places that were found since the start.
         mended: Damaged places that were repaired since the start.
@@ -97,7 +97,7 @@ class Scrubber:
         aside: Callable[..., Awaitable[Any]],
         logger: Logger,
     ) -> None:
-        self.wounds: dict[tuple[str, int], Wound] = {}
+        self.findings: dict[tuple[str, int], Finding] = {}
         self.read_bytes = self.found = self.mended = 0
         self._node = node
         self._meta = meta
@@ -106,7 +106,7 @@ class Scrubber:
         self._link = link = quorum.transport.link
         self._aside = aside
         self._logger = logger
-        self._mender = Mender(node, link)
+        self._repairer = Repairer(node, link)
         self._met: dict[str, CorruptionError] = {}
         self._repaired: set[tuple[str, int]] = set()
         """Places repaired during this round. The round may have read them before the repair."""
@@ -122,19 +122,19 @@ class Scrubber:
         """Describe the damage that could not be repaired, and the remedy; None for none."""
         reasons = [
             f"{each.damage.path} is damaged at byte {each.damage.offset}: {each.reason}"
-            for each in self.wounds.values()
+            for each in self.findings.values()
             if each.reason is not None
         ]
         return "; ".join(reasons) or None
 
     def takes(self, error: BaseException) -> bool:
-        """Queue corruption that a read or compaction found, if it is in a table of the data tree."""
+        """Queue corruption that a read or compaction found, if it is in a table of records."""
         tree = self._node.store.tree.path
         if not isinstance(error, CorruptionError) or os.path.dirname(error.path) != tree:
             return False
         if not error.path.endswith(".sst"):
             return False
-        if error.path not in self._met and all(path != error.path for path, _ in self.wounds):
+        if error.path not in self._met and all(path != error.path for path, _ in self.findings):
             # A copy has no traceback: the reader's frames would keep merged tables on the disk.
             self._met[error.path] = copy.copy(error)
             self._due.set()
@@ -154,9 +154,9 @@ class Scrubber:
                 damage = await self._aside(self._node.store.tree.locate_damage, error)
                 if damage is not None:
                     self._note(damage)
-            for place, wound in list(self.wounds.items()):
-                if self._node.steady_s() >= wound.due_s:
-                    await self._try(place, wound)
+            for place, finding in list(self.findings.items()):
+                if self._node.steady_s() >= finding.due_s:
+                    await self._try(place, finding)
 
     def _note(
         self,
@@ -165,54 +165,56 @@ class Scrubber:
         dispute: tuple[Replica, ReplicaDigestRequest] | None = None,
     ) -> None:
         place = damage.path, damage.offset
-        if place not in self.wounds and place not in self._repaired:
+        if place not in self.findings and place not in self._repaired:
             self.found += 1
-            self.wounds[place] = Wound(damage, source, dispute)
+            self.findings[place] = Finding(damage, source, dispute)
             self._logger.warning(
                 "scrub", "damage found", category="storage", path=damage.path,
                 offset=damage.offset, reason=damage.reason,
             )  # fmt: skip
             self._due.set()
 
-    async def _try(self, place: tuple[str, int], wound: Wound) -> None:
+    async def _try(self, place: tuple[str, int], finding: Finding) -> None:
         """Repair one damaged place, or record why that failed."""
-        damage = wound.damage
+        damage = finding.damage
         try:
             if os.path.dirname(damage.path) == self._meta.path:
                 await self._renew_metadata()
-            elif wound.dispute is None:
-                await self._let_go(await self._mend_records(damage, wound.source))
-            elif (source := await self._settle(*wound.dispute)) is not None:
-                await self._let_go(await self._mend_records(damage, source))
-        except (NotMendedError, StorageError, RaftError) as error:
+            elif finding.dispute is None:
+                await self._let_go(await self._repair_records(damage, finding.source))
+            elif (source := await self._settle(*finding.dispute)) is not None:
+                await self._let_go(await self._repair_records(damage, source))
+        except (NotRepairedError, StorageError, RaftError) as error:
             if isinstance(error, ClosedError):
                 return
-            if wound.reason is None:
+            if finding.reason is None:
                 self._logger.error(
-                    "scrub", "damage cannot be mended yet", category="storage", path=damage.path,
+                    "scrub", "damage cannot be repaired yet", category="storage", path=damage.path,
                     offset=damage.offset, error=str(error),
                 )  # fmt: skip
-            wound.reason = f"{error}; {_NO_MAJORITY if wound.dispute else self._way_out(damage)}"
-            wound.due_s = self._node.steady_s() + _AGAIN_S
+            finding.reason = (
+                f"{error}; {_NO_MAJORITY if finding.dispute else self._way_out(damage)}"
+            )
+            finding.due_s = self._node.steady_s() + _AGAIN_S
             return
-        del self.wounds[place]
+        del self.findings[place]
         self._repaired.add(place)
         self.mended += 1
         self._logger.info(
-            "scrub", "damage mended", path=damage.path, offset=damage.offset, reason=damage.reason
+            "scrub", "damage repaired", path=damage.path, offset=damage.offset, reason=damage.reason
         )
 
-    async def _mend_records(self, damage: Damage, source: int | None) -> Damage:
+    async def _repair_records(self, damage: Damage, source: int | None) -> Damage:
         """Repair a range together with any damage next to it; return the range that was repaired.
 
         A repair reads the batches on both sides. So two adjacent places would block each other.
 
         Raises:
-            NotMendedError, StorageError: As for `Mender.mend`.
+            NotRepairedError, StorageError: As for `Repairer.repair`.
         """
         while True:
             try:
-                await self._mender.mend(damage, source)
+                await self._repairer.repair(damage, source)
             except CorruptionError as error:
                 beside = await self._aside(self._node.store.tree.locate_damage, error)
                 if beside is None or (damage.start <= beside.start and beside.stop <= damage.stop):
@@ -243,7 +245,7 @@ class Scrubber:
             return "empty this broker's directory and start it with --join: it is rebuilt"
         names = self._named(damage)
         return (
-            f"lost are {names}: bring back a broker that has them, or restore them from a backup;"
+            f"lost {names}: bring back a broker that has them, or restore them from a backup;"
             " to give them up, stop this broker and run `streambus storage repair"
             f" {self._node.store.tree.path}`"
         )
@@ -285,7 +287,7 @@ class Scrubber:
                 await self._read_through(replica)
         self.done_ms = node.clock_ms()
         note_scrub(self._meta, self.done_ms)
-        self._logger.info("scrub", "everything was read and compared", damaged=len(self.wounds))
+        self._logger.info("scrub", "scrub completed", damaged=len(self.findings))
 
     async def _read(self, tree: LSMTree) -> None:
         """Read a tree's tables from the disk."""
@@ -376,7 +378,7 @@ class Scrubber:
         """Repeat an undecided vote; return the broker to copy from, None if no repair is needed.
 
         Raises:
-            NotMendedError: The vote is still undecided.
+            NotRepairedError: The vote is still undecided.
         """
         start = max(request.start_offset, replica.stored.log.log_start_offset)
         is_here = self._node.replicas.get(replica.partition_id) is replica
@@ -385,7 +387,7 @@ class Scrubber:
         source, voters = await self._count_votes(replica, request._replace(start_offset=start))
         if source == UNDECIDED or (source is None and voters < len(replica.record.replicas)):
             offsets = f"offsets {start} to {request.stop_offset - 1}"
-            raise NotMendedError(f"its replicas differ in {offsets}, and there is no majority")
+            raise NotRepairedError(f"its replicas differ in {offsets}, and there is no majority")
         return source
 
     async def _count_votes(

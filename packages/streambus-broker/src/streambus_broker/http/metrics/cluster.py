@@ -114,7 +114,7 @@ def _scrubbing(broker: BrokerView) -> Iterator[Metric]:
         "Time since the last complete scrub, including the comparison with other brokers.",
         max(0.0, age_s),
     )
-    yield _gauge("damaged_places", "Corrupt ranges not yet repaired.", len(scrubber.wounds))
+    yield _gauge("damaged_places", "Corrupt ranges not yet repaired.", len(scrubber.findings))
     counters = {
         "scrub_read_bytes": ("Bytes read by the scrubber.", scrubber.read_bytes),
         "damage_found": ("Corrupt ranges found on disk.", scrubber.found),
