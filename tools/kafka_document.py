@@ -46,7 +46,7 @@ _NOTES = {
     "InitProducerId": "Each start of a transactional producer raises its epoch, which fences its"
     " predecessor.",
     "AddPartitionsToTxn": "A late batch for a partition that was not added again is refused.",
-    "EndTxn": "Version 5 raises the epoch (transactions v2, KIP-890). Completes when every partition"
+    "EndTxn": "Version 5 raises the epoch (transactions v2, KIP-890). Returns when every partition"
     " has its marker.",
     "ListTransactions": "Producers with a `transactional.id`; `streambus transaction list` shows"
     " native transactions too.",
@@ -134,10 +134,10 @@ later parts fail too, because they use settings of brokers or groups.
 - An ACL for a single host is refused, and with it the whole request. An ACL that denies Create on
   a topic also overrides Create on the cluster.
 - A broker accepts 256 connections from one address (`connections_per_address_max`).
-- `__consumer_offsets` is a read-only view of [`__coordination`](../formats/coordination.md), and needs
-  an ACL or the grant `read __coordination`. It shows the committed offsets of all groups, and their
-  deletions. The offsets of a deleted topic get no tombstones. It has no records of a group's
-  members, and a group's partition is not the one that Kafka would choose.
+- `__consumer_offsets` is a read-only view of [`__coordination`](../formats/coordination.md).
+  Reading it needs an ACL or the grant `read __coordination`. It shows offset commits and deletions
+  for all groups, but no group membership and no tombstones for deleted topics. Groups map to
+  different partitions than in Kafka.
 - There is no `__transaction_state`.
 - Leader epochs begin above 0. An offset committed with the epoch 0 comes back without an epoch.
 - A batch without timestamps (-1) counts as written when it arrived, for retention and for searches
