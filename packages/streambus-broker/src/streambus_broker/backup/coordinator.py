@@ -112,7 +112,7 @@ class BackupCoordinator:
         self._failed: dict[SavedObject, str] = {}  # checked again until they pass
         self._unreadable: str | None = None
         self._is_started = False  # an operator has started the backup since the last round
-        self._rehearsals = RestoreTests(node, "")
+        self._restore_tests = RestoreTests(node, "")
         self._is_real = open_store is None  # no other process can open a simulated store
 
     @property
@@ -121,14 +121,14 @@ class BackupCoordinator:
         if self._node.state.backup is None or not self._quorum.is_controller:
             return None
         damage = self._unreadable or next(iter(self._failed.values()), None)
-        return self._problem or damage or self._rehearsals.problem
+        return self._problem or damage or self._restore_tests.problem
 
     @property
     def restored_ms(self) -> int:
         """The latest restore point that passed a restore test on this broker; -1 for none."""
-        return self._rehearsals.restored_ms
+        return self._restore_tests.restored_ms
 
-    def _conducts(self) -> bool:
+    def _is_active(self) -> bool:
         """Whether this broker is the controller of a cluster with a backup."""
         backup = self._node.state.backup
         if backup is None or not self._quorum.is_controller:
@@ -146,7 +146,7 @@ class BackupCoordinator:
         """Drop the times and the findings of a backup that is not continued."""
         self._unchecked, self._failed, self._unreadable = [], {}, None
         self.last_ms = self.exact_ms = self.verified_ms = -1
-        self._rehearsals = RestoreTests(self._node, self._url)
+        self._restore_tests = RestoreTests(self._node, self._url)
 
     def started(self) -> None:
         """Record an operator's start command: continue even if the last manifest is lost."""
@@ -175,19 +175,19 @@ class BackupCoordinator:
     async def note(self) -> None:
         """Pause commits, collect end offsets, and record a restore point; runs every second."""
         ledger, loop = self.ledger, self._node.loop
-        if not self._conducts() or ledger is None:
+        if not self._is_active() or ledger is None:
             return
         # A leader that did not respond last time must not make commits wait again.
-        has_heard = self._see_leaders() <= self._tokens.keys()
+        has_heard = self._refresh_leaders() <= self._tokens.keys()
         is_known = has_heard and ledger.knows_commits(self._leaders)
-        if not (is_known or await self._hear_all(ledger)):
+        if not (is_known or await self._fetch_all_ends(ledger)):
             return
         # Only a broker that knew of its election before the pause has paused all its coordinators.
         leaders, ends_s = self._leaders, loop.time() + _PAUSE_MS / 1000
         is_exact = ledger.knows_commits(leaders)
         paused = self._coordinators() if is_exact else set()
         is_exact = await self._pause(paused, _PAUSE_MS) and is_exact
-        if await self._hear_all(ledger) and self.ledger is ledger:
+        if await self._fetch_all_ends(ledger) and self.ledger is ledger:
             is_exact = is_exact and loop.time() < ends_s and self._leads_as(leaders)
             self._note(ledger, is_exact=is_exact)
         await self._pause(paused, 0)
@@ -212,7 +212,7 @@ class BackupCoordinator:
         if not ledger.note(now_ms, self._state, self._leaders, is_exact=is_exact):
             self._tokens.clear()
 
-    def _see_leaders(self) -> set[int]:
+    def _refresh_leaders(self) -> set[int]:
         """Refresh the cached metadata; return the brokers that lead partitions."""
         state = self._node.state
         if state.changed_index != self._index:
@@ -241,12 +241,12 @@ class BackupCoordinator:
 
         return all(await asyncio.gather(*map(ask, brokers)))
 
-    async def _hear_all(self, ledger: Ledger) -> bool:
+    async def _fetch_all_ends(self, ledger: Ledger) -> bool:
         """Request end offsets from every leader; return whether all responded."""
-        brokers = self._see_leaders()
-        return all(await asyncio.gather(*(self._hear(ledger, each) for each in brokers)))
+        brokers = self._refresh_leaders()
+        return all(await asyncio.gather(*(self._fetch_ends(ledger, each) for each in brokers)))
 
-    async def _hear(self, ledger: Ledger, broker_id: int) -> bool:
+    async def _fetch_ends(self, ledger: Ledger, broker_id: int) -> bool:
         """Request end offsets from one leader; return whether it responded."""
         request = BackupEndsRequest(self._node.config.node_id, self._tokens.pop(broker_id, _FULL))
         try:
@@ -292,7 +292,7 @@ class BackupCoordinator:
             BackupError: The backup is blocked; the next run retries.
         """
         try:
-            while self._conducts() and await self._save_some():
+            while self._is_active() and await self._save_some():
                 pass
         except BackupError as error:
             self._problem = str(error)
@@ -306,9 +306,9 @@ class BackupCoordinator:
                 backup.url if backup else "", str(error), "start a new backup"
             ) from error
         except OSError as error:
-            place = self._place
+            repository = self._place
             self._forget()
-            self._problem = str(error) if place is None else str(place.failed(error))
+            self._problem = str(error) if repository is None else str(repository.failed(error))
             raise
 
     async def _save_some(self) -> bool:
@@ -326,11 +326,11 @@ class BackupCoordinator:
             self.ledger = found
             self._keep_times(found)
             return False  # the next run knows where partitions end
-        ledger, place = self.ledger, self._place
-        assert place is not None
+        ledger, repository = self.ledger, self._place
+        assert repository is not None
         loop = asyncio.get_running_loop()
         began_s, bytes_max = loop.time(), OBJECT_BYTES_MAX
-        if not await self._can_continue(place, ledger, is_started=is_started):
+        if not await self._can_continue(repository, ledger, is_started=is_started):
             return False
         if backup.throttle_bytes_per_s >= 0:
             bytes_max = min(bytes_max, int(backup.throttle_bytes_per_s * SAVE_S))
@@ -340,18 +340,18 @@ class BackupCoordinator:
             if leader is not None and leader.broker_id >= 0:
                 spans.setdefault(leader.broker_id, []).append(BackupSpan(partition_id, *span))
         asked = [
-            self._have_saved(broker_id, backup.url, spans[broker_id], bytes_max)
+            self._request_upload(broker_id, backup.url, spans[broker_id], bytes_max)
             for broker_id in spans
         ]
-        answers = await asyncio.gather(*asked)
+        responses = await asyncio.gather(*asked)
         if self.ledger is not ledger:
             return False
-        objects = tuple(saved for answer in answers if answer for saved in answer.objects)
+        objects = tuple(saved for answer in responses if answer for saved in answer.objects)
         manifest = ledger.draft(objects)
         if manifest is not None:
             manifest = manifest._replace(writer=await self._writer.id_for(backup.url, ledger))
             try:
-                digest = await place.create_manifest(manifest)
+                digest = await repository.create_manifest(manifest)
             except FileExistsError:  # written by another controller, or by an unanswered attempt
                 self._forget()
                 return False
@@ -359,7 +359,7 @@ class BackupCoordinator:
                 ledger.created(manifest, digest)
                 self._keep_times(ledger)
                 self._unchecked = [*self._unchecked, *objects][-_SAMPLE:]
-        problems = [answer.detail for answer in answers if answer and answer.error]
+        problems = [answer.detail for answer in responses if answer and answer.error]
         self._problem = problems[0] if problems else None
         is_behind = bool(objects) and bool(ledger.missing())
         if is_behind and backup.throttle_bytes_per_s > 0:
@@ -367,7 +367,9 @@ class BackupCoordinator:
             await asyncio.sleep(began_s + min(due_s, SAVE_S) - loop.time())
         return is_behind
 
-    async def _can_continue(self, place: Repository, ledger: Ledger, *, is_started: bool) -> bool:
+    async def _can_continue(
+        self, repository: Repository, ledger: Ledger, *, is_started: bool
+    ) -> bool:
         """Whether the store still has the last manifest: nothing after a gap can be restored.
 
         Raises:
@@ -378,15 +380,16 @@ class BackupCoordinator:
             return True
         name = manifest_name(ledger.number - 1)
         try:
-            await place.store.read(name)
+            await repository.store.read(name)
         except FileNotFoundError:
-            await place.check_owner(self._node.state.cluster.cluster_id)
+            await repository.check_owner(self._node.state.cluster.cluster_id)
             if is_started:
                 self._forget()
             else:
                 self._problem = (
-                    f"{place.url} has lost {name}, so nothing is saved; put it back, or continue"
-                    f" from the objects that are left: `streambus backup start {place.url}`"
+                    f"{repository.url} has lost {name}, so nothing is saved; put it"
+                    " back, or continue"
+                    f" from the objects that are left: `streambus backup start {repository.url}`"
                 )
             return False
         return self.ledger is ledger
@@ -396,7 +399,7 @@ class BackupCoordinator:
         self.last_ms = ledger.last_ms
         self.exact_ms = ledger.exact_ms if ledger.exact_ms >= 0 else ledger.first_ms
 
-    async def _have_saved(
+    async def _request_upload(
         self, broker_id: int, url: str, spans: list[BackupSpan], bytes_max: int
     ) -> BackupSaveResponse | None:
         request = BackupSaveRequest(self._node.config.node_id, url, tuple(spans), bytes_max)
@@ -414,13 +417,13 @@ class BackupCoordinator:
         Raises:
             BrokerError, OSError: The cleanup failed; the next run retries.
         """
-        backup, place, ledger = self._node.state.backup, self._place, self.ledger
-        if not self._conducts() or backup is None or place is None or ledger is None:
+        backup, repository, ledger = self._node.state.backup, self._place, self.ledger
+        if not self._is_active() or backup is None or repository is None or ledger is None:
             return
-        await fold(place)
+        await fold(repository)
         now_ms = self._node.retention_now_ms()
         if backup.keep_ms >= 0 and now_ms is not None:
-            self._swept, first_ms = await let_go(place, now_ms - backup.keep_ms, self._swept)
+            self._swept, first_ms = await let_go(repository, now_ms - backup.keep_ms, self._swept)
             ledger.first_ms = max(ledger.first_ms, first_ms)
 
     # --- testing -------------------------------------------------------------------------------
@@ -431,8 +434,8 @@ class BackupCoordinator:
         Raises:
             BackupError, OSError: The restore test failed.
         """
-        if self._conducts() and self.last_ms >= 0:
-            await self._rehearsals.rehearse_if_due()
+        if self._is_active() and self.last_ms >= 0:
+            await self._restore_tests.rehearse_if_due()
 
     async def check(self) -> None:
         """Periodically have leaders read some of the newest objects back, and compare them.
@@ -440,10 +443,10 @@ class BackupCoordinator:
         Raises:
             BackupError: A saved object is missing, or differs from the log.
         """
-        ledger, place, backup = self.ledger, self._place, self._node.state.backup
-        if not self._conducts() or ledger is None or place is None or backup is None:
+        ledger, repository, backup = self.ledger, self._place, self._node.state.backup
+        if not self._is_active() or ledger is None or repository is None or backup is None:
             return
-        await self._check_ends(place, ledger)
+        await self._check_ends(repository, ledger)
         if not self._unchecked:
             return
         last_ms, failed = ledger.last_ms, self._failed
@@ -464,24 +467,24 @@ class BackupCoordinator:
             failed.pop(saved, None)
         self.verified_ms = last_ms
 
-    async def _check_ends(self, place: Repository, ledger: Ledger) -> None:
+    async def _check_ends(self, repository: Repository, ledger: Ledger) -> None:
         """Read back the newest manifest and the oldest object, which a bucket expires first.
 
         Raises:
             BackupError: One of them cannot be read.
         """
         try:
-            await place.read(OWNER)
+            await repository.read(OWNER)
             if ledger.number:
-                await place.read_manifest(ledger.number - 1)
+                await repository.read_manifest(ledger.number - 1)
         except (DamagedObjectError, OSError) as error:
             is_gone = isinstance(error, FileNotFoundError)
             self._unreadable = f"{error}{': does the store expire objects?' if is_gone else ''}"
-            raise BackupError(place.url, self._unreadable, _VERIFY) from error
+            raise BackupError(repository.url, self._unreadable, _VERIFY) from error
         self._unreadable = None
 
 
-async def read_ledger(place: Repository) -> Ledger:
+async def read_ledger(repository: Repository) -> Ledger:
     """Load a backup's state, starting at the last checkpoint.
 
     Raises:
@@ -489,12 +492,12 @@ async def read_ledger(place: Repository) -> Ledger:
         OSError: The store fails.
     """
     ledger = Ledger()
-    volumes, horizons = await place.marks(VOLUMES), await place.marks(HORIZONS)
-    numbers = await place.manifest_numbers(volumes[-1].number if volumes else 0)
+    volumes, horizons = await repository.marks(VOLUMES), await repository.marks(HORIZONS)
+    numbers = await repository.manifest_numbers(volumes[-1].number if volumes else 0)
     count = numbers[-1] + 1 if numbers else 0
     first = (count - 1) // STANDING_EVERY * STANDING_EVERY if count else 0
     for number in range(first, count):
-        manifest, digest = await place.read_manifest(number)
+        manifest, digest = await repository.read_manifest(number)
         if number > first and manifest.before != ledger.digest:
             raise DamagedObjectError(f"manifest {number}", "does not follow the one before it")
         ledger.take(manifest, digest)

@@ -175,7 +175,7 @@ class RestorePoint(NamedTuple):
     is_exact: bool = True
 
 
-class Standing(NamedTuple):
+class Checkpoint(NamedTuple):
     """A checkpoint: the accumulated state of all earlier manifests, so readers can skip them.
 
     Attributes:
@@ -214,7 +214,7 @@ class Manifest(NamedTuple):
     anew: tuple[int, ...]
     objects: tuple[SavedObject, ...]
     moments: tuple[RestorePoint, ...]
-    standing: Standing | None
+    standing: Checkpoint | None
     writer: bytes = b""
 
 
@@ -321,7 +321,7 @@ def _row(manifest: Manifest) -> list[Any]:
     return [FORMAT_VERSION, number, before, anew, objects, moments, stored, writer]
 
 
-def _standing_row(standing: Standing) -> list[Any]:
+def _standing_row(standing: Checkpoint) -> list[Any]:
     saved, ends, state, first_ms, last_ms, exact_ms = standing
     if exact_ms != last_ms:
         ends = {**ends, _NOT_EXACT: End(0, 0, exact_ms)}
@@ -365,8 +365,8 @@ def _standing(
     state: bytes,
     first_ms: int,
     last_ms: int,
-) -> Standing:
+) -> Checkpoint:
     ranges = {partition_id: Saved(*each) for partition_id, each in saved.items()}
     mark = ends.pop(_NOT_EXACT, None)
     exact_ms = last_ms if mark is None else End(*mark).end_offset
-    return Standing(ranges, _ends(ends), state, first_ms, last_ms, exact_ms)
+    return Checkpoint(ranges, _ends(ends), state, first_ms, last_ms, exact_ms)

@@ -19,11 +19,11 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.backup.format import (
     STANDING_EVERY,
+    Checkpoint,
     End,
     Manifest,
     RestorePoint,
     Saved,
-    Standing,
 )
 from streambus_broker.partitions.epochs import NO_EPOCH, LeaderEpochs
 from streambus_protocol import NamedTuple
@@ -278,7 +278,7 @@ class Ledger:
             return None
         standing = None
         if self.number % STANDING_EVERY == 0:
-            standing = Standing(
+            standing = Checkpoint(
                 dict(self.saved), dict(self._written), self._written_state,
                 self.first_ms, self.last_ms, self.exact_ms,
             )  # fmt: skip

@@ -43,7 +43,7 @@ class History(NamedTuple):
     counts: bool
 
 
-async def history(place: Repository, volumes_max: int = 0) -> AsyncGenerator[History, None]:
+async def history(repository: Repository, volumes_max: int = 0) -> AsyncGenerator[History, None]:
     """Read all manifests in order, with read-ahead: first volumes, then single manifests.
 
     ``volumes_max`` limits the history to that many of the newest volumes.
@@ -52,20 +52,22 @@ async def history(place: Repository, volumes_max: int = 0) -> AsyncGenerator[His
         DamagedObjectError: A manifest or a volume is corrupt, or does not follow the one before it.
         OSError: An object is missing, or the store fails.
     """
-    horizons = await place.marks(HORIZONS)
+    horizons = await repository.marks(HORIZONS)
     horizon = horizons[-1].number if horizons else 0
-    volumes = await place.marks(VOLUMES)
+    volumes = await repository.marks(VOLUMES)
     if 0 < volumes_max < len(volumes):
         volumes = volumes[-volumes_max:]
         horizon = max(horizon, volumes[0].number)
-    numbers = await place.manifest_numbers(volumes[-1].number + STANDING_EVERY if volumes else 0)
+    numbers = await repository.manifest_numbers(
+        volumes[-1].number + STANDING_EVERY if volumes else 0
+    )
     places: list[Mark | int] = [*volumes, *numbers]
     reading: list[asyncio.Task[list[tuple[Manifest, bytes]]]] = []
     digest, following = b"", 0
     try:
         while places or reading:
             while places and len(reading) < _AT_ONCE:
-                reading.append(asyncio.create_task(_read(place, places.pop(0))))
+                reading.append(asyncio.create_task(_read(repository, places.pop(0))))
             for manifest, its_digest in await reading.pop(0):
                 missing = max(following, horizon)
                 if manifest.number > missing:
@@ -81,7 +83,7 @@ async def history(place: Repository, volumes_max: int = 0) -> AsyncGenerator[His
         await asyncio.gather(*reading, return_exceptions=True)
 
 
-async def read_planner(place: Repository, at_ms: int, volumes_max: int = 0) -> Planner:
+async def read_planner(repository: Repository, at_ms: int, volumes_max: int = 0) -> Planner:
     """Read the manifests that a restore to a time needs; ``volumes_max`` as for `history`.
 
     Raises:
@@ -89,28 +91,28 @@ async def read_planner(place: Repository, at_ms: int, volumes_max: int = 0) -> P
     """
     planner = Planner(at_ms)
     try:
-        async with aclosing(history(place, volumes_max)) as found:
+        async with aclosing(history(repository, volumes_max)) as found:
             async for manifest, counts in found:
                 if not planner.take(manifest, counts=counts):
                     break
     except DamagedObjectError as error:
         if planner.last_ms < 0:
             raise
-        way_out = (
+        remedy = (
             f"`restore --at '{moment_text(planner.last_ms)}'` uses the last restore point before it"
         )
-        raise DamagedObjectError(error.name, f"{error.problem}; {way_out}") from error
+        raise DamagedObjectError(error.name, f"{error.problem}; {remedy}") from error
     return planner
 
 
-async def _read(place: Repository, where: Mark | int) -> list[tuple[Manifest, bytes]]:
+async def _read(repository: Repository, where: Mark | int) -> list[tuple[Manifest, bytes]]:
     """Read a volume or a single manifest."""
     if isinstance(where, int):
-        return [await place.read_manifest(where)]
-    return await place.read_volume(where)
+        return [await repository.read_manifest(where)]
+    return await repository.read_volume(where)
 
 
-class Stretch(NamedTuple):
+class RestorableRange(NamedTuple):
     """A gapless range of restore points, a second apart, that are all exact or all inexact."""
 
     first_ms: int
@@ -120,16 +122,18 @@ class Stretch(NamedTuple):
     is_exact: bool
 
 
-async def stretches(place: Repository) -> tuple[list[Stretch], DamagedObjectError | None]:
+async def stretches(
+    repository: Repository,
+) -> tuple[list[RestorableRange], DamagedObjectError | None]:
     """Return the restorable time ranges, and the corruption that ends them, if any.
 
     Raises:
         OSError: The store fails.
     """
-    found: list[Stretch] = []
+    found: list[RestorableRange] = []
     saved_bytes = 0  # not in a range yet: the first may need many manifests
     try:
-        async for manifest, counts in history(place):
+        async for manifest, counts in history(repository):
             if not counts:
                 continue
             _extend(found, manifest)
@@ -142,12 +146,12 @@ async def stretches(place: Repository) -> tuple[list[Stretch], DamagedObjectErro
     return found, None
 
 
-def _extend(found: list[Stretch], manifest: Manifest) -> None:
+def _extend(found: list[RestorableRange], manifest: Manifest) -> None:
     """Add the restore points of the next manifest."""
     for moment in manifest.moments:
         follows = found and moment.time_ms - found[-1].last_ms <= STRETCH_MS
         if not follows or moment.is_exact != found[-1].is_exact:
-            found.append(Stretch(moment.time_ms, moment.time_ms, 0, 0, moment.is_exact))
+            found.append(RestorableRange(moment.time_ms, moment.time_ms, 0, 0, moment.is_exact))
         last = found[-1]
         found[-1] = last._replace(last_ms=moment.time_ms, moments=last.moments + 1)
 
@@ -167,22 +171,22 @@ class Verified(NamedTuple):
 
 
 async def verify(
-    place: Repository, share: float, random: Random, told: Callable[[int], None]
+    repository: Repository, share: float, random: Random, on_progress: Callable[[int], None]
 ) -> Verified:
     """Plan the oldest and newest restore points, and verify the saved objects.
 
     Args:
-        place: The backup repository.
+        repository: The backup repository.
         share: The fraction of objects to read, in (0, 1]. Manifests are always read.
         random: Chooses the sample.
-        told: Called with the bytes of each object that was read.
+        on_progress: Called with the bytes of each object that was read.
     """
     problems: list[str] = []
     chosen, old = PackedObjects(), PackedObjects()
     planner, has_moment, size_bytes = Planner(NEWEST_MS), False, 0
     left_out: SavedObject | None = None  # the newest object, unless it is chosen
     try:
-        async for manifest, counts in history(place):
+        async for manifest, counts in history(repository):
             planner.take(manifest, counts=counts)
             if counts and manifest.moments and not has_moment:
                 has_moment = True
@@ -201,7 +205,7 @@ async def verify(
                 else:
                     left_out = each
         if not has_moment:
-            problems.append(f"{place.url} has no restore point; see `backup status`")
+            problems.append(f"{repository.url} has no restore point; see `backup status`")
         elif not problems:
             problems += _unplannable(planner)
     except (DamagedObjectError, OSError) as error:
@@ -214,11 +218,11 @@ async def verify(
         nonlocal size_bytes
         for saved in waiting:
             try:
-                _check_pieces(saved, await place.read(saved.name, saved.digest))
+                _check_pieces(saved, await repository.read(saved.name, saved.digest))
             except (DamagedObjectError, OSError) as error:
                 problems.append(str(error))
             size_bytes += saved.size_bytes
-            told(saved.size_bytes)
+            on_progress(saved.size_bytes)
 
     async with asyncio.TaskGroup() as tasks:
         for _ in range(_VERIFIED_AT_ONCE):

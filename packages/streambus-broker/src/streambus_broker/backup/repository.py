@@ -144,15 +144,15 @@ class Repository:
         """Begin an object that `finish` will store."""
         return Sealing(name, self._key)
 
-    async def finish(self, sealing: Sealing) -> bytes:
+    async def finish(self, builder: Sealing) -> bytes:
         """Store an object that was begun; return its digest.
 
         Raises:
             FileExistsError: An object with this name exists.
             OSError: The store fails.
         """
-        sealed = sealing.finish()
-        await self.store.create(sealing.name, sealed)
+        sealed = builder.finish()
+        await self.store.create(builder.name, sealed)
         return digest_of(sealed)
 
     async def create(self, name: str, body: bytes) -> bytes:
@@ -161,12 +161,12 @@ class Repository:
         Raises:
             FileExistsError, OSError: As for `finish`.
         """
-        sealing = self.begin(name)
+        builder = self.begin(name)
         if len(body) > _THREAD_BYTES:
-            await asyncio.to_thread(sealing.add, body)
+            await asyncio.to_thread(builder.add, body)
         else:
-            sealing.add(body)
-        return await self.finish(sealing)
+            builder.add(body)
+        return await self.finish(builder)
 
     async def read(self, name: str, digest: bytes = b"") -> bytes | memoryview:
         """Return an object's body.

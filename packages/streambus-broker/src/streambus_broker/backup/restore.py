@@ -67,7 +67,7 @@ class PartitionRestore:
         self._where = where
         self._end = part.end
         self._whole = whole
-        self._settled = Settled()
+        self._committed = Settled()
         self._position = -1  # the end of the log in the target
 
     async def begin(self) -> None:
@@ -81,17 +81,17 @@ class PartitionRestore:
             DamagedObjectError: A batch is corrupt.
         """
         try:
-            yield from self._chunks(self._counting(data))
+            yield from self._chunks(self._batches_to_import(data))
         except ProtocolError as exc:
             where = f"{self._where.topic}[{self._where.partition}]"
             raise DamagedObjectError(name, f"has a damaged batch of {where}: {exc}") from exc
 
     def rest(self) -> Iterator[Chunk]:
         """Return the held-back batches, and then the log's original end."""
-        yield from self._chunks(_detached(self._settled.rest()))
+        yield from self._chunks(_detached(self._committed.rest()))
         yield Chunk(b"", self._end.end_offset)
 
-    def _counting(self, data: bytes | memoryview) -> Iterator[Batch]:
+    def _batches_to_import(self, data: bytes | memoryview) -> Iterator[Batch]:
         """Yield the batches to import, in the form that the target stores."""
         for header, batch in iterate_batches(data):
             if header.next_offset > self._end.end_offset:
@@ -100,7 +100,7 @@ class PartitionRestore:
                 yield header, batch  # the target checks it
             else:
                 check_batch(batch)  # a detached batch gets a new checksum
-                yield from _detached(self._settled.take(header, batch))
+                yield from _detached(self._committed.take(header, batch))
 
     def _chunks(self, batches: Iterable[Batch]) -> Iterator[Chunk]:
         """Join batches up to the size of a request; skip those already imported."""
@@ -164,23 +164,23 @@ def _detached(batches: Iterable[Batch]) -> Iterator[Batch]:
 
 
 async def restore_records(
-    place: Repository,
+    repository: Repository,
     plan: Plan,
     importer: AsyncImporter,
     names: dict[str, str],
     *,
     whole: bool,
-    told: Callable[[int], None],
+    on_progress: Callable[[int], None],
 ) -> None:
     """Import the records of a plan.
 
     Args:
-        place: The backup repository.
+        repository: The backup repository.
         plan: The plan of the restore.
         importer: The importer for the target cluster, where the topics are importing.
         names: The name of each topic in the target cluster.
         whole: Whether a whole cluster is restored, with its groups.
-        told: Called with the bytes of each object that was read.
+        on_progress: Called with the bytes of each object that was read.
 
     Raises:
         DamagedObjectError: A saved object is corrupt; nothing after it was imported.
@@ -195,7 +195,7 @@ async def restore_records(
             for partition_id, part in plan.parts.items()
         }
         try:
-            await _import(place, plan, partitions, whole=whole, told=told)
+            await _import(repository, plan, partitions, whole=whole, on_progress=on_progress)
         except ImportConflictError:
             if not any([await each.has_lost() for each in partitions.values()]):
                 raise  # otherwise a target broker lost power: resume from its end offsets
@@ -204,18 +204,18 @@ async def restore_records(
 
 
 async def _import(
-    place: Repository,
+    repository: Repository,
     plan: Plan,
     partitions: dict[int, PartitionRestore],
     *,
     whole: bool,
-    told: Callable[[int], None],
+    on_progress: Callable[[int], None],
 ) -> None:
     """Import what the target's logs lack, and sync them."""
     groups = GroupEnds(plan.parts, plan.time_ms)
     transactions = OpenTransactions(plan.parts, plan.time_ms)
     await _for_each(partitions.values(), PartitionRestore.begin)
-    async with _task_group() as tasks, aclosing(_bodies(place, plan.objects)) as bodies:
+    async with _task_group() as tasks, aclosing(_bodies(repository, plan.objects)) as bodies:
         sending = SendQueues(tasks)
         async for saved, body in bodies:
             for piece in saved.pieces:
@@ -226,7 +226,7 @@ async def _import(
                 if whole:
                     is_coordination = plan.parts[piece.partition_id].topic == COORDINATION_TOPIC
                     (groups if is_coordination else transactions).play(piece.partition_id, data)
-            told(sum(piece.length for piece in saved.pieces))
+            on_progress(sum(piece.length for piece in saved.pieces))
         for partition in partitions.values():
             for chunk in partition.rest():
                 await sending.put(partition.append, chunk)
@@ -254,7 +254,7 @@ async def _for_each(
 
 
 async def _bodies(
-    place: Repository, objects: Iterable[SavedObject]
+    repository: Repository, objects: Iterable[SavedObject]
 ) -> AsyncGenerator[tuple[SavedObject, bytes | memoryview], None]:
     """Read objects in order, with read-ahead."""
     waiting, size_bytes = iter(objects), 0
@@ -263,7 +263,9 @@ async def _bodies(
         while True:
             for saved in waiting if size_bytes < _READ_BYTES_MAX else ():
                 size_bytes += saved.size_bytes
-                reading.append((saved, asyncio.create_task(place.read(saved.name, saved.digest))))
+                reading.append(
+                    (saved, asyncio.create_task(repository.read(saved.name, saved.digest)))
+                )
                 if len(reading) >= _READS_MAX or size_bytes >= _READ_BYTES_MAX:
                     break
             if not reading:

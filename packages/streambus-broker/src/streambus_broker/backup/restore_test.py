@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
 
 LOOK_S = 60.0
-_AGAIN_S = 600.0
+_RETRY_S = 600.0
 """The longest delay before a failed restore test is retried."""
 _LIMIT_S = 6 * 3600.0
 _VOLUMES_MAX, _PIECES_MAX = 256, 500_000
@@ -77,7 +77,7 @@ class RestoreTests:
             self._due_s = loop.time() + interval_s
             return
         self.problem = f"the restore test failed: {answer}"
-        self._due_s = loop.time() + min(interval_s, _AGAIN_S)
+        self._due_s = loop.time() + min(interval_s, _RETRY_S)
         raise BackupError(self._url, self.problem, "`streambus backup verify` names any damage")
 
 

@@ -67,7 +67,7 @@ def returning_access(saved: ClusterState, newest: ClusterState) -> list[str]:
 
 
 def narrow_access(saved: ClusterState, newest: ClusterState) -> list[str]:
-    """Keep only the access that both restore points give; describe each difference for the operator."""
+    """Keep only the access that both restore points give; describe each difference."""
     earlier, later = _access(saved), _access(newest)
     passwords = {
         user: keys for user, keys in newest.users.passwords.items() if user in saved.users.passwords

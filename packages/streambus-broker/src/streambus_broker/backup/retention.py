@@ -20,8 +20,8 @@ from streambus_broker.backup.format import (
     HORIZONS,
     STANDING_EVERY,
     VOLUMES,
+    Checkpoint,
     Mark,
-    Standing,
     encode_volume,
     manifest_name,
 )
@@ -39,7 +39,7 @@ _SWEPT = 50
 """The number of old volumes scanned per round."""
 
 
-def is_needed(saved: SavedObject, standing: Standing) -> bool:
+def is_needed(saved: SavedObject, standing: Checkpoint) -> bool:
     """Whether a restore point after a checkpoint needs a piece of an object.
 
     A new partition has saved pieces before a restore point names it. All of them are needed.
@@ -52,28 +52,28 @@ def is_needed(saved: SavedObject, standing: Standing) -> bool:
     )
 
 
-async def fold(place: Repository) -> None:
+async def fold(repository: Repository) -> None:
     """Merge manifests into volumes, and delete the single manifests of old volumes.
 
     Raises:
         DamagedObjectError: A manifest is corrupt.
         OSError: The store fails.
     """
-    volumes = await place.marks(VOLUMES)
+    volumes = await repository.marks(VOLUMES)
     first = volumes[-1].number + STANDING_EVERY if volumes else 0
-    numbers = await place.manifest_numbers(first)
+    numbers = await repository.manifest_numbers(first)
     while numbers and numbers[-1] >= first + STANDING_EVERY - 1:
-        found = [await place.read_manifest(first + each) for each in range(STANDING_EVERY)]
+        found = [await repository.read_manifest(first + each) for each in range(STANDING_EVERY)]
         standing = found[0][0].standing
         mark = Mark(first, max(0, standing.last_ms) if standing else 0)
         with contextlib.suppress(FileExistsError):  # an earlier attempt created this volume
-            await place.create(mark.name(VOLUMES), encode_volume(found))
+            await repository.create(mark.name(VOLUMES), encode_volume(found))
         volumes.append(mark)
         first += STANDING_EVERY
     if len(volumes) > _SINGLE_VOLUMES:
         stop = volumes[-_SINGLE_VOLUMES].number
-        old = [each for each in await place.manifest_numbers(0) if each < stop]
-        await place.store.delete([manifest_name(each) for each in old])
+        old = [each for each in await repository.manifest_numbers(0) if each < stop]
+        await repository.store.delete([manifest_name(each) for each in old])
 
 
 class RetentionResult(NamedTuple):
@@ -88,11 +88,11 @@ class RetentionResult(NamedTuple):
     first_ms: int
 
 
-async def let_go(place: Repository, before_ms: int, swept: int = 0) -> RetentionResult:
+async def let_go(repository: Repository, before_ms: int, swept: int = 0) -> RetentionResult:
     """Delete the objects that no restore point from a given time on needs.
 
     Args:
-        place: The backup repository.
+        repository: The backup repository.
         before_ms: The cutoff time, before `GRACE_MS` is subtracted.
         swept: `RetentionResult.swept` of the last round.
 
@@ -100,28 +100,28 @@ async def let_go(place: Repository, before_ms: int, swept: int = 0) -> Retention
         DamagedObjectError: A volume is corrupt.
         OSError: The store fails.
     """
-    volumes = await place.marks(VOLUMES)
+    volumes = await repository.marks(VOLUMES)
     old = [each for each in volumes if 0 < each.time_ms <= before_ms - GRACE_MS]
     if not old:
         return RetentionResult(0, -1)
     horizon = old[-1]
-    known = await place.marks(HORIZONS)
+    known = await repository.marks(HORIZONS)
     if not known or known[-1].number < horizon.number:
         with contextlib.suppress(FileExistsError):  # an earlier attempt created this marker
-            await place.create(horizon.name(HORIZONS), b"")
-        await place.store.delete([each.name(HORIZONS) for each in known])
-    kept = [manifest for manifest, _ in await place.read_volume(horizon)]
+            await repository.create(horizon.name(HORIZONS), b"")
+        await repository.store.delete([each.name(HORIZONS) for each in known])
+    kept = [manifest for manifest, _ in await repository.read_volume(horizon)]
     first_ms = next((moment.time_ms for each in kept for moment in each.moments), -1)
     standing = kept[0].standing
     assert standing is not None, "a volume begins with a standing"
     behind = [each for each in volumes if each.number < horizon.number]
     chosen = [each for each in behind if each.number > swept][:_SWEPT] or behind[:_SWEPT]
     for volume in chosen:
-        manifests = [manifest for manifest, _ in await place.read_volume(volume)]
+        manifests = [manifest for manifest, _ in await repository.read_volume(volume)]
         objects = [saved for each in manifests for saved in each.objects]
         dead = [each.name for each in objects if not is_needed(each, standing)]
-        await place.store.delete(dead)
+        await repository.store.delete(dead)
         voids = volume != volumes[0] and any(each.anew for each in manifests)
         if len(dead) == len(objects) and not voids:
-            await place.store.delete([volume.name(VOLUMES)])
+            await repository.store.delete([volume.name(VOLUMES)])
     return RetentionResult(chosen[-1].number if chosen else 0, first_ms)

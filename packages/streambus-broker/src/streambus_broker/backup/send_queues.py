@@ -41,7 +41,7 @@ class SendQueues:
         self._tasks = tasks
         self._queues: dict[Append, deque[Chunk]] = {}
         self._queued_bytes = 0
-        self._answered = asyncio.Event()
+        self._drained = asyncio.Event()
         self._requests = asyncio.Semaphore(_REQUESTS_MAX)
 
     async def put(self, append: Append, chunk: Chunk) -> None:
@@ -52,8 +52,8 @@ class SendQueues:
         self._queues[append].append(chunk)
         self._queued_bytes += len(chunk.batches)
         while self._queued_bytes > _QUEUED_BYTES_MAX:
-            self._answered.clear()
-            await self._answered.wait()
+            self._drained.clear()
+            await self._drained.wait()
 
     async def _drain(self, append: Append) -> None:
         queue = self._queues[append]
@@ -62,7 +62,7 @@ class SendQueues:
                 batches, end = _merged(queue)
                 await append(batches, end)
             self._queued_bytes -= len(batches)
-            self._answered.set()
+            self._drained.set()
         del self._queues[append]
 
 

@@ -20,11 +20,11 @@ if TYPE_CHECKING:
 
     from streambus_broker.environment import ObjectStore
 
-_AnswerT = TypeVar("_AnswerT")
+_ResultT = TypeVar("_ResultT")
 
 TIMEOUT_S = 30.0
 """The timeout of one request, including retries."""
-_GIVES_UP_S = 25
+_RETRY_TIMEOUT_S = 25
 """The time at which obstore stops retrying, before its caller times out."""
 _SCHEMES = {
     "s3": "AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and, for S3-compatible stores,"
@@ -87,7 +87,10 @@ def open_store(url: str) -> ObjectStore:
     try:
         options: dict[str, Any] = {
             "client_options": {"timeout": "20s", "connect_timeout": "5s"},
-            "retry_config": {"max_retries": 5, "retry_timeout": dt.timedelta(seconds=_GIVES_UP_S)},
+            "retry_config": {
+                "max_retries": 5,
+                "retry_timeout": dt.timedelta(seconds=_RETRY_TIMEOUT_S),
+            },
         }
         if os.environ.get(_ALLOW_HTTP[scheme], "").lower() == "true":
             options["client_options"]["allow_http"] = True
@@ -109,9 +112,9 @@ class _Folder:
 
         def put() -> None:
             if name != OWNER:
-                _see_mounted(self._folder)
+                _check_mounted(self._folder)
             _create_file(self._folder, name, data)
-            _see_mounted(self._folder)  # the share may have been unmounted meanwhile
+            _check_mounted(self._folder)  # the share may have been unmounted meanwhile
 
         await _in_thread(self._url, name, put)
 
@@ -157,13 +160,13 @@ class _Bucket:
         import obstore
 
         put = partial(obstore.put, self._store, name, data, mode="create", use_multipart=False)
-        await self._answer(name, put)
+        await self._request(name, put)
 
     async def read(self, name: str) -> bytes | memoryview:
         """See `ObjectStore`."""
         import obstore
 
-        return await self._answer(name, lambda: memoryview(obstore.get(self._store, name).bytes()))
+        return await self._request(name, lambda: memoryview(obstore.get(self._store, name).bytes()))
 
     async def names(self, folder: str, after: str = "") -> list[str]:
         """See `ObjectStore`."""
@@ -173,7 +176,7 @@ class _Bucket:
             found = obstore.list(self._store, folder, offset=after or None)
             return sorted(each["path"] for several in found for each in several)
 
-        return await self._answer(folder, gather)
+        return await self._request(folder, gather)
 
     async def delete(self, names: Sequence[str]) -> None:
         """See `ObjectStore`."""
@@ -181,9 +184,9 @@ class _Bucket:
 
         for name in names:
             with contextlib.suppress(FileNotFoundError):
-                await self._answer(name, partial(obstore.delete, self._store, name))
+                await self._request(name, partial(obstore.delete, self._store, name))
 
-    async def _answer(self, name: str, ask: Callable[[], _AnswerT]) -> _AnswerT:
+    async def _request(self, name: str, ask: Callable[[], _ResultT]) -> _ResultT:
         """Run a request in a thread; raise the errors that `ObjectStore` documents.
 
         Obstore's coroutines are not used: they complete on obstore's own threads, which abort the
@@ -199,7 +202,7 @@ class _Bucket:
             raise OSError(f"{self._url}/{name}: {_first_line(exc)}") from exc
 
 
-async def _in_thread(url: str, name: str, request: Callable[[], _AnswerT]) -> _AnswerT:
+async def _in_thread(url: str, name: str, request: Callable[[], _ResultT]) -> _ResultT:
     """Run a blocking request for `TIMEOUT_S` at most: a network share can hang, too."""
     try:
         async with asyncio.timeout(TIMEOUT_S):
@@ -235,7 +238,7 @@ def _files_below(folder: str, prefix: str) -> Iterator[str]:
             yield name
 
 
-def _see_mounted(folder: str) -> None:
+def _check_mounted(folder: str) -> None:
     """Check that the backup's folder is still mounted.
 
     Raises:

@@ -72,29 +72,29 @@ def without_retention(plan: Plan) -> Plan:
     return plan._replace(metadata=saved.encode(), topics=topics)
 
 
-async def revoked_later(place: Repository, plan: Plan) -> list[str]:
+async def revoked_later(repository: Repository, plan: Plan) -> list[str]:
     """Describe the access that a plan restores although a later restore point has revoked it."""
     saved = ClusterState()
     saved.load(plan.metadata)
-    newest, _ = await _newest_moment(place, plan)
+    newest, _ = await _latest_restore_point(repository, plan)
     return returning_access(saved, newest)
 
 
-async def with_revocations(place: Repository, plan: Plan) -> tuple[Plan, list[str]]:
+async def with_revocations(repository: Repository, plan: Plan) -> tuple[Plan, list[str]]:
     """Remove later revoked access from a plan; also describe each difference."""
     saved = ClusterState()
     saved.load(plan.metadata)
-    newest, _ = await _newest_moment(place, plan)
+    newest, _ = await _latest_restore_point(repository, plan)
     notes = narrow_access(saved, newest)
     return plan._replace(metadata=saved.encode()), notes
 
 
 async def restore_cluster(
-    place: Repository,
+    repository: Repository,
     plan: Plan,
     admin: AsyncAdmin,
     importer: AsyncImporter,
-    told: Callable[[int], None],
+    on_progress: Callable[[int], None],
     now_ms: int = 0,
 ) -> None:
     """Restore a whole backup into an empty cluster, at the time ``now_ms``.
@@ -106,19 +106,19 @@ async def restore_cluster(
     """
     saved = ClusterState()
     saved.load(plan.metadata)
-    newest, newest_ms = await _newest_moment(place, plan)
+    newest, newest_ms = await _latest_restore_point(repository, plan)
     skip_ids(saved, newest, (await admin.cluster()).cluster_id, (now_ms - newest_ms) // 1000)
     await admin.begin_restore(marked(saved, plan.time_ms))
     names = {part.topic: part.topic for part in plan.parts.values()}
-    await restore_records(place, plan, importer, names, whole=True, told=told)
+    await restore_records(repository, plan, importer, names, whole=True, on_progress=on_progress)
     await admin.end_restore(plan.metadata)
 
 
-async def _newest_moment(place: Repository, plan: Plan) -> tuple[ClusterState, int]:
+async def _latest_restore_point(repository: Repository, plan: Plan) -> tuple[ClusterState, int]:
     """The metadata and time of the latest readable restore point, possibly the plan's own."""
     encoded, time_ms = b"", plan.time_ms
     with suppress(DamagedObjectError, OSError):  # later damage must not prevent this restore
-        async for manifest, _ in history(place, volumes_max=1):
+        async for manifest, _ in history(repository, volumes_max=1):
             if manifest.standing is not None:
                 encoded = manifest.standing.state or encoded
             for moment in manifest.moments:
@@ -131,12 +131,12 @@ async def _newest_moment(place: Repository, plan: Plan) -> tuple[ClusterState, i
 
 
 async def restore_topics(
-    place: Repository,
+    repository: Repository,
     plan: Plan,
     admin: AsyncAdmin,
     importer: AsyncImporter,
     names: dict[str, str],
-    told: Callable[[int], None],
+    on_progress: Callable[[int], None],
 ) -> None:
     """Restore topics under their original or new names; other topics are unchanged.
 
@@ -160,7 +160,7 @@ async def restore_topics(
             if_not_exists=True,
         )
     await _keep_defaults(plan, admin, names)
-    await restore_records(place, plan, importer, names, whole=False, told=told)
+    await restore_records(repository, plan, importer, names, whole=False, on_progress=on_progress)
     for topic in plan.topics:
         await admin.alter_topic(names[topic.name], config={"importing": None})
 

@@ -80,7 +80,7 @@ class Uploader:
         self.saved_bytes = 0
         self._node = node
         self._commits = commits
-        self._open_place = open_place
+        self._open_repository = open_place
         self._place: Repository | None = None
         self._token = 0
         self._is_behind = False  # the last object had no room for all that was asked for
@@ -128,22 +128,22 @@ class Uploader:
     async def save(self, request: BackupSaveRequest) -> BackupSaveResponse:
         """Handle BACKUP_SAVE: upload the requested ranges as one object."""
         try:
-            place = await self._at(request.url)
+            repository = await self._at(request.url)
             node = self._node
             stamp = f"{node.own_time_ms():014}-{node.config.node_id}"
-            sealing = place.begin(f"{DATA}/{stamp}-{node.random.getrandbits(48):012x}")
-            pieces = await self._gather(request.spans, request.bytes_max, sealing)
+            builder = repository.begin(f"{DATA}/{stamp}-{node.random.getrandbits(48):012x}")
+            pieces = await self._gather(request.spans, request.bytes_max, builder)
             if not pieces:
                 return BackupSaveResponse(0, None, ())
-            digest = await place.finish(sealing)
+            digest = await repository.finish(builder)
         except BackupError as error:
             return BackupSaveResponse(ErrorCode.INVALID_REQUEST, str(error), ())
         except StorageError as error:
             return BackupSaveResponse(*self._node.storage.failed("backup", error), ())
         except OSError as error:
             return BackupSaveResponse(ErrorCode.STORAGE_FAILED, str(error), ())
-        self.saved_bytes += sealing.size_bytes
-        saved = SavedObject(sealing.name, sealing.size_bytes, digest, tuple(pieces))
+        self.saved_bytes += builder.size_bytes
+        saved = SavedObject(builder.name, builder.size_bytes, digest, tuple(pieces))
         return BackupSaveResponse(0, None, (saved,))
 
     async def _at(self, url: str) -> Repository:
@@ -153,13 +153,13 @@ class Uploader:
             BackupError: The backup belongs to another cluster, or cannot be opened or read.
         """
         if self._place is None or self._place.url != url:
-            place = self._open_place(url)
-            await place.check_owner(self._node.state.cluster.cluster_id)
-            self._place = place
+            repository = self._open_repository(url)
+            await repository.check_owner(self._node.state.cluster.cluster_id)
+            self._place = repository
         return self._place
 
     async def _gather(
-        self, spans: tuple[BackupSpan, ...], bytes_max: int, sealing: Sealing
+        self, spans: tuple[BackupSpan, ...], bytes_max: int, builder: Sealing
     ) -> list[SavedPiece]:
         """Add committed batches of the partitions that this broker leads, up to ``bytes_max``.
 
@@ -182,24 +182,24 @@ class Uploader:
         backlog = sum(span.stop_offset - span.start_offset for span, _ in led)
         pace, is_behind = Pace(is_hurried=self._is_behind), False
         for (span, replica), problem in zip(led, problems, strict=True):
-            if problem is not None or sealing.size_bytes >= bytes_max:
+            if problem is not None or builder.size_bytes >= bytes_max:
                 continue
-            position, leading = sealing.size_bytes, replica.leading
+            position, leading = builder.size_bytes, replica.leading
             share = bytes_max * (span.stop_offset - span.start_offset) // max(1, backlog)
             limit = min(bytes_max, position + max(share, _SHARE_BYTES_MIN))
             start = offset = max(span.start_offset, replica.stored.log.log_start_offset)
-            while offset < span.stop_offset and sealing.size_bytes < limit:
-                read_bytes = min(pace.read_bytes, limit - sealing.size_bytes)
+            while offset < span.stop_offset and builder.size_bytes < limit:
+                read_bytes = min(pace.read_bytes, limit - builder.size_bytes)
                 batches = self._read(replica, offset, span.stop_offset, read_bytes)
                 if batches is None:
                     break
-                sealing.add(batches)
+                builder.add(batches)
                 offset = _end_of(batches, span.stop_offset)
                 await pace.after_read(len(batches))
-            is_behind |= sealing.size_bytes >= limit
+            is_behind |= builder.size_bytes >= limit
             # Otherwise the log may have been truncated.
             if offset > start and replica.leading is leading:
-                piece = (span.partition_id, start, offset, position, sealing.size_bytes - position)
+                piece = (span.partition_id, start, offset, position, builder.size_bytes - position)
                 pieces.append(SavedPiece(*piece, replica.stored.epochs.epoch_before(offset)))
         self._is_behind = is_behind
         return pieces
@@ -227,8 +227,8 @@ class Uploader:
         """Handle BACKUP_CHECK: read an object back, and compare it with the logs."""
         saved = request.saved
         try:
-            place = await self._at(request.url)
-            body = await place.read(saved.name, saved.digest)
+            repository = await self._at(request.url)
+            body = await repository.read(saved.name, saved.digest)
             compared_bytes = 0
             for piece in saved.pieces:
                 replica = self._node.replicas.get(piece.partition_id)

@@ -144,9 +144,9 @@ def list_moments(
 
     A damaged or missing manifest ends the list, and the command exits with 8.
     """
-    place = open_backup(url, key, brokers, timeout_s)
-    with reading(place):
-        found, damage = asyncio.run(stretches(place))
+    repository = open_backup(url, key, brokers, timeout_s)
+    with reading(repository):
+        found, damage = asyncio.run(stretches(repository))
     if output is not Output.table:
         write_json([each._asdict() for each in found], output)
     elif not found and damage is None:
@@ -171,9 +171,9 @@ def verify_backup(
     timeout_s: TimeoutS = _TIMEOUT_S,
 ) -> None:
     """Read the backup, and check every byte; exits with 8 if something is damaged or missing."""
-    place = open_backup(url, key, brokers, timeout_s)
-    with reading(place):
-        found = asyncio.run(verify(place, sample / 100, random.SystemRandom(), lambda _: None))
+    repository = open_backup(url, key, brokers, timeout_s)
+    with reading(repository):
+        found = asyncio.run(verify(repository, sample / 100, random.SystemRandom(), lambda _: None))
     for problem in found.problems:
         typer.echo(f"streambus backup: {problem}", err=True)
     if found.problems:
@@ -223,20 +223,20 @@ def open_backup(url: str, key_file: str, brokers: str, timeout_s: float) -> Repo
 
 
 @contextmanager
-def reading(place: Repository) -> Iterator[None]:
+def reading(repository: Repository) -> Iterator[None]:
     """Report an error from reading the backup in one line.
 
     Raises:
         typer.Exit: The backup cannot be read.
     """
     try:
-        if asyncio.run(place.owner()) is None:
-            _fail(f"{place.url} holds no backup")
+        if asyncio.run(repository.owner()) is None:
+            _fail(f"{repository.url} holds no backup")
         yield
     except BrokerError as error:
         _fail(str(error))
     except OSError as error:
-        _fail(str(place.failed(error)))
+        _fail(str(repository.failed(error)))
 
 
 def when(time_ms: int | None) -> str:

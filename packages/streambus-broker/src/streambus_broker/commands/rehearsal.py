@@ -57,7 +57,7 @@ def _end_with_broker(folder: str) -> None:
     os._exit(1)
 
 
-def rehearse(place: Repository, folder: Path, bytes_max: int, volumes_max: int) -> int:
+def rehearse(repository: Repository, folder: Path, bytes_max: int, volumes_max: int) -> int:
     """Restore the latest restore point into a scratch broker; return the restore point's time.
 
     The folder is emptied first. At most ``bytes_max`` of the records in the newest ``volumes_max``
@@ -66,7 +66,7 @@ def rehearse(place: Repository, folder: Path, bytes_max: int, volumes_max: int) 
     Raises:
         BrokerError, ClientError, OSError: The restore failed, or disk space is insufficient.
     """
-    whole = asyncio.run(read_planner(place, NEWEST_MS, volumes_max)).plan(recent=True)
+    whole = asyncio.run(read_planner(repository, NEWEST_MS, volumes_max)).plan(recent=True)
     plan = without_retention(sampled(whole, bytes_max, SystemRandom()))
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(mode=0o700)
@@ -76,7 +76,7 @@ def rehearse(place: Repository, folder: Path, bytes_max: int, volumes_max: int) 
         )
     security = _secure(folder)
     with EmbeddedBroker(data_dir=str(folder)) as broker:
-        asyncio.run(_restore(place, plan, broker.address, security))
+        asyncio.run(_restore(repository, plan, broker.address, security))
     return plan.time_ms
 
 
@@ -92,7 +92,7 @@ def _secure(folder: Path) -> Security:
     return Security.from_profile(str(folder / "security"))
 
 
-async def _restore(place: Repository, plan: Plan, address: str, security: Security) -> None:
+async def _restore(repository: Repository, plan: Plan, address: str, security: Security) -> None:
     """Restore a plan, and read every partition back.
 
     Raises:
@@ -102,7 +102,7 @@ async def _restore(place: Repository, plan: Plan, address: str, security: Securi
         AsyncAdmin(address, security=security, request_timeout_ms=_TIMEOUT_MS) as admin,
         AsyncImporter(address, security=security, request_timeout_ms=_TIMEOUT_MS) as importer,
     ):
-        await restore_cluster(place, plan, admin, importer, lambda _: None)
+        await restore_cluster(repository, plan, admin, importer, lambda _: None)
         await admin.list_groups()  # the coordinators read their logs
         for topic, number, (_, offset, end) in plan.parts.values():
             if topic == COORDINATION_TOPIC:
@@ -114,4 +114,4 @@ async def _restore(place: Repository, plan: Plan, address: str, security: Securi
                     check_batch(batch)
             if (await importer.position(where)).next_offset < end:
                 problem = f"restores {topic}[{number}] without its records up to offset {end}"
-                raise BackupError(place.url, problem, "start a new backup")
+                raise BackupError(repository.url, problem, "start a new backup")

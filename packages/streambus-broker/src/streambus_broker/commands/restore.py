@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from streambus_broker.backup.repository import Repository
 
 _TIMEOUT_S = 120.0
-_TELL_S = 1.0
+_PROGRESS_S = 1.0
 _HEAP_BYTES = 31 * 1024 * 1024
 _FLAW = "a partition was offline or stuck, and may lack its last records or part of a transaction"
 _STEPPED_BACK = "note     the last seconds are inexact, and left out; --inexact keeps them"
@@ -81,9 +81,9 @@ def restore(
     if keep_revocations and topic:
         raise typer.BadParameter("--topic restores no access", param_hint="--keep-revocations")
     at_ms = _time_of(at)
-    place = open_backup(url, key, brokers, timeout_s)
-    with reading(place):
-        plan, names = asyncio.run(_plan(place, at_ms, topic, target, inexact=inexact))
+    repository = open_backup(url, key, brokers, timeout_s)
+    with reading(repository):
+        plan, names = asyncio.run(_plan(repository, at_ms, topic, target, inexact=inexact))
         count = len(plan.topics)
         typer.echo(f"moment   {when(plan.time_ms)}")
         typer.echo(f"topics   {count}, {len(plan.parts)} partitions")
@@ -92,7 +92,7 @@ def restore(
             typer.echo(f"  {name}" + (f" as {new}" if new != name else ""))
         if plan.exact_ms != plan.time_ms:
             if not inexact:
-                raise _no_exact_moment(place, plan)
+                raise _inexact_error(repository, plan)
             typer.echo(f"warning  {_FLAW}")
         if no_retention:
             plan = without_retention(plan)
@@ -101,23 +101,23 @@ def restore(
                 "note     retention deletes expired records again; --no-retention keeps them"
             )
         if not topic:
-            plan = asyncio.run(_review_access(place, plan, keep_revocations=keep_revocations))
+            plan = asyncio.run(_review_access(repository, plan, keep_revocations=keep_revocations))
         if dry_run:
             return
         confirm(f"Restore this into {brokers}?", yes=yes)
         began_s = time.monotonic()
         with asyncio.Runner(loop_factory=event_loop) as runner:
-            runner.run(_restore(place, plan, names, brokers, timeout_s * 1000))
+            runner.run(_restore(repository, plan, names, brokers, timeout_s * 1000))
     typer.echo(f"restored in {time.monotonic() - began_s:.1f} s")
 
 
-async def _review_access(place: Repository, plan: Plan, *, keep_revocations: bool) -> Plan:
+async def _review_access(repository: Repository, plan: Plan, *, keep_revocations: bool) -> Plan:
     """Print access changes made since the restore point; return the plan to execute."""
     if keep_revocations:
-        plan, lines = await with_revocations(place, plan)
+        plan, lines = await with_revocations(repository, plan)
         heading = "note     access has changed since this restore point:"
     else:
-        lines = await revoked_later(place, plan)
+        lines = await revoked_later(repository, plan)
         heading = (
             "warning  access that was revoked later is restored, unless you pass"
             " --keep-revocations:"
@@ -127,7 +127,7 @@ async def _review_access(place: Repository, plan: Plan, *, keep_revocations: boo
     return plan
 
 
-def _no_exact_moment(place: Repository, plan: Plan) -> BackupError:
+def _inexact_error(repository: Repository, plan: Plan) -> BackupError:
     """Build the error that offers a choice between whole transactions and the newest records."""
     remedy = "no earlier restore point is exact: pass --inexact to restore this one"
     if plan.exact_ms >= 0:
@@ -136,7 +136,7 @@ def _no_exact_moment(place: Repository, plan: Plan) -> BackupError:
             f"pass --inexact to restore it anyway, or --at '{when(plan.exact_ms)}' for the"
             f" last exact restore point, which lacks the records of the last {lost}"
         )
-    return BackupError(place.url, f"is inexact at this restore point: {_FLAW}", remedy)
+    return BackupError(repository.url, f"is inexact at this restore point: {_FLAW}", remedy)
 
 
 def _time_of(text: str) -> int:
@@ -151,7 +151,7 @@ def _time_of(text: str) -> int:
 
 
 async def _plan(
-    place: Repository, at_ms: int, pattern: str, target: str, *, inexact: bool
+    repository: Repository, at_ms: int, pattern: str, target: str, *, inexact: bool
 ) -> tuple[Plan, dict[str, str]]:
     """Return the plan of the restore, and the new names of the chosen topics.
 
@@ -162,11 +162,11 @@ async def _plan(
         BackupError: There is no such restore point, or no such topic.
         BrokerError, OSError: The backup is damaged or cannot be read.
     """
-    planner = await read_planner(place, at_ms)
+    planner = await read_planner(repository, at_ms)
     try:
         if not inexact and (exact_ms := planner.step_back_ms()) is not None:
             typer.echo(_STEPPED_BACK)
-            planner = await read_planner(place, exact_ms)
+            planner = await read_planner(repository, exact_ms)
         if not pattern:
             return planner.plan(), {}
         names = choose(pattern, target, planner.topic_names())
@@ -176,22 +176,26 @@ async def _plan(
         if error.first_ms >= 0:
             to = f"to {when(error.last_ms)}" if error.last_ms >= 0 else "on"
             remedy = f"choose one from {when(error.first_ms)} {to}"
-        raise BackupError(place.url, f"cannot be restored to that time: {error}", remedy) from error
+        raise BackupError(
+            repository.url, f"cannot be restored to that time: {error}", remedy
+        ) from error
     except ValueError as error:
         remedy = "`--dry-run` without --topic counts the saved topics"
-        raise BackupError(place.url, f"cannot be restored as requested: {error}", remedy) from error
+        raise BackupError(
+            repository.url, f"cannot be restored as requested: {error}", remedy
+        ) from error
 
 
 async def _restore(
-    place: Repository, plan: Plan, names: dict[str, str], brokers: str, timeout_ms: float
+    repository: Repository, plan: Plan, names: dict[str, str], brokers: str, timeout_ms: float
 ) -> None:
     """Execute a plan, and print the progress every second."""
     done_bytes, told_s = 0, time.monotonic()
 
-    def told(size_bytes: int) -> None:
+    def on_progress(size_bytes: int) -> None:
         nonlocal done_bytes, told_s
         done_bytes += size_bytes
-        if time.monotonic() - told_s >= _TELL_S:
+        if time.monotonic() - told_s >= _PROGRESS_S:
             told_s = time.monotonic()
             share = min(100, 100 * done_bytes // max(1, plan.size_bytes))
             typer.echo(f"{done_bytes / 1024**2:.0f} MiB, {share} %", err=True)
@@ -205,6 +209,6 @@ async def _restore(
         AsyncImporter(brokers, security=security, request_timeout_ms=timeout_ms) as importer,
     ):
         if names:
-            await restore_topics(place, plan, admin, importer, names, told)
+            await restore_topics(repository, plan, admin, importer, names, on_progress)
         else:
-            await restore_cluster(place, plan, admin, importer, told, wall_clock_ms())
+            await restore_cluster(repository, plan, admin, importer, on_progress, wall_clock_ms())

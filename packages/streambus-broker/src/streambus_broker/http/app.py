@@ -21,7 +21,7 @@ from starlette.responses import Response
 from streambus_broker.config.addresses import split_address
 from streambus_broker.http.auth import gated
 from streambus_broker.http.console_mount import console_routes
-from streambus_broker.http.cross_site import OwnNames
+from streambus_broker.http.cross_site import HostCheck
 from streambus_broker.http.health import health_routes
 from streambus_broker.http.https import HttpsPort
 from streambus_broker.http.metrics.broker import metrics_routes
@@ -77,7 +77,7 @@ class _Server(uvicorn.Server):
 MOUNTS: tuple[Mount, ...] = (health_routes, metrics_routes, console_routes)
 
 
-def _gone(request: Request, error: Exception) -> Response:
+def _on_disconnect(request: Request, error: Exception) -> Response:
     """Ignore a client that disconnects mid-request; that is not a broker error."""
     del request, error
     return Response(status_code=400)
@@ -88,13 +88,13 @@ async def serve_http(broker: BrokerView, listener: socket.socket) -> None:
     credentials, audit = broker.node.server.credentials, broker.node.server.audit
     app: ASGIApp = Starlette(
         routes=[route for mount in MOUNTS for route in mount(broker)],
-        exception_handlers={ClientDisconnect: _gone},
+        exception_handlers={ClientDisconnect: _on_disconnect},
     )
     app = SchemaPaths(app, broker)
     if is_open(broker):
         credentials = None  # monitoring switches to TLS last
         if ip_address(listener.getsockname()[0]).is_loopback:
-            app = OwnNames(app, split_address(broker.node.config.advertise or "localhost:0")[:1])
+            app = HostCheck(app, split_address(broker.node.config.advertise or "localhost:0")[:1])
     config = uvicorn.Config(
         app,
         log_config=None,

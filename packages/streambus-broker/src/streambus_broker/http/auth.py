@@ -3,7 +3,7 @@
 A caller authenticates with a client certificate, a password or a token.
 
 Only ``/health/live``, ``/health/ready`` and ``/health/started`` need no authentication. Paths in
-`OWN_RIGHTS` receive the caller's identity, and do their own authorization.
+`SELF_AUTHORIZING` receive the caller's identity, and do their own authorization.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from streambus_broker.security.credentials import Credentials
     from streambus_broker.security.principal import Principal
 
-OWN_RIGHTS = frozenset(
+SELF_AUTHORIZING = frozenset(
     {"", "compatibility", "config", "console", "contexts", "decode", "mode", "schemas", "subjects"}
 )
 """Paths with these prefixes check permissions themselves: ``scope["state"]["caller"]`` names the
@@ -81,7 +81,7 @@ class AuthMiddleware:
             )
             app = PlainTextResponse(detail, status_code=401, headers=_ASK)
             self._note("http without a login", None)
-        elif scope["path"].lstrip("/").partition("/")[0] in OWN_RIGHTS:
+        elif scope["path"].lstrip("/").partition("/")[0] in SELF_AUTHORIZING:
             scope["state"] = {**scope.get("state", {}), "caller": caller}
         elif not is_allowed(self._state, caller, "describe", "cluster"):
             detail = f"{caller.name} may not see this: `streambus grant {caller.name} monitor`\n"

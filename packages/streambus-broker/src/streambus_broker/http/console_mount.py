@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 PATH = "/console"
 
 
-class _Later:
+class _LazyConsole:
     """Imports the console on first use, on a thread so that the broker keeps serving."""
 
     def __init__(self, broker: BrokerView) -> None:
@@ -51,4 +51,4 @@ async def _folder(request: Request) -> Response:
 
 def console_routes(broker: BrokerView) -> Sequence[BaseRoute]:
     """Create the routes."""
-    return (Route("/", _front), Route(PATH, _folder), Mount(PATH, app=_Later(broker)))
+    return (Route("/", _front), Route(PATH, _folder), Mount(PATH, app=_LazyConsole(broker)))

@@ -67,7 +67,7 @@ def is_from_page(scope: Scope) -> bool:
     return b"origin" in headers
 
 
-class OwnNames:
+class HostCheck:
     """Rejects requests to a loopback port whose Host header is not one of the broker's names.
 
     Args:

@@ -32,10 +32,10 @@ if TYPE_CHECKING:
     from streambus_broker.http.view import BrokerView
     from streambus_broker.security.principal import Principal
 
-_Answer = TypeVar("_Answer", bound=tuple[Any, ...])
+_ResponseT = TypeVar("_ResponseT", bound=tuple[Any, ...])
 
 
-class _Nowhere(asyncio.Transport):
+class _NullTransport(asyncio.Transport):
     """A transport that carries no data."""
 
     def is_closing(self) -> bool:
@@ -43,17 +43,17 @@ class _Nowhere(asyncio.Transport):
         return False
 
 
-class _Question(Call):
+class _LocalCall(Call):
     """A request whose response stays in this process."""
 
     __slots__ = ("_ready", "_request", "found")
 
-    def __init__(self, visitor: LocalConnection, request: tuple[Any, ...]) -> None:
+    def __init__(self, connection: LocalConnection, request: tuple[Any, ...]) -> None:
         api = api_of(type(request)).key
-        super().__init__(visitor, api, APIS[api].version_max, 0, b"", _sized)
+        super().__init__(connection, api, APIS[api].version_max, 0, b"", _sized)
         self.found: Any = None
         self._request = request
-        self._ready: asyncio.Future[None] = visitor.server.loop.create_future()
+        self._ready: asyncio.Future[None] = connection.server.loop.create_future()
 
     @property
     def size_bytes(self) -> int:
@@ -110,7 +110,7 @@ class LocalConnection(Connection):
     def __init__(self, broker: BrokerView, caller: Principal | None, address: str) -> None:
         super().__init__(broker.node.server)
         self._pipeline = broker.pipeline
-        self.transport = _Nowhere()
+        self.transport = _NullTransport()
         self.principal = caller
         self.address = address
         self.ready = True
@@ -124,25 +124,25 @@ class LocalConnection(Connection):
     def release_requests(self) -> None:
         """See `hold_requests`."""
 
-    async def ask(self, request: tuple[Any, ...], answer: type[_Answer]) -> _Answer:
+    async def ask(self, request: tuple[Any, ...], response: type[_ResponseT]) -> _ResponseT:
         """Serve a request through the pipeline.
 
         Args:
             request: The message, as a client of the data port would send it.
-            answer: The type of its response.
+            response: The type of its response.
 
         Raises:
             RefusedError: The caller may not do this, or the request was refused as a whole.
             ProtocolError: The request is malformed.
         """
-        question = self._question(request)
-        if self._pipeline.pass_on(question, request) is None:
-            await question.wait()
-        await question.pause()
-        if isinstance(question.found, RefusedError):
-            raise question.found
-        assert isinstance(question.found, answer)
-        return question.found
+        call = self._new_call(request)
+        if self._pipeline.pass_on(call, request) is None:
+            await call.wait()
+        await call.pause()
+        if isinstance(call.found, RefusedError):
+            raise call.found
+        assert isinstance(call.found, response)
+        return call.found
 
     def admit(self, request: tuple[Any, ...]) -> None:
         """Check the access rules for a request that another broker will serve.
@@ -150,23 +150,23 @@ class LocalConnection(Connection):
         Raises:
             RefusedError: The caller may not do this.
         """
-        self._pipeline.admit(_Question(self, request), request)
+        self._pipeline.admit(_LocalCall(self, request), request)
 
     async def delegate(
-        self, request: tuple[Any, ...], ask: Callable[[], Awaitable[_Answer]]
-    ) -> _Answer:
+        self, request: tuple[Any, ...], ask: Callable[[], Awaitable[_ResponseT]]
+    ) -> _ResponseT:
         """Forward a request with ``ask``, applying this broker's quotas and audit log.
 
         Raises:
             RefusedError: The caller is not authorized, or ``ask`` raised this error.
         """
-        question = self._question(request)
-        self._pipeline.admit(question, request)
-        answer: _Answer = await self._pipeline.carry_out(question, request, ask)
-        if question.meter is not None:
-            Call.finish(question, answer)
-            await question.pause()
-        return answer
+        call = self._new_call(request)
+        self._pipeline.admit(call, request)
+        response: _ResponseT = await self._pipeline.carry_out(call, request, ask)
+        if call.meter is not None:
+            Call.finish(call, response)
+            await call.pause()
+        return response
 
     async def pay(self, limit: str, amount: int) -> None:
         """Charge usage outside the pipeline to the caller's quota, and throttle if needed."""
@@ -176,15 +176,15 @@ class LocalConnection(Connection):
             wait_ms_max = WRITER_REST_MS_MAX if limit == CHANGES else REST_MS_MAX
             await asyncio.sleep(min(meter.wait_ms(now_s), wait_ms_max) / 1000)
 
-    def _question(self, request: tuple[Any, ...]) -> _Question:
+    def _new_call(self, request: tuple[Any, ...]) -> _LocalCall:
         """Begin a request.
 
         Raises:
             RefusedError: The caller's quota allows no records now. A page would look empty.
         """
-        question = _Question(self, request)
-        question.meter = self._pipeline.meter_of(self)
-        if question.api is ApiKey.FETCH and question.withholds_records:
+        call = _LocalCall(self, request)
+        call.meter = self._pipeline.meter_of(self)
+        if call.api is ApiKey.FETCH and call.withholds_records:
             detail = "you have read more than your quota allows; try again later"
             raise RefusedError(ErrorCode.TOO_BUSY, detail)
-        return question
+        return call

@@ -24,7 +24,7 @@ FREE = frozenset({"/health/live", "/health/ready", "/health/started"})
 """The health probes, which are served without authentication, even if the port is full."""
 
 
-class _Standing:
+class _ProbesOnly:
     """Serves only health probes, on a connection over the limit."""
 
     def __init__(self, app: ASGIApp) -> None:
@@ -54,7 +54,7 @@ class HttpProtocol(BoundedProtocol):
             self.connections.discard(oldest)
             oldest.transport.abort()
         else:
-            self.app = cast("Any", _Standing(cast("ASGIApp", self.app)))
+            self.app = cast("Any", _ProbesOnly(cast("ASGIApp", self.app)))
 
     @property
     def waits_for_client(self) -> bool:

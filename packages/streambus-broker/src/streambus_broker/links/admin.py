@@ -18,7 +18,7 @@ from streambus_broker.controller.link_records import (
 from streambus_broker.errors import RefusedError, UncertainError
 from streambus_broker.links.lag import UNKNOWN
 from streambus_broker.links.planning import Link, check_patterns, matches
-from streambus_broker.links.reconciler import finish_all, plan_for, why_not_whole
+from streambus_broker.links.reconciler import finish_all, plan_for, promotion_blocker
 from streambus_broker.links.schemas import PROBLEM
 from streambus_broker.links.source import Listing, open_source
 from streambus_client import ClientError
@@ -159,19 +159,19 @@ async def _created(node: Node, request: AlterLinkRequest, known: LinkRecord | No
         raise _invalid(f"a cluster has {LINKS_MAX} links at most: delete one")
     record = _with(_NEW._replace(reverses=reverses), request)
     if reverses and request.topics is None:
-        answer = await _ask(node, record, LinkTopicsRequest((), request.name))
-        record = record._replace(topics=answer.patterns, groups=answer.group_patterns)
+        response = await _ask(node, record, LinkTopicsRequest((), request.name))
+        record = record._replace(topics=response.patterns, groups=response.group_patterns)
     return await _verified(node, request.name, _with(record, request))
 
 
 async def _verified(node: Node, name: str, record: LinkRecord) -> LinkRecord:
     """Validate a link; return its record with the source's cluster id and brokers."""
-    answer = await _ask(node, record._replace(brokers=()), LinkTopicsRequest(record.topics))
-    if answer.cluster_id == node.state.cluster.cluster_id:
+    response = await _ask(node, record._replace(brokers=()), LinkTopicsRequest(record.topics))
+    if response.cluster_id == node.state.cluster.cluster_id:
         raise _invalid(
             f"{record.source} is this cluster: run the command on the destination cluster"
         )
-    link, listing = Link(name, record), Listing(answer)
+    link, listing = Link(name, record), Listing(response)
     commands, problems = plan_for(node, link, listing)
     if record.reverses and any(each.forks for each in commands):
         problems = {}  # a topic that both sites created meanwhile must not keep the others back
@@ -187,15 +187,15 @@ async def _verified(node: Node, name: str, record: LinkRecord) -> LinkRecord:
     if problems:
         raise _invalid("; ".join(f"topic {n!r}: {why}" for n, why in list(problems.items())[:3]))
     brokers = tuple(sorted(listing.addresses.values()))
-    return record._replace(cluster_id=answer.cluster_id, brokers=brokers)
+    return record._replace(cluster_id=response.cluster_id, brokers=brokers)
 
 
 async def _draining(node: Node, link: Link) -> LinkRecord:
     try:
-        answer = await _ask(node, link.record, LinkTopicsRequest(link.record.topics))
+        response = await _ask(node, link.record, LinkTopicsRequest(link.record.topics))
     except RefusedError as error:
         raise _invalid(f"{error.detail}; {_AT_ONCE}") from error
-    if problem := why_not_whole(node, link, Listing(answer)):
+    if problem := promotion_blocker(node, link, Listing(response)):
         raise _invalid(f"{problem}; {_AT_ONCE}")
     return link.record._replace(state=DRAINING)
 

@@ -59,7 +59,7 @@ class LedCopy:
         replica: The partition.
         lag: The copy's lag behind the source.
         problem: Why the last attempt to copy it failed; None after a success.
-        rests_until_s: When to try again after a failure, by the loop's clock.
+        retry_at_s: When to try again after a failure, by the loop's clock.
         served_s: When the copy last received records.
         must_commit: The end offset of the second to last append.
     """
@@ -74,7 +74,7 @@ class LedCopy:
         age_ms = 0 if newest_ms < 0 else max(0, node.own_time_ms() - newest_ms)
         self.lag = Lag(node.steady_s() - age_ms / 1000)
         self.problem: str | None = None
-        self.rests_until_s = self.served_s = 0.0
+        self.retry_at_s = self.served_s = 0.0
         self.must_commit = 0
         self._leading = replica.leading
         self._source_id = topic.copy.source_id
@@ -157,7 +157,7 @@ class LinkFetcher:
 
     async def _fetch(self, client: AsyncLinkClient) -> None:
         node, now_s = self._node, self._node.loop.time()
-        awake = [each for each in self._copies if each.is_led and each.rests_until_s <= now_s]
+        awake = [each for each in self._copies if each.is_led and each.retry_at_s <= now_s]
         ready = [each for each in awake if each.high_watermark >= each.must_commit]
         if not ready:
             await set_or_later(self._committed, RETRY_S)
@@ -167,18 +167,18 @@ class LinkFetcher:
         wait_ms = _WAIT_MS if len(ready) == len(awake) else _SHORT_WAIT_MS
         asked_s = node.steady_s()
         request = LinkFetchRequest(wait_ms, self._bytes_max, positions)
-        answer = await client.ask(request, LinkFetchResponse, _FETCH_S, self._address)
+        response = await client.ask(request, LinkFetchResponse, _FETCH_S, self._address)
         # On a slow network a smaller response still arrives in time.
         slow = node.steady_s() - asked_s > _FETCH_S / 4
         wanted_bytes = self._bytes_max // 2 if slow else self._bytes_max * 4
         self._bytes_max = max(_BYTES_MIN, min(wanted_bytes, _BYTES_MAX))
-        for copy, asked, data in zip(ready, positions, answer.partitions, strict=True):
+        for copy, asked, data in zip(ready, positions, response.partitions, strict=True):
             try:
                 if await self._admits(copy, asked.offset, data):
                     await self._take(copy, data, asked_s)
             except (*FAILURES, ProtocolError, StorageError) as error:
                 self._failed(copy, error)
-        if sum(len(each.batches) for each in answer.partitions) < _BYTES_MIN:
+        if sum(len(each.batches) for each in response.partitions) < _BYTES_MIN:
             await asyncio.sleep(len(ready) * _PAUSE_S_PER_PARTITION)
 
     async def _admits(self, copy: LedCopy, offset: int, data: LinkData) -> bool:
@@ -186,7 +186,7 @@ class LinkFetcher:
         node, link, number = self._node, self._link, copy.replica.partition
         moved = copy.replica.stored.log.next_offset != offset
         if moved or not copy.is_led or node.state.links.get(link.name) != link.record:
-            copy.rests_until_s = node.loop.time() + RETRY_S  # until this task is cancelled
+            copy.retry_at_s = node.loop.time() + RETRY_S  # until this task is cancelled
             return False
         topic = node.state.topics[copy.replica.topic]
         if topic.copy is None or topic.copy.state != FOLLOWING:
@@ -233,4 +233,4 @@ class LinkFetcher:
         if isinstance(error, StorageError):
             self._node.storage.failed("link", error)
         copy.problem = str(error)
-        copy.rests_until_s = self._node.loop.time() + RETRY_S
+        copy.retry_at_s = self._node.loop.time() + RETRY_S

@@ -77,9 +77,9 @@ class Local(NamedTuple):
                 return LinkProgressResponse(None, ())
 
         brokers = sorted(state.living, key=lambda each: each != self.quorum.controller)
-        answers = await asyncio.gather(*map(ask, brokers))
+        responses = await asyncio.gather(*map(ask, brokers))
         return Survey(
-            {each.partition_id: each for answer in answers for each in answer.partitions},
-            [answer.problem for answer in answers if answer.problem],
-            max((answer.group_count for answer in answers), default=-1),
+            {each.partition_id: each for answer in responses for each in answer.partitions},
+            [answer.problem for answer in responses if answer.problem],
+            max((answer.group_count for answer in responses), default=-1),
         )

@@ -69,7 +69,7 @@ def plan_for(node: Node, link: Link, listing: Listing) -> Plan:
     return plan(node.state, link, listing.topics.values(), factor, limit)
 
 
-def why_not_whole(node: Node, link: Link, listing: Listing) -> str | None:
+def promotion_blocker(node: Node, link: Link, listing: Listing) -> str | None:
     """Name a topic that keeps a link from being promoted without loss; None for none."""
     problems = plan_for(node, link, listing).conflicts
     for topic, copy in link.copies(node.state):
@@ -187,7 +187,7 @@ class Reconciliation:
     async def _is_drained(self, client: AsyncLinkClient, listing: Listing, survey: Survey) -> bool:
         """Run promotion steps 1 to 3; return whether the copies are complete."""
         node, link = self._node, self._link
-        if problem := why_not_whole(node, link, listing):
+        if problem := promotion_blocker(node, link, listing):
             raise _waits(problem)
         sources, copied = [], {}
         for topic, copy in link.copies(node.state):
@@ -221,8 +221,8 @@ class Reconciliation:
         changes = tuple(TopicAlteration(each.name, -1, settings) for each in topics)
         request = AlterTopicsRequest(changes, int(TIMEOUT_S * 1000), validate_only=False)
         try:
-            answer = await client.ask(request, AlterTopicsResponse, TIMEOUT_S)
-            problem = next((each.detail for each in answer.topics if each.error), None)
+            response = await client.ask(request, AlterTopicsResponse, TIMEOUT_S)
+            problem = next((each.detail for each in response.topics if each.error), None)
         except FAILURES as error:
             problem = str(error)
         if problem is not None:
@@ -266,12 +266,12 @@ class Reconciliation:
         async def copy_from(leader: int, numbers: tuple[int, ...]) -> None:
             request = LinkGroupsRequest(numbers, record.groups, record.topics)
             address = listing.address(leader)
-            answer = await client.ask(request, LinkGroupsResponse, TIMEOUT_S, address)
-            self._groups.update(each.group for each in answer.offsets)
-            self._unstable |= answer.unstable
-            delayed = set(() if drained else answer.transactional_groups)
-            waiting.extend(each for each in answer.offsets if each.group in delayed)
-            await store(each for each in answer.offsets if each.group not in delayed)
+            response = await client.ask(request, LinkGroupsResponse, TIMEOUT_S, address)
+            self._groups.update(each.group for each in response.offsets)
+            self._unstable |= response.unstable
+            delayed = set(() if drained else response.transactional_groups)
+            waiting.extend(each for each in response.offsets if each.group in delayed)
+            await store(each for each in response.offsets if each.group not in delayed)
 
         async def store(committed: Iterable[LinkOffset]) -> None:
             offsets = [

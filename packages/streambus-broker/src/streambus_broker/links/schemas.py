@@ -157,10 +157,10 @@ class SchemaCopier:
 
     async def _get(self, client: AsyncLinkClient, path: str) -> Any:
         """Read from the source's registry; None if not found."""
-        answer = await client.ask(SchemasRequest("GET", path, b""), SchemasResponse, TIMEOUT_S)
-        if answer.error or answer.status not in (_OK, _NOT_FOUND):
-            why = answer.detail or answer.body.decode(errors="replace")
+        response = await client.ask(SchemasRequest("GET", path, b""), SchemasResponse, TIMEOUT_S)
+        if response.error or response.status not in (_OK, _NOT_FOUND):
+            why = response.detail or response.body.decode(errors="replace")
             detail = f"the source's schemas cannot be read: {why:.300}"
             raise RefusedError(ErrorCode.OFFSET_NOT_AVAILABLE, detail)
-        self._read_bytes += len(answer.body)
-        return json.loads(answer.body) if answer.status == _OK else None
+        self._read_bytes += len(response.body)
+        return json.loads(response.body) if response.status == _OK else None

@@ -73,10 +73,12 @@ class Listing:
         coordinators: The leader of each partition of its coordination log.
     """
 
-    def __init__(self, answer: LinkTopicsResponse) -> None:
-        self.topics = {each.name: each for each in answer.topics}
-        self.addresses = {one.broker_id: address_text(one.host, one.port) for one in answer.brokers}
-        self.coordinators = answer.coordinators
+    def __init__(self, response: LinkTopicsResponse) -> None:
+        self.topics = {each.name: each for each in response.topics}
+        self.addresses = {
+            one.broker_id: address_text(one.host, one.port) for one in response.brokers
+        }
+        self.coordinators = response.coordinators
 
     def address(self, leader: int) -> str:
         """The address of a leader.
@@ -103,8 +105,8 @@ class Listing:
         found = {}
         for address, positions in by_leader.items():
             request = LinkFetchRequest(0, 0, tuple(positions))
-            answer = await client.ask(request, LinkFetchResponse, TIMEOUT_S, address)
-            for asked, data in zip(positions, answer.partitions, strict=True):
+            response = await client.ask(request, LinkFetchResponse, TIMEOUT_S, address)
+            for asked, data in zip(positions, response.partitions, strict=True):
                 if data.error:
                     detail = f"{asked.topic}[{asked.partition}] of the source: {data.detail}"
                     raise RefusedError(ErrorCode.LEADER_NOT_AVAILABLE, detail)

@@ -34,7 +34,7 @@ _T = TypeVar("_T")
 CHANGE_S = 15.0
 """How long a change may take, elections included."""
 CATCH_UP_S = 1.0
-_AGAIN_S = 0.1
+_RETRY_S = 0.1
 _TRIES_MAX = 20
 _KNOWN_MAX, _KNOWN_BYTES_MAX = 10_000, 32 * 1024 * 1024
 """Limits of the digest cache, which avoids parsing the schemas that serializers resend."""
@@ -59,7 +59,7 @@ class Decoded(NamedTuple):
     problem: str
 
 
-class Understood(NamedTuple):
+class ParsedSchema(NamedTuple):
     """A successfully parsed schema from a request.
 
     Attributes:
@@ -151,7 +151,7 @@ class Registry:
 
     # --- reading ---------------------------------------------------------------------------------
 
-    async def read(self, sent: Sent) -> Understood:
+    async def read(self, sent: Sent) -> ParsedSchema:
         """Parse a schema, and compute its digest.
 
         Raises:
@@ -170,7 +170,7 @@ class Registry:
             self._known[key] = known
             self._known_bytes += len(sent.text) + sum(map(len, known))
         normal, text, objection = known
-        return Understood(sent, contents.digest_of(schemas, sent, normal), text, objection)
+        return ParsedSchema(sent, contents.digest_of(schemas, sent, normal), text, objection)
 
     async def look_up(self, subject: str, sent: Sent, *, deleted: bool) -> VersionRecord | None:
         """Find a schema in a subject: as it was sent, or else with the fields that it inherits.
@@ -234,7 +234,7 @@ class Registry:
         ]
 
     async def decode(
-        self, payloads: Sequence[bytes | None], rights: Permissions
+        self, payloads: Sequence[bytes | None], permissions: Permissions
     ) -> list[Decoded | None]:
         """Decode keys or values of records, as serializers for this registry write them.
 
@@ -243,7 +243,7 @@ class Registry:
 
         Args:
             payloads: Keys or values as they were read.
-            rights: The caller's permissions. A record can name any schema, and decoding shows its
+            permissions: Needed because a record can name any schema, and decoding shows its
                 fields.
 
         Returns:
@@ -260,7 +260,7 @@ class Registry:
             record = self.schemas.records.get(schema_id)
             if record is None or not record.text:
                 continue
-            if schema_id not in sources and not rights.may_read(self.schemas, schema_id):
+            if schema_id not in sources and not permissions.may_read(self.schemas, schema_id):
                 continue
             size += len(payload)
             found[place] = Decoded(schema_id, record.kind, "", "too much for one page")
@@ -336,7 +336,7 @@ class Registry:
                 problem = str(error)
                 if isinstance(error, RefusedError) and error.code != ErrorCode.NO_QUORUM:
                     raise SchemaError(50001, problem) from error
-                await asyncio.sleep(_AGAIN_S)
+                await asyncio.sleep(_RETRY_S)
             await self._quorum.catch_up(CATCH_UP_S)
             if self._is_made(change):  # by a proposal whose response was lost
                 return answer
@@ -374,7 +374,7 @@ class Registry:
                     await self._check_fits(subject, new.sent)
 
             def decide(
-                now: Schemas, new: Understood = new, judged: object = (before, *rules)
+                now: Schemas, new: ParsedSchema = new, judged: object = (before, *rules)
             ) -> tuple[ChangeSchemas | None, int]:
                 read, digest, text, _ = new
                 there = _id_if_same(read, changes.known(now, subject, digest))

@@ -90,7 +90,7 @@ class _Call:
         self._registry = registry
         self._ask = ask
         self._query = dict(ask.query)
-        self._rights = Permissions(registry.node.state, ask.caller)
+        self._permissions = Permissions(registry.node.state, ask.caller)
         self._doubt = registry.doubt()
 
     async def run(self) -> Any:
@@ -177,7 +177,7 @@ class _Call:
             if each.versions
             and name.startswith(prefix)
             and (not each.living if only else hidden or each.living)
-            and self._rights.may("describe", name)
+            and self._permissions.may("describe", name)
         )
 
     def _schemas(self) -> list[dict[str, Any]]:
@@ -198,7 +198,7 @@ class _Call:
         return found[:count] if count >= 0 else found
 
     def _versions(self, subject: str) -> list[int]:
-        self._rights.check("describe", subject)
+        self._permissions.check("describe", subject)
         hidden, only = self._flag("deleted"), self._flag("deletedOnly")
         found = contents.find_subject(self._registry.schemas, subject, deleted=hidden or only)
         return [
@@ -207,7 +207,7 @@ class _Call:
         ]  # fmt: skip
 
     async def _version(self, subject: str, version: str, part: str) -> Any:
-        self._rights.check("describe", subject)
+        self._permissions.check("describe", subject)
         schemas, number = self._registry.schemas, _version(version)
         hidden = self._flag("deleted") or part == "referencedby"
         found = contents.find_version(schemas, subject, number, deleted=hidden)
@@ -221,7 +221,7 @@ class _Call:
 
     async def _by_metadata(self, subject: str) -> Any:
         """The newest version whose metadata has all properties: ``key=…&value=…``, repeated."""
-        self._rights.check("describe", subject)
+        self._permissions.check("describe", subject)
         keys, values = (
             [text for name, text in self._ask.query if name == part] for part in ("key", "value")
         )
@@ -234,7 +234,7 @@ class _Call:
     async def _by_id(self, schema_id: int, part: str) -> Any:
         schemas = self._registry.schemas
         record = contents.record_of(schemas, schema_id)
-        if not self._rights.may_read(schemas, schema_id):
+        if not self._permissions.may_read(schemas, schema_id):
             assert self._ask.caller is not None
             name = self._ask.caller.name
             # The subject is not named: ids are easy to guess, and subjects are named after topics.
@@ -246,7 +246,7 @@ class _Call:
             for each in schemas.subjects[name].versions
             if each.schema_id == schema_id
             and (self._flag("deleted") or not each.deleted)
-            and self._rights.may("describe", name)
+            and self._permissions.may("describe", name)
         ]
         if part == "subjects":
             return self._page(list(dict.fromkeys(name for name, _ in uses)))
@@ -269,7 +269,7 @@ class _Call:
         return where | _described(record)
 
     async def _look_up(self, subject: str) -> dict[str, Any]:
-        self._rights.check("describe", subject)
+        self._permissions.check("describe", subject)
         schemas, hidden = self._registry.schemas, self._flag("deleted")
         contents.find_subject(schemas, subject, deleted=hidden)
         found = await self._registry.look_up(subject, self._sent(), deleted=hidden)
@@ -278,7 +278,7 @@ class _Call:
         return self._shown(subject, found)
 
     async def _compatibility(self, subject: str, version: str) -> dict[str, Any]:
-        self._rights.check("describe", subject)
+        self._permissions.check("describe", subject)
         registry, schemas = self._registry, self._registry.schemas
         new = await registry.read(self._sent())
         new.check_new()
@@ -303,21 +303,21 @@ class _Call:
             payloads = [None if each is None else base64.b64decode(each) for each in records]
         except (binascii.Error, TypeError, ValueError) as error:
             raise SchemaError(400, f"records: invalid base64: {error}") from error
-        found = await self._registry.decode(payloads, self._rights)
+        found = await self._registry.decode(payloads, self._permissions)
         return [None if each is None else each._asdict() for each in found]
 
     # --- changing --------------------------------------------------------------------------------
 
     async def _register(self, subject: str) -> dict[str, int]:
-        self._rights.check("write", subject)
+        self._permissions.check("write", subject)
         sent = self._sent()
         if sent.schema_id:  # ids are global: importing the highest would exhaust them
-            self._rights.check_all("operate")
+            self._permissions.check_all("operate")
         author = self._author("register_schema", subject=subject, type=sent.kind)
         return {"id": await self._registry.register(author, subject, sent)}
 
     async def _delete(self, subject: str, version: int | None) -> Any:
-        self._rights.check("manage", subject)
+        self._permissions.check("manage", subject)
         permanent = self._flag("permanent")
         author = self._author("delete_schema", subject=subject, version=version, for_good=permanent)
 
@@ -332,14 +332,14 @@ class _Call:
         """``/config`` and ``/mode``: of all subjects, or of one."""
         if method == "GET":
             if subject is not None:
-                self._rights.check("describe", subject)
+                self._permissions.check("describe", subject)
                 if not self._own(kind, subject) and not self._flag("defaultToGlobal"):
                     raise _no_rule(kind, subject)
             return self._told(kind, subject)
         if subject is None:
-            self._rights.check_all("operate")
+            self._permissions.check_all("operate")
         else:
-            self._rights.check("manage", subject)
+            self._permissions.check("manage", subject)
         before, wanted, force = self._told(kind, subject), "", self._flag("force")
         key = "compatibility" if kind == "config" else "mode"
         if method == "PUT":
@@ -398,7 +398,7 @@ class _Call:
         """
         sent = read_sent(self._body())
         for each in sent.references:
-            self._rights.check("describe", each.subject)
+            self._permissions.check("describe", each.subject)
         return sent
 
     def _body(self) -> dict[str, Any]:

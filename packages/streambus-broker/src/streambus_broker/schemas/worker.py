@@ -40,7 +40,7 @@ def main(limit_s: float) -> None:
             be gone.
     """
     _limit()
-    requests, answers = sys.stdin.buffer, os.fdopen(os.dup(1), "wb")
+    requests, responses = sys.stdin.buffer, os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)  # keep stray output out of the response stream
     while True:
         request = _receive(requests)
@@ -48,9 +48,9 @@ def main(limit_s: float) -> None:
             return
         task, *arguments = request
         signal.setitimer(signal.ITIMER_REAL, limit_s)  # the signal ends even a parser in C
-        answer = _answer(_TASKS[task], arguments)
-        answers.write(pack(answer))
-        answers.flush()
+        response = _answer(_TASKS[task], arguments)
+        responses.write(pack(response))
+        responses.flush()
         signal.setitimer(signal.ITIMER_REAL, 0)
 
 

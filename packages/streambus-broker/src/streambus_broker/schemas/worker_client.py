@@ -51,30 +51,30 @@ class WorkerClient:
         self._waiting += 1
         try:
             async with self._turn:
-                code, answer = await self._converse(kinds, [task, *arguments])
+                code, response = await self._exchange(kinds, [task, *arguments])
         finally:
             self._waiting -= 1
         if code == DONE:
-            return answer
+            return response
         if code == INVALID:
-            raise SchemaError(42201, f"Invalid schema: {answer}")
+            raise SchemaError(42201, f"Invalid schema: {response}")
         detail = (
-            f"the broker lacks the parser for this schema type ({answer}): run `{_INSTALL}` there"
+            f"the broker lacks the parser for this schema type ({response}): run `{_INSTALL}` there"
         )
         raise SchemaError(50101, detail)
 
-    async def _converse(self, kinds: Collection[str], request: Sequence[Any]) -> Any:
+    async def _exchange(self, kinds: Collection[str], request: Sequence[Any]) -> Any:
         """Send a request to the worker, starting one if necessary."""
         if self._worker is not None:
-            answer = await _ask(self._worker, kinds, request)
-            if answer is not None:
-                return answer
+            response = await _ask(self._worker, kinds, request)
+            if response is not None:
+                return response
             self._worker.close()  # it may have exited before this request
         self._check_open()
         worker = self._worker = await WorkerProcess.start()
-        answer = None if self._is_closed else await _ask(worker, kinds, request)
-        if answer is not None:
-            return answer
+        response = None if self._is_closed else await _ask(worker, kinds, request)
+        if response is not None:
+            return response
         worker.close()
         self._check_open()
         if unloaded := sorted(set(kinds) - worker.loaded):
@@ -96,8 +96,8 @@ async def _ask(worker: WorkerProcess, kinds: Collection[str], request: Sequence[
     """Load the libraries for the kinds, then send the request; None if the worker ends."""
     for kind in kinds:
         if kind not in worker.loaded:
-            answer = await worker.exchange(["load", kind], LOAD_S)
-            if answer is None or answer[0] != DONE:
-                return answer
+            response = await worker.exchange(["load", kind], LOAD_S)
+            if response is None or response[0] != DONE:
+                return response
             worker.loaded.add(kind)
     return await worker.exchange(request, ANSWER_S)

@@ -111,10 +111,10 @@ class WorkerProcess(asyncio.Protocol):
         del exc
         self.close()
 
-    def _give(self, answer: Any) -> None:
+    def _give(self, response: Any) -> None:
         waiting, self._answer = self._answer, None
         if waiting is not None and not waiting.done():
-            waiting.set_result(answer)
+            waiting.set_result(response)
 
     def _check_deadline(self) -> None:
         if self._loop.time() < self._deadline_s:

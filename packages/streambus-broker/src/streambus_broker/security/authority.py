@@ -38,7 +38,7 @@ AUTHORITY_DAYS = 3650
 BROKER_DAYS = 90
 """Brokers renew their certificates automatically (`streambus_broker.security.renewal`)."""
 USER_DAYS = 730
-_SLOW_CLOCKS = dt.timedelta(hours=1)
+_CLOCK_SKEW = dt.timedelta(hours=1)
 _OURS = "StreamBus "
 CERTIFICATE_FILE, KEY_FILE, BRIDGE_FILE = "ca.crt", "ca.key", "ca-bridge.crt"
 
@@ -116,13 +116,13 @@ class Authority:
         key = ec.generate_private_key(ec.SECP256R1())
         name = self._certificate.subject
         bridge = _authority(name, key, name, self._key)
-        older = _pem(self._certificate) + self._lasting_older()  # an intermediate needs its root
+        older = _pem(self._certificate) + self._unexpired_older()  # an intermediate needs its root
         return Authority(_authority(name, key, name, key), key, older, _pem(bridge))
 
     @property
     def has_predecessor(self) -> bool:
         """Whether an earlier rotation is unfinished: a former CA is still trusted."""
-        return bool(self._bridge and self._lasting_older())
+        return bool(self._bridge and self._unexpired_older())
 
     @property
     def has_root(self) -> bool:
@@ -130,7 +130,7 @@ class Authority:
         trusted = x509.load_pem_x509_certificates(self.trusted)
         return any(each.issuer == each.subject for each in trusted)
 
-    def _lasting_older(self) -> bytes:
+    def _unexpired_older(self) -> bytes:
         """The other trusted certificates that have not expired, as PEM."""
         older = x509.load_pem_x509_certificates(self._older) if self._older else []
         return b"".join(_pem(each) for each in older if each.not_valid_after_utc > self._clock())
@@ -356,7 +356,7 @@ def _begin(
         .issuer_name(issuer)
         .public_key(key)
         .serial_number(x509.random_serial_number())
-        .not_valid_before(now - _SLOW_CLOCKS)
+        .not_valid_before(now - _CLOCK_SKEW)
         .not_valid_after(now + dt.timedelta(days=days))
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
         .add_extension(

@@ -50,7 +50,7 @@ def check_folder(folder: Path, now: dt.datetime) -> Iterator[Checked]:
             continue
         names = certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
         owner = str(names[0].value) if names else "nobody"
-        problem = _end_problem(certificate, path, now) or _key_problem(certificate, path)
+        problem = _expiry_problem(certificate, path, now) or _key_problem(certificate, path)
         ends = certificate.not_valid_after_utc.date().isoformat()
         yield Checked(owner, ends, str(path), problem)
 
@@ -88,7 +88,7 @@ def _reading_problem(path: Path, above: Path) -> str:
     return ""
 
 
-def _end_problem(certificate: x509.Certificate, path: Path, now: dt.datetime) -> str:
+def _expiry_problem(certificate: x509.Certificate, path: Path, now: dt.datetime) -> str:
     command = "rotate" if path.stem == "ca" else "renew"
     left = certificate.not_valid_after_utc - now
     if left < dt.timedelta(0):

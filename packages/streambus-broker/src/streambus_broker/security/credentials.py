@@ -40,8 +40,8 @@ KEY_GROUP = "prime256v1"
 """Every TLS 1.3 client supports this group (RFC 8446, 9.1). Otherwise untrusted clients could
 choose ffdhe8192, and saturate the broker with a few handshakes per second."""
 _STEPS_MAX = 10
-_NOT_BEGUN = 9  # X509_V_ERR_CERT_NOT_YET_VALID
-_HAS_ENDED = 10  # X509_V_ERR_CERT_HAS_EXPIRED
+_NOT_YET_VALID = 9  # X509_V_ERR_CERT_NOT_YET_VALID
+_EXPIRED = 10  # X509_V_ERR_CERT_HAS_EXPIRED
 _RENEW = (
     "run `streambus security renew` on the machine with the CA private key, or restore the files"
 )
@@ -153,9 +153,9 @@ class Credentials:
         Args:
             now_ms: Milliseconds since 1970.
         """
-        if end := _near_end(self.authority_expires_s - now_ms / 1000):
+        if end := _expiry_warning(self.authority_expires_s - now_ms / 1000):
             return f"the CA certificate {end}: `streambus security rotate`"
-        if end := _near_end(self.expires_s - now_ms / 1000):
+        if end := _expiry_warning(self.expires_s - now_ms / 1000):
             advice = "`streambus security renew`"
             return f"the broker's certificate {end}, and was not renewed: {advice}"
         return ""
@@ -215,10 +215,10 @@ class Credentials:
             certificate, in_der = _greet(data, peer)
         except ssl.SSLError as exc:
             code = getattr(exc, "verify_code", 0)
-            if code == _NOT_BEGUN:
+            if code == _NOT_YET_VALID:
                 raise CredentialsError(self.folder, "they are not valid yet", _SET_CLOCK) from exc
             problem = f"verification failed: {exc}"
-            raise CredentialsError(self.folder, problem, has_ended=code == _HAS_ENDED) from exc
+            raise CredentialsError(self.folder, problem, has_ended=code == _EXPIRED) from exc
         own = principal_of(certificate)
         if own is None or (own.kind, own.name) != (BROKER, str(self._node_id)):
             whose = "names no broker" if own is None else f"belongs to {own}"
@@ -236,7 +236,7 @@ class Credentials:
         self._end_points = dict([*former, (data, end_point_of(in_der))])
         self.begins_s = ssl.cert_time_to_seconds(str(certificate["notBefore"]))
         self.expires_s = ssl.cert_time_to_seconds(str(certificate["notAfter"]))
-        self.authority_expires_s = _chain_end_s(certificate, data.get_ca_certs())
+        self.authority_expires_s = _chain_expiry_s(certificate, data.get_ca_certs())
         self.is_rotating = len({each["subject"] for each in data.get_ca_certs()}) < len(authorities)
         names: Any = certificate["subjectAltName"]
         self.hosts = [name for kind, name in names if kind in ("DNS", "IP Address")]
@@ -263,7 +263,7 @@ class Credentials:
         return context
 
 
-def _chain_end_s(certificate: Mapping[str, Any], trusted: Sequence[Mapping[str, Any]]) -> float:
+def _chain_expiry_s(certificate: Mapping[str, Any], trusted: Sequence[Mapping[str, Any]]) -> float:
     """The earliest expiry among the CAs in a certificate's chain, in Unix seconds.
 
     If several CAs share a name, as after a rotation, the latest expiry applies. If the issuer is
@@ -280,7 +280,7 @@ def _chain_end_s(certificate: Mapping[str, Any], trusted: Sequence[Mapping[str, 
     return min(ends)
 
 
-def _near_end(left_s: float) -> str:
+def _expiry_warning(left_s: float) -> str:
     """Describe a certificate's expiry; empty if no warning is due."""
     if left_s >= WARN_S:
         return ""

@@ -41,7 +41,7 @@ _KEYS_BYTES_MAX = 64 * 1024
 _FETCH_S = 5.0
 _FRESH_S, _PAUSE_S = 3600.0, 10.0
 """Keys are fetched again at this age. Fetches for an unknown key have a pause between them."""
-_SLOW_CLOCKS_S = 60
+_CLOCK_SKEW_S = 60
 
 
 class TokensError(BrokerError):
@@ -164,7 +164,7 @@ class Tokens:
             raise SaslError(f"the token is invalid: {type(exc).__name__}") from None
         now_s = self._clock_ms() / 1000
         ends_s = _time(claims, "exp", 0.0)
-        if ends_s <= now_s or _time(claims, "nbf", now_s) > now_s + _SLOW_CLOCKS_S:
+        if ends_s <= now_s or _time(claims, "nbf", now_s) > now_s + _CLOCK_SKEW_S:
             raise SaslError("the token has expired or is not valid yet")
         user = claims[self._claim]
         if not isinstance(user, str) or not is_name(user) or user == _ADMIN:
@@ -198,11 +198,11 @@ def fetch(url: str) -> bytes:
     try:
         path = parts.path or "/"
         connection.request("GET", f"{path}?{parts.query}" if parts.query else path)
-        answer = connection.getresponse()
-        if answer.status != http.client.OK:
-            raise ValueError(f"the HTTP status is {answer.status}")
+        response = connection.getresponse()
+        if response.status != http.client.OK:
+            raise ValueError(f"the HTTP status is {response.status}")
         pieces = b""
-        while piece := answer.read1(_KEYS_BYTES_MAX):
+        while piece := response.read1(_KEYS_BYTES_MAX):
             pieces += piece
             if len(pieces) > _KEYS_BYTES_MAX or time.monotonic() > ends_s:
                 raise ValueError("the response is too large or too slow")

@@ -19,8 +19,10 @@ async def access_page(visit: Visit) -> Context:
     sees_all = visit.may("manage", "grants")
     grants: dict[str, tuple[str, ...]] = {}
     if secured and sees_all:
-        answer = await visit.visitor.ask(AlterGrantsRequest("admin", (), ()), AlterGrantsResponse)
-        grants = dict(answer.grants)
+        response = await visit.connection.ask(
+            AlterGrantsRequest("admin", (), ()), AlterGrantsResponse
+        )
+        grants = dict(response.grants)
         for name in state.users.passwords:
             grants.setdefault(name, ())
     elif secured and caller is not None:

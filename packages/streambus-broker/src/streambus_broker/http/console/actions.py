@@ -163,7 +163,7 @@ async def _create_topic(visit: Visit, given: Mapping[str, str], sure: bool) -> O
     request = CreateTopicsRequest(
         (NewTopic(name, partitions, factor, settings),), _TIMEOUT_MS, validate_only=not sure
     )
-    _check((await visit.visitor.ask(request, CreateTopicsResponse)).topics)
+    _check((await visit.connection.ask(request, CreateTopicsResponse)).topics)
     words = [f"streambus topic create {shell_word(name)}"]
     words += [f"--partitions {partitions}"] if partitions > 0 else []
     words += [f"--replication-factor {factor}"] if factor > 0 else []
@@ -186,7 +186,7 @@ async def _alter_topic(visit: Visit, given: Mapping[str, str], sure: bool) -> Ou
     request = AlterTopicsRequest(
         (TopicAlteration(name, partitions, settings),), _TIMEOUT_MS, validate_only=not sure
     )
-    _check((await visit.visitor.ask(request, AlterTopicsResponse)).topics)
+    _check((await visit.connection.ask(request, AlterTopicsResponse)).topics)
     parts, words = [], [f"streambus topic alter {shell_word(name)}"]
     if partitions > 0:
         before = len(visit.topic_of(name).partitions)
@@ -206,7 +206,7 @@ async def _delete_topic(visit: Visit, given: Mapping[str, str], sure: bool) -> O
     name = given["name"]
     topic = visit.topic_of(name)
     request = DeleteTopicsRequest((name,), _TIMEOUT_MS, not sure, (topic.topic_id,))
-    _check((await visit.visitor.ask(request, DeleteTopicsResponse)).topics)
+    _check((await visit.connection.ask(request, DeleteTopicsResponse)).topics)
     says = f"Deletes the topic {name} with all its records, permanently."
     return Outcome(says, f"streambus topic delete {shell_word(name)}", "./")
 
@@ -221,14 +221,14 @@ async def _write(visit: Visit, given: Mapping[str, str], sure: bool) -> Outcome:
     batch = encode_batch([value], None if key is None else [key], base_timestamp_ms=visit.now_ms)
     request = ProduceRequest(ACKS_ALL, _TIMEOUT_MS, (ProducePartition(name, partition, batch),))
     where = f"{name}[{partition}]"
-    visit.visitor.admit(request)
+    visit.connection.admit(request)
     refuse_clients(name)
     check_settings(visit.broker.node, topic, batch)
     if sure:
         visit.note(f"writes a record to {where}")
         leader = topic.partitions[partition].leader
-        answer = await visit.ask_at(leader, request, ProduceResponse)
-        _check(answer.partitions)
+        response = await visit.ask_at(leader, request, ProduceResponse)
+        _check(response.partitions)
     says = f"Writes a record of {counted(len(value), 'byte')} to {where}, visible to all consumers."
     flags = f"-p {partition}" + (f" --key {shell_word(given['key'])}" if key else "")
     produce = f"streambus produce {shell_word(name)} -i whole {flags}"
@@ -329,9 +329,9 @@ async def _alter_grants(
     both = ((), (right,)) if takes else ((right,), ())
     request = AlterGrantsRequest(user, *both)
     if sure:
-        _check((await visit.visitor.ask(request, AlterGrantsResponse),))
+        _check((await visit.connection.ask(request, AlterGrantsResponse),))
     else:
-        await visit.visitor.ask(AlterGrantsRequest(user, (), ()), AlterGrantsResponse)
+        await visit.connection.ask(AlterGrantsRequest(user, (), ()), AlterGrantsResponse)
     parse_grant(right)  # the preview has not sent it
     words = " ".join(map(shell_word, (user, *right.split(" "))))
     says = f"Revokes “{right}” from {user}." if takes else f"Lets {user} {right}."

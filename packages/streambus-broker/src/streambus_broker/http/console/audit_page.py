@@ -29,7 +29,7 @@ async def audit_page(visit: Visit) -> Context:
     """
     node = visit.broker.node
     request = ReadAuditRequest(-_ENTRIES, _BYTES_MAX)
-    visit.visitor.admit(request)
+    visit.connection.admit(request)
     brokers = sorted(each.broker_id for each in node.state.brokers.values() if not each.fenced)
 
     async def ask(broker_id: int) -> ReadAuditResponse:
@@ -37,16 +37,16 @@ async def audit_page(visit: Visit) -> Context:
 
     entries: list[dict[str, Any]] = []
     problems: list[str] = []
-    answers = await asyncio.gather(*map(ask, brokers), return_exceptions=True)
-    for broker_id, answer in zip(brokers, answers, strict=True):
-        if isinstance(answer, PeerError | RefusedError):
-            problems.append(f"Cannot read the audit log of broker {broker_id}: {answer}")
-        elif isinstance(answer, BaseException):
-            raise answer
-        elif answer.error:
-            problems.append(str(answer.detail))
+    responses = await asyncio.gather(*map(ask, brokers), return_exceptions=True)
+    for broker_id, response in zip(brokers, responses, strict=True):
+        if isinstance(response, PeerError | RefusedError):
+            problems.append(f"Cannot read the audit log of broker {broker_id}: {response}")
+        elif isinstance(response, BaseException):
+            raise response
+        elif response.error:
+            problems.append(str(response.detail))
         else:
-            entries += _entries(answer.lines)
+            entries += _entries(response.lines)
     wanted = visit.text("find").strip().lower()
     entries = [each for each in entries if wanted in json.dumps(each).lower()]
     entries.sort(key=lambda each: (str(each.get("time")), each.get("number", 0)), reverse=True)

@@ -25,7 +25,7 @@ _SECRET = ("token", "oauth_keys")
 
 async def broker_page(visit: Visit) -> Context:
     """Build the template context."""
-    visit.visitor.admit(DescribeClusterRequest())
+    visit.connection.admit(DescribeClusterRequest())
     state, mine = visit.broker.node.state, visit.broker.node.config.node_id
     number = visit.text("id")
     record = state.brokers.get(int(number)) if number.isdecimal() and len(number) < 12 else None
@@ -37,7 +37,7 @@ async def broker_page(visit: Visit) -> Context:
         health = await _health_of(visit, record.broker_id)
     except PeerError as error:
         problem = str(error)
-    cluster = await visit.visitor.ask(DescribeClusterRequest(), DescribeClusterResponse)
+    cluster = await visit.connection.ask(DescribeClusterRequest(), DescribeClusterResponse)
     held = [
         (topic.name, partition, each)
         for topic in state.topics.values()
@@ -69,7 +69,7 @@ async def _health_of(visit: Visit, broker_id: int) -> HealthResponse:
         PeerError: The broker cannot be reached.
     """
     if broker_id == visit.broker.node.config.node_id:
-        return await visit.visitor.ask(HealthRequest(), HealthResponse)
+        return await visit.connection.ask(HealthRequest(), HealthResponse)
     return await visit.reader.ask(broker_id, HealthRequest(), HealthResponse)
 
 

@@ -65,10 +65,12 @@ async def change(console: Console, request: Request, headers: Mapping[str, str])
         "secret": secret,
         "command": outcome.command if outcome else "",
     }
-    answer = HTMLResponse(console.render("change", visit, context), status, dict(headers))
+    response = HTMLResponse(console.render("change", visit, context), status, dict(headers))
     is_https = not is_open(console.broker)
-    answer.set_cookie(COOKIE, secret, path=None, secure=is_https, httponly=True, samesite="strict")
-    return answer
+    response.set_cookie(
+        COOKIE, secret, path=None, secure=is_https, httponly=True, samesite="strict"
+    )
+    return response
 
 
 async def _go_on(visit: Visit, action: Action, given: Mapping[str, str]) -> Outcome:
@@ -83,7 +85,7 @@ async def _go_on(visit: Visit, action: Action, given: Mapping[str, str]) -> Outc
         raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
     outcome = await action.act(visit, given, is_sure)
     if is_sure:  # also on a broker without certificates, which keeps no audit log
-        visit.broker.logger("http").info("console", outcome.says, address=visit.visitor.address)
+        visit.broker.logger("http").info("console", outcome.says, address=visit.connection.address)
     return outcome
 
 

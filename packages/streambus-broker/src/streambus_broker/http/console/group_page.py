@@ -45,7 +45,7 @@ def _named(member: GroupMember) -> str:
     return f"The consumer “{member.member_name or member.client_id}” on {member.host}"
 
 
-def _stay(member: GroupMember) -> str:
+def _current_work(member: GroupMember) -> str:
     """Describe which records a member reports to be processing, and for how long."""
     count, where = sum(each.stop - each.start for each in member.busy_at), "one record"
     if count == 1:
@@ -83,7 +83,7 @@ def verdict(group: Group) -> str:
     waiting = counted(group.lag, "record waits", "records wait")
     if group.stalled:
         member = max(group.stalled, key=lambda each: each.busy_ms)
-        return f"{_named(member)} hangs: it {_stay(member)}."
+        return f"{_named(member)} hangs: it {_current_work(member)}."
     if stuck := [each for each in group.partitions if each.is_stalled]:
         return _uncommitted(max(stuck, key=lambda each: each.lag_ms or 0))
     if not group.lag and (fresh := sum(each.is_uncommitted for each in group.partitions)):
@@ -107,7 +107,7 @@ def verdict(group: Group) -> str:
         return "The group has read everything."
     if group.slow:
         member = max(group.slow, key=lambda each: each.busy_ms)
-        return f"{_named(member)} {_stay(member)}; {waiting}."
+        return f"{_named(member)} {_current_work(member)}; {waiting}."
     age = f", the oldest for {lasting(group.lag_ms)}" if group.lag_ms else ""
     return f"The group is consuming; {waiting}{age}."
 

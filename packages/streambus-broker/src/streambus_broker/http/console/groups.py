@@ -335,7 +335,9 @@ async def _with_ages(
     )
     if len(firsts) > read_count:
         groups = list(map(aged, groups))
-    return [_excused(each, visit.now_ms) if each.is_stalled else each for each in groups]
+    return [
+        _without_false_stalls(each, visit.now_ms) if each.is_stalled else each for each in groups
+    ]
 
 
 def _aged(each: Progress, first: tuple[int, int] | None, now_ms: int) -> Progress:
@@ -356,7 +358,7 @@ def _goes_on(known: GroupPartition, now_ms: int) -> bool:
     return now_ms - known.committed_ms < STALLED_MS
 
 
-def _excused(group: Group, now_ms: int) -> Group:
+def _without_false_stalls(group: Group, now_ms: int) -> Group:
     """Clear the stalls of members that are busy with another partition's backlog.
 
     A topic's page reads no other topics. So any commit in one of those counts as such work. If a

@@ -76,7 +76,7 @@ def rest_s(worked_s: float, streams: int) -> float:
     return min(max(EACH_S, worked_s * _REST * streams), _REST_S_MAX)
 
 
-class _Begun(NamedTuple):
+class _PartialRead(NamedTuple):
     """New records of a partition whose reading was interrupted by a failure or the budget.
 
     Attributes:
@@ -111,7 +111,7 @@ class _Tail:
         self._node = node
         self._partitions = bounds_of(node).partitions
         self._has_start = after not in ("", _UNNAMED)
-        self._begun: dict[int, _Begun] = {}
+        self._begun: dict[int, _PartialRead] = {}
         self._gap = _INTERRUPTED if after == _UNNAMED else ""
 
     @property
@@ -162,14 +162,14 @@ class _Tail:
             of_partition.setdefault(each.partition, []).append(each)
         reached = {} if found.rest is None else found.rest.offsets
         for partition, (low, high) in news.items():
-            stop, _, records, looks = self._begun.pop(partition, _Begun(high, high, [], 0))
+            stop, _, records, looks = self._begun.pop(partition, _PartialRead(high, high, [], 0))
             records += of_partition.get(partition, ())
             below = reached.get(partition, min(high, records[-1].offset) if records else high)
             is_open = partition in found.problems or (found.is_stopped and low < below)
             looks += not found.problems  # a fetch that timed out has used up the others' budget
             is_open = is_open and len(records) < _RECORDS_MAX
             if is_open and looks < _LOOKS_MAX:
-                self._begun[partition] = _Begun(stop, below, records, looks)
+                self._begun[partition] = _PartialRead(stop, below, records, looks)
             else:
                 self._gap = _SKIPPED if is_open else self._gap
                 self.seen[partition] = stop

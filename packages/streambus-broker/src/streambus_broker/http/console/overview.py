@@ -83,13 +83,13 @@ async def overview(visit: Visit) -> Context:
     known, problems = await described(visit)
     groups = await with_progress(visit, known)
     groups.sort(key=lambda each: (-each.lag, each.known.group))
-    worries = [_worry(each) for each in health.problems if sees_cluster or each.partitions]
+    worries = [_alert(each) for each in health.problems if sees_cluster or each.partitions]
     worries += map(Alert, problems)
     worries += [_stall(each) for each in groups if each.is_stalled]
     members: tuple[ClusterMember, ...] = ()
     if sees_cluster:
         request = DescribeClusterRequest()
-        members = (await visit.visitor.ask(request, DescribeClusterResponse)).members
+        members = (await visit.connection.ask(request, DescribeClusterResponse)).members
     return {
         "title": "Overview",
         "worries": worries,
@@ -98,8 +98,8 @@ async def overview(visit: Visit) -> Context:
             "Can read": health.can_read,
             **({"Can lose a broker": health.can_lose_broker} if sees_cluster else {}),
         },
-        "warnings": [_worry(each) for each in health.warnings if sees_cluster or each.partitions],
-        "calm": _calm(visit),
+        "warnings": [_alert(each) for each in health.warnings if sees_cluster or each.partitions],
+        "calm": _healthy_summary(visit),
         "topics": [_row(visit, each, each.name in names) for each in fitting[:ROWS_MAX]],
         "topic_count": len(fitting),
         "find": visit.text("find"),
@@ -132,7 +132,7 @@ def _row(visit: Visit, topic: TopicRecord, is_troubled: bool) -> TopicRow:
     )
 
 
-def _calm(visit: Visit) -> str:
+def _healthy_summary(visit: Visit) -> str:
     """The sentence for a cluster without problems."""
     if not visit.may("describe", "cluster"):  # the problems of brokers are hidden
         return "No problems in the topics and groups that you may see."
@@ -142,7 +142,7 @@ def _calm(visit: Visit) -> str:
     return f"All {count} brokers are in sync; no action is needed."
 
 
-def _worry(found: HealthProblem) -> Alert:
+def _alert(found: HealthProblem) -> Alert:
     sentence = f"{found.message[0].upper()}{found.message[1:]}."
     return Alert(
         sentence, found.remedy, topic=found.partitions[0].topic if found.partitions else ""

@@ -42,12 +42,12 @@ if TYPE_CHECKING:
     from streambus_protocol import Columns
 
 _TIMEOUT_S = 3.0
-_AGAIN_S = 10.0
+_RETRY_S = 10.0
 _LAST_BATCH_BYTES = 8 * 1024
 _LOOKS_AT_ONCE = 200
 """Yield to the event loop after this many partitions: a topic may have thousands."""
 _LAST_BATCHES = 200
-_Answer = TypeVar("_Answer", bound=tuple[object, ...])
+_ResponseT = TypeVar("_ResponseT", bound=tuple[object, ...])
 
 Meanings: TypeAlias = tuple[list[str | None], list[str | None]]
 """Values and keys as JSON text; None if an item names no schema or cannot be decoded."""
@@ -82,20 +82,20 @@ class Reader:
 
     Args:
         broker: This broker.
-        visitor: The caller's local connection.
+        connection: The caller's local connection.
 
     Attributes:
         began_ms: When it was created, in milliseconds since 1970.
         lost_s: Time spent waiting for other brokers in vain; waits that overlap count once.
     """
 
-    def __init__(self, broker: BrokerView, visitor: LocalConnection) -> None:
+    def __init__(self, broker: BrokerView, connection: LocalConnection) -> None:
         self.began_ms = broker.node.clock_ms()
         self.lost_s = 0.0
         self._lost_until_s = 0.0
         self._node = broker.node
         self._schemas = broker.schemas
-        self._visitor = visitor
+        self._connection = connection
         self._links: dict[int, asyncio.Task[PeerConnection]] = {}
         self._again_s: dict[int, float] = {}  # when to retry a failed connection
 
@@ -117,8 +117,8 @@ class Reader:
     # --- other brokers ---------------------------------------------------------------------------
 
     async def ask(
-        self, broker_id: int, request: tuple[object, ...], answer: type[_Answer]
-    ) -> _Answer:
+        self, broker_id: int, request: tuple[object, ...], response: type[_ResponseT]
+    ) -> _ResponseT:
         """Send a request with this broker's identity; does not check the user's permissions.
 
         Raises:
@@ -127,7 +127,7 @@ class Reader:
         began_s = self._node.loop.time()
         try:
             link = await asyncio.shield(self._link(broker_id))
-            return await link.request(request, answer, _TIMEOUT_S)
+            return await link.request(request, response, _TIMEOUT_S)
         except PeerError as error:
             if error.code == ErrorCode.INTERNAL:  # no response, so the wait caused no load
                 now_s = self._node.loop.time()
@@ -136,15 +136,17 @@ class Reader:
             raise
 
     async def ask_for_caller(
-        self, broker_id: int, request: tuple[object, ...], answer: type[_Answer]
-    ) -> _Answer:
+        self, broker_id: int, request: tuple[object, ...], response: type[_ResponseT]
+    ) -> _ResponseT:
         """Ask another broker, with the caller's permissions and on the caller's quota.
 
         Raises:
             RefusedError: The caller may not do this.
             PeerError: As for `ask`.
         """
-        return await self._visitor.delegate(request, partial(self.ask, broker_id, request, answer))
+        return await self._connection.delegate(
+            request, partial(self.ask, broker_id, request, response)
+        )
 
     def _link(self, broker_id: int) -> asyncio.Task[PeerConnection]:
         """Return the connection to a broker, reconnecting if it was lost."""
@@ -155,7 +157,7 @@ class Reader:
                 known = None
         if known is None:
             known = self._links[broker_id] = asyncio.create_task(self._connect(broker_id))
-            self._again_s[broker_id] = now_s + _AGAIN_S
+            self._again_s[broker_id] = now_s + _RETRY_S
         return known
 
     async def _connect(self, broker_id: int) -> PeerConnection:
@@ -190,7 +192,7 @@ class Reader:
         Raises:
             RefusedError: The caller may not see the topic.
         """
-        self._visitor.admit(ListOffsetsRequest((OffsetQuery(topic.name, 0, LATEST),)))
+        self._connection.admit(ListOffsetsRequest((OffsetQuery(topic.name, 0, LATEST),)))
         numbers = range(len(topic.partitions)) if only is None else sorted(set(only))
         found: dict[int, Extent] = {}
         elsewhere: dict[int, list[int]] = {}
@@ -271,19 +273,19 @@ class Reader:
             request = ListOffsetsRequest(queries, True)
             try:
                 if leader < 0:
-                    answer = await self._visitor.ask(request, ListOffsetsResponse)
+                    response = await self._connection.ask(request, ListOffsetsResponse)
                 else:
-                    answer = await self.ask(leader, request, ListOffsetsResponse)
+                    response = await self.ask(leader, request, ListOffsetsResponse)
             except PeerError:
                 continue
-            for each, one in zip(several, answer.partitions, strict=True):
+            for each, one in zip(several, response.partitions, strict=True):
                 if not one.error:
                     found[each.partition] = each.stop if one.offset < 0 else one.offset
         return found
 
     async def decode(self, payloads: Sequence[bytes | None]) -> list[Decoded | None]:
         """Decode keys or values by the schemas that the caller may read."""
-        rights = Permissions(self._node.state, self._visitor.principal)
+        rights = Permissions(self._node.state, self._connection.principal)
         return await self._schemas.decode(payloads, rights)
 
     async def meanings(self, columns: Columns) -> Meanings:
@@ -317,10 +319,10 @@ class Reader:
                 )
                 request = FetchRequest(0, 0, size_bytes * len(part), wanted, committed=True)
                 try:
-                    answer = await self.ask_for_caller(leader, request, FetchResponse)
+                    response = await self.ask_for_caller(leader, request, FetchResponse)
                 except PeerError:
                     return  # a read of these partitions reports the error
-                for each, one in zip(part, answer.partitions, strict=True):
+                for each, one in zip(part, response.partitions, strict=True):
                     for header, _ in iterate_batches(one.batches):
                         found[each.partition] = header.max_timestamp_ms
 
@@ -341,14 +343,14 @@ class Reader:
         rack = self._node.config.rack  # a follower only serves fetches that name a rack
         request = FetchRequest(0, 0, bytes_max, wanted, rack, committed=True)
         if self._log_here(topic, extent.partition) is not None:
-            answer = await self._visitor.ask(request, FetchResponse)
+            response = await self._connection.ask(request, FetchResponse)
         else:
             try:
                 plain = request._replace(rack=None)
-                answer = await self.ask_for_caller(extent.leader, plain, FetchResponse)
+                response = await self.ask_for_caller(extent.leader, plain, FetchResponse)
             except PeerError as error:
                 raise RefusedError(ErrorCode.NOT_LEADER, str(error)) from error
-        [found] = answer.partitions
+        [found] = response.partitions
         if found.error:
             raise RefusedError(ErrorCode(found.error), found.detail or "it cannot be read")
         return found

@@ -76,11 +76,11 @@ class Budget:
         return round((perf_counter() - self._began_s) * 1000)
 
     @property
-    def is_tired(self) -> bool:
+    def should_yield(self) -> bool:
         """Whether the current time slice is used up."""
         return perf_counter() - self._slice_s >= _SLICE_S
 
-    async def breathe(self) -> None:
+    async def yield_if_due(self) -> None:
         """Yield to other tasks if the time slice is used up."""
         worked_s = perf_counter() - self._slice_s
         if worked_s >= _SLICE_S:
@@ -120,7 +120,7 @@ class _Search(NamedTuple):
     looks_inside: bool
 
 
-class _Trail:
+class _ReverseCursor:
     """One partition, read backwards.
 
     Attributes:
@@ -184,8 +184,8 @@ class _Trail:
             ):
                 self.head = subject
                 return True
-            if slowly is not None or budget.is_tired:
-                await budget.breathe()
+            if slowly is not None or budget.should_yield:
+                await budget.yield_if_due()
                 if budget.is_over:
                     return True
         self.below = min(self.below, self._piece_low)
@@ -200,7 +200,7 @@ class _Trail:
             found = await reader.fetch(topic, self.extent, low, _PIECE_BYTES)
             size_bytes = len(found.batches)
             batches = list(iterate_batches(found.batches))
-            await budget.breathe()
+            await budget.yield_if_due()
             end = max(found.next_offset, batches[-1][0].next_offset if batches else -1)
             if not low < end < high or self._step == 1:
                 break
@@ -221,7 +221,7 @@ class _Trail:
             self._piece_low = min(low, pieces[0].header.base_offset)
             self._piece_ms = pieces[0].header.base_timestamp_ms
         fitting = [each for each in pieces if may_fit(each, search.needles)]
-        await budget.breathe()
+        await budget.yield_if_due()
         meanings = {}
         if search.looks_inside:
             encoded = [each for each in fitting if is_encoded(each)]
@@ -255,48 +255,48 @@ async def find(
     Raises:
         RefusedError: The caller may not read the topic.
     """
-    heap: list[tuple[tuple[int, int], _Trail]] = []
-    trails = []
+    heap: list[tuple[tuple[int, int], _ReverseCursor]] = []
+    cursors = []
     problems = {each.partition: each.problem for each in extents if each.problem}
     for each in extents:
         low, high = bounds.get(each.partition, (each.start, each.stop))
         known = start.offsets.get(each.partition)
         skip_ms = start.until_ms if known is None else None
-        trail = _Trail(each, low, high if known is None else min(high, known), skip_ms)
-        trails.append(trail)
-        if not trail.is_done:
-            heapq.heappush(heap, (trail.rank, trail))
+        cursor = _ReverseCursor(each, low, high if known is None else min(high, known), skip_ms)
+        cursors.append(cursor)
+        if not cursor.is_done:
+            heapq.heappush(heap, (cursor.rank, cursor))
     slowly = _slow_test(node, budget) if _conditions(node) > _QUICK_CONDITIONS else None
     search = _Search(test_of(node), slowly, needles_of(node), node != All(()))
     records: list[Subject] = []
     has_moved = False  # or a small budget would end each page at the same place
     while heap and len(records) < count:
-        _, trail = heapq.heappop(heap)
-        if trail.head is not None:
-            records.append(trail.head)
-            trail.head = None
+        _, cursor = heapq.heappop(heap)
+        if cursor.head is not None:
+            records.append(cursor.head)
+            cursor.head = None
         elif budget.is_over and (has_moved or records):
-            heapq.heappush(heap, (trail.rank, trail))
+            heapq.heappush(heap, (cursor.rank, cursor))
             break
         else:
-            before = trail.position
-            await budget.breathe()
+            before = cursor.position
+            await budget.yield_if_due()
             try:
-                await trail.advance(reader, topic, search, budget)
+                await cursor.advance(reader, topic, search, budget)
             except (RefusedError, ProtocolError) as error:
                 if isinstance(error, RefusedError) and error.code is ErrorCode.NOT_ALLOWED:
                     raise
-                problems[trail.extent.partition] = str(error)
+                problems[cursor.extent.partition] = str(error)
                 continue
-            has_moved = has_moved or trail.position < before
-        if not trail.is_done:
-            heapq.heappush(heap, (trail.rank, trail))
+            has_moved = has_moved or cursor.position < before
+        if not cursor.is_done:
+            heapq.heappush(heap, (cursor.rank, cursor))
     if not heap:
         return Found(records, None, is_stopped=False, problems=problems)
     offsets = dict(start.offsets)
     # A partition without an offset continues by time, which skips records from the future.
-    is_few = len(trails) <= NAMED_MAX
-    named = [each for each in trails if each.is_touched or (is_few and not each.extent.problem)]
+    is_few = len(cursors) <= NAMED_MAX
+    named = [each for each in cursors if each.is_touched or (is_few and not each.extent.problem)]
     offsets |= {each.extent.partition: each.position for each in named}
     until_ms = start.until_ms
     if until_ms is None and records:
@@ -339,7 +339,7 @@ def _slow_test(node: Node, budget: Budget) -> _SlowTest:
     fits = test_of(node)
 
     async def single(subject: Subject) -> bool:
-        await budget.breathe()
+        await budget.yield_if_due()
         return fits(subject)
 
     return single
@@ -356,7 +356,7 @@ async def _open_last(batches: Sequence[memoryview], budget: Budget) -> tuple[lis
     for batch in reversed(batches):
         if size_bytes >= _OPENED_BYTES:
             break
-        await budget.breathe()
+        await budget.yield_if_due()
         columns = decode_columns(batch)
         opened.append(columns)
         size_bytes += max(len(batch), columns.header.columns_length or _size_of(columns))

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from streambus_broker.http.view import BrokerView
     from streambus_broker.security.principal import Principal
 
-_Answer = TypeVar("_Answer", bound=tuple[Any, ...])
+_ResponseT = TypeVar("_ResponseT", bound=tuple[Any, ...])
 
 
 class NotFoundError(Exception):
@@ -37,7 +37,7 @@ class Visit:
         broker: The broker that serves the page.
         request: The request.
         caller: The authenticated caller; None if the broker does not authenticate.
-        visitor: Sends local requests on behalf of the caller.
+        connection: Sends local requests on behalf of the caller.
         reader: Reads partitions, wherever they are.
         now_ms: The time.
         began_s: When the request came, by the loop's clock.
@@ -50,8 +50,8 @@ class Visit:
         self.request = request
         self.caller: Principal | None = request.scope.get("state", {}).get("caller")
         address = request.client.host if request.client else ""
-        self.visitor = LocalConnection(broker, self.caller, address)
-        self.reader = Reader(broker, self.visitor)
+        self.connection = LocalConnection(broker, self.caller, address)
+        self.reader = Reader(broker, self.connection)
         self.now_ms = broker.node.clock_ms()
         self.began_s = broker.node.loop.time()
 
@@ -74,11 +74,11 @@ class Visit:
         """Write an event that changes no metadata to the audit log."""
         audit = self.broker.node.server.audit
         if audit is not None:
-            audit.note("console", self.caller, self.visitor.address, what)
+            audit.note("console", self.caller, self.connection.address, what)
 
     async def ask_at(
-        self, broker_id: int, request: tuple[Any, ...], answer: type[_Answer]
-    ) -> _Answer:
+        self, broker_id: int, request: tuple[Any, ...], response: type[_ResponseT]
+    ) -> _ResponseT:
         """Send a request to the local or a remote broker, with the caller's permissions.
 
         Raises:
@@ -86,8 +86,8 @@ class Visit:
             PeerError: The other broker cannot be reached.
         """
         if broker_id == self.broker.node.config.node_id:
-            return await self.visitor.ask(request, answer)
-        return await self.reader.ask_for_caller(broker_id, request, answer)
+            return await self.connection.ask(request, response)
+        return await self.reader.ask_for_caller(broker_id, request, response)
 
     def topic(self) -> TopicRecord:
         """The topic that the URL names.

@@ -17,9 +17,9 @@ from streambus_broker.schemas.formats.json_conditions import Conditions
 from streambus_broker.schemas.formats.json_parts import (
     BOUNDS,
     EVALUATED,
-    Likeness,
+    Alternative,
+    Equality,
     Node,
-    Way,
     matches,
     types_of,
     unlisted,
@@ -55,7 +55,7 @@ class _Comparison:
         self._seen: set[tuple[int, ...]] = set()
         self._kept: list[object] = []  # so that no other object gets the same id
         self._left = _PAIRS_MAX
-        self._is_same = Likeness().is_same
+        self._is_same = Equality().is_same
         self._conditions = Conditions(self._fits, self._is_same)
 
     def check(self, reader: Node, writer: tuple[Node, ...], path: str) -> _Found:
@@ -91,7 +91,7 @@ class _Comparison:
             if part.contents and not any(self._is_same(part, each) for each in theirs)
         ]
 
-    def _ways(self, writer: tuple[Node, ...]) -> Iterator[Way]:
+    def _ways(self, writer: tuple[Node, ...]) -> Iterator[Alternative]:
         """The alternatives of a writer: each ``anyOf`` and ``oneOf`` is a choice."""
         parts = tuple(part for each in writer for part in each.conjuncts() if part.contents)
         for place, part in enumerate(parts):
@@ -102,11 +102,11 @@ class _Comparison:
                     for branch in part.contents[key]:
                         yield from self._ways((*others, part.part(branch)))
                     return
-        yield Way(parts)
+        yield Alternative(parts)
 
     # --- one reader subschema against one writer alternative -------------------------------------
 
-    def _admits(self, reader: Node, way: Way, path: str) -> _Found:
+    def _admits(self, reader: Node, way: Alternative, path: str) -> _Found:
         types = way.types()
         if not types:
             return []  # nothing can be written
@@ -118,7 +118,9 @@ class _Comparison:
             found = self._arrays(reader, way, path)
         return found
 
-    def _alternatives(self, reader: Node, way: Way, types: frozenset[str], path: str) -> _Found:
+    def _alternatives(
+        self, reader: Node, way: Alternative, types: frozenset[str], path: str
+    ) -> _Found:
         """Check that, for each type, one reader branch accepts all of the writer's values."""
         kinds = types - {"integer"} if "number" in types else types
         for key in ("anyOf", "oneOf"):
@@ -145,13 +147,13 @@ class _Comparison:
     def _fits(self, reader: Node, writer: tuple[Node, ...]) -> bool:
         return not self._try(reader, writer, "")
 
-    def _simple(self, reader: Node, way: Way, types: frozenset[str]) -> Iterator[str]:
+    def _simple(self, reader: Node, way: Alternative, types: frozenset[str]) -> Iterator[str]:
         """The checks that involve neither properties nor items."""
         wanted, values = reader.contents, way.values()
         if "type" in wanted and types - types_of(wanted["type"]):
             gone = ", ".join(sorted(types - types_of(wanted["type"])))
             yield f"type is {_text(wanted['type'])}, and {gone} was allowed"
-        own = Way((reader,))
+        own = Alternative((reader,))
         for listed in (*own.all("enum"), *([each] for each in own.all("const"))):
             lost = None if values is None else unlisted(values, listed)
             if lost is None:
@@ -182,7 +184,7 @@ class _Comparison:
             if lost:
                 yield f"{_text(lost)} is gone, and counts as unevaluated now"
 
-    def _objects(self, reader: Node, way: Way, path: str) -> _Found:
+    def _objects(self, reader: Node, way: Alternative, path: str) -> _Found:
         wanted = reader.contents
         properties = wanted.get("properties", {})
         always = {name for each in way.all("required") for name in each}
@@ -208,7 +210,7 @@ class _Comparison:
                     found += self.check(mine, theirs, place)
         return found + self._unnamed(reader, way, path)
 
-    def _unnamed(self, reader: Node, way: Way, path: str) -> _Found:
+    def _unnamed(self, reader: Node, way: Alternative, path: str) -> _Found:
         """Compare the properties that neither schema names."""
         wanted = reader.contents
         found: _Found = []
@@ -233,7 +235,7 @@ class _Comparison:
         others = tuple(e.part(e.contents.get("additionalProperties", True)) for e in way.parts)
         return found + self.check(rest, others, f"{path}/additionalProperties")
 
-    def _arrays(self, reader: Node, way: Way, path: str) -> _Found:
+    def _arrays(self, reader: Node, way: Alternative, path: str) -> _Found:
         found: _Found = []
         count = max(len(e.contents.get("prefixItems", ())) for e in (reader, *way.parts))
         for number in range(count + 1):  # the last index covers all remaining items

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from streambus_broker.schemas.formats.json_parts import Node, Way
+    from streambus_broker.schemas.formats.json_parts import Alternative, Node
 
 _A_NAME = {"type": "string"}
 _AN_OBJECT = {"type": "object"}
@@ -32,7 +32,7 @@ class Conditions:
         self._fits = fits
         self._is_same = is_same
 
-    def broken(self, reader: Node, way: Way, types: frozenset[str]) -> Iterator[str]:
+    def broken(self, reader: Node, way: Alternative, types: frozenset[str]) -> Iterator[str]:
         """Yield the reader's keywords that may reject the writer's values of these types."""
         checks = {"not": self._excludes_less, "if": self._follows}
         if "array" in types:
@@ -87,7 +87,7 @@ class Conditions:
         )
 
 
-def _having(way: Way, key: str) -> list[Node]:
+def _having(way: Alternative, key: str) -> list[Node]:
     return [part for part in way.parts if key in part.contents]
 
 

@@ -157,7 +157,7 @@ def _modern(schema: dict[str, Any]) -> dict[str, Any]:
     return made
 
 
-class Likeness:
+class Equality:
     """Memoized equality of subschemas; large schemas usually change in few places."""
 
     def __init__(self) -> None:
@@ -213,7 +213,7 @@ def _inner_pairs(one: Node, other: Node) -> list[tuple[Node, Node]] | None:
     return found
 
 
-class Way(NamedTuple):
+class Alternative(NamedTuple):
     """One alternative of a writer's schema: a conjunction of subschemas.
 
     Attributes:
