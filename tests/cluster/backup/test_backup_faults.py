@@ -215,7 +215,7 @@ def test_a_restore_that_the_target_refuses_raises_the_refusal() -> None:
             plan, names = await planned(place, NEWEST_MS), {TOPIC: "open", "open": "open"}
             with pytest.raises(BrokerError, match="accepts no imported records"):
                 await restore_records(
-                    place, plan, site.importer, names, whole=False, told=lambda _: None
+                    place, plan, site.importer, names, whole=False, on_progress=lambda _: None
                 )
 
     site.run(program)
@@ -248,7 +248,9 @@ def test_a_power_cut_of_the_target_loses_no_restored_record(cut: str) -> None:
             await new.admin.begin_restore(plan.metadata)
             names = {TOPIC: TOPIC}
             task = asyncio.create_task(
-                restore_records(place, plan, new.importer, names, whole=True, told=lambda _: None)
+                restore_records(
+                    place, plan, new.importer, names, whole=True, on_progress=lambda _: None
+                )
             )
             while cut == "during" and imported() < len(values) // 2:
                 await asyncio.sleep(0.0001)
