@@ -1,6 +1,6 @@
-"""The listener for Kafka's clients: their requests become native ones, and the answers Kafka's.
+"""The Kafka listener: translates Kafka requests into native requests, and the responses back.
 
-Start with `connection`: it reads frames and keeps the order of answers. `table` says which APIs are
-served in which versions. Each other module translates a family of them. Access rules and handlers
-are shared with native clients. Loaded only where ``kafka_listen`` is set.
+Start with `connection`: it reads frames and keeps the order of responses. `table` lists the
+supported APIs and versions. Each other module translates a family of APIs. Access rules and
+handlers are shared with native clients. Loaded only if ``kafka_listen`` is set.
 """

@@ -1,4 +1,4 @@
-"""The decisions behind Kafka's ACL requests. Pure.
+"""Filtering and validation of Kafka ACLs, and their conversion to and from grants. Pure.
 
 ACLs are stored as written (`controller.acls`). Grants are listed and deleted as the equivalent
 ACLs, too: ``manage`` means Create, Delete and Alter.
@@ -34,7 +34,7 @@ _RIGHTS = {
     a.GROUP: ("read", "manage"),
     a.TRANSACTION: ("write",),
 }
-"""The rights that the operation All is translated into."""
+"""The permissions that the operation All is translated into."""
 _IMPLIED = {a.DESCRIBE, a.DESCRIBE_CONFIGS}
 _FREE = {a.CLUSTER_ACTION, a.IDEMPOTENT_WRITE}
 """Cluster operations that need no grant: brokers have certificates, and every producer may be
@@ -94,11 +94,11 @@ class Deletion(NamedTuple):
 
 
 class Wanted(NamedTuple):
-    """The grants that a set of new rules translates to.
+    """The grants that a set of new ACLs translates to.
 
     Attributes:
         grants: The grants, by user.
-        refused: For each rule that gives no grant, the reason, by the rule's index.
+        refused: For each ACL that gives no grant, the reason, by the ACL's index.
     """
 
     grants: dict[str, list[Grant]]
@@ -106,7 +106,7 @@ class Wanted(NamedTuple):
 
 
 def acls_of(holder: str, grant: Grant) -> Iterator[Acl]:
-    """Write a user's grant as rules; roles and rights without a counterpart have none."""
+    """Express a user's grant as ACLs; yields nothing for roles or unmappable permissions."""
     principal = a.USER_PREFIX + holder
     operation = _WHOLE_CLUSTER.get(grant.right)
     if operation is not None:

@@ -1,7 +1,7 @@
 """Access checks for each topic, group or broker that a Kafka client's request names.
 
-A native request is refused as a whole. Kafka answers for each part: a producer that may write to
-one of two topics does so, and gets an error only for the other.
+A native request is refused as a whole. Kafka reports a result for each part: a producer that may
+write to one of two topics does so, and gets an error only for the other.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 class Parts(NamedTuple):
-    """Where the parts of an API's messages are.
+    """The fields of an API's messages that hold separately authorized items.
 
     Attributes:
         asked: The field of the request.
@@ -41,9 +41,9 @@ class Refused(NamedTuple):
     """The parts of a request that are refused.
 
     Attributes:
-        request: The request with these alone.
-        error: Why the first of them is.
-        places: For each part of the whole request, whether it is one of these.
+        request: The request with only the refused parts.
+        error: The error of the first refused part.
+        places: For each part of the original request, whether it was refused.
         answered: The field of the response that holds an item for each part.
     """
 
@@ -53,9 +53,9 @@ class Refused(NamedTuple):
     answered: str
 
     def merge(self, response: Any, refusals: Any) -> Any:
-        """Put the answers to both halves of a request into its order.
+        """Merge the results of the allowed and the refused parts, in request order.
 
-        Where a response has pages, the refused parts stand at the end of each.
+        In a paginated response, the refused parts are appended to each page.
         """
         served, others = getattr(response, self.answered), getattr(refusals, self.answered)
         merged = (*served, *others)
@@ -71,13 +71,13 @@ def split(
     """Split a request into its allowed and its refused parts.
 
     Args:
-        key: Kafka's number of the API.
+        key: The Kafka API key.
         request: Kafka's request.
         node: This broker, for the names of topics that are named by their ids.
-        judge: Says why the caller may not do this to a resource; None where it may.
+        judge: Returns the authorization error for a resource, or None if access is allowed.
 
     Raises:
-        RefusedError: The caller may do nothing of it.
+        RefusedError: Every part of the request is refused.
     """
     parts = next((each for each in _PARTS.get(key, ()) if getattr(request, each.asked)), None)
     if parts is None:
@@ -112,7 +112,7 @@ def refuse_repeated_parts(key: int, request: Any) -> None:
 
 
 def _topic(item: Any, _: Node) -> Resource:
-    """A topic by the name of an item, whichever field it is in."""
+    """The topic in an item's ``topic`` or ``name`` field."""
     name = item.topic if hasattr(item, "topic") else item.name
     return Resource("topic", name)
 
@@ -123,7 +123,7 @@ def _identified(item: Any, node: Node) -> Resource:
 
 
 def _setting(item: Any, _: Node) -> Resource:
-    """A topic; the settings of everything else are the cluster's."""
+    """The topic for topic settings; the cluster for all other settings."""
     return Resource("topic", item.resource_name) if item.resource_type == TOPIC else CLUSTER
 
 
@@ -154,7 +154,7 @@ _DESCRIBED: dict[int, Callable[[Any], Sequence[Hashable]]] = {
     32: lambda request: [(each.resource_type, each.resource_name) for each in request.resources],
     69: lambda request: request.group_ids,
 }
-"""Kafka's number of an API → the names in its request that each get a long answer."""
+"""The Kafka API key → the names in its request that each get a long response."""
 
 _PARTS: dict[int, tuple[Parts, ...]] = {
     0: (Parts("topic_data", "responses", _topic),),
@@ -176,4 +176,4 @@ _PARTS: dict[int, tuple[Parts, ...]] = {
     75: (Parts("topics", "topics", _topic),),
     44: (Parts("resources", "responses", _setting),),
 }
-"""Kafka's number of an API → where its parts are, the first field that holds any."""
+"""The location of the parts, by Kafka API key; the first non-empty field is used."""

@@ -1,11 +1,11 @@
-"""One connection of a Kafka client: frames in, answers out in the order of the requests.
+"""One Kafka client's connection: decodes requests, and sends responses in request order.
 
 Rules:
 
-- Kafka's clients match each answer to their oldest pending request. Requests are served as they
-  come, and an answer that is ready early waits for those before it.
-- A client that sends an unreadable request is disconnected, as Kafka does it: an error would be
-  read as an answer. ApiVersions alone is answered in every version.
+- Kafka clients match each response to their oldest pending request. Requests are served as they
+  come, and a response that is ready early waits for those before it.
+- A client that sends an unreadable request is disconnected, as in Kafka: an error would be read as
+  a response. ApiVersions alone is answered in every version.
 - Everything else is as with native clients: see `network.connection`.
 """
 
@@ -52,9 +52,9 @@ _PRODUCE_HEADS = frozenset(
 )
 """API key 0 and a version: the first bytes of a frame that may be large."""
 _ANSWERS_MAX = 100
-"""Requests of a connection in flight; further ones are not read until some are answered."""
+"""The limit on in-flight requests per connection; reading pauses at this limit."""
 _ENTRIES_MAX = 100_000
-"""Topics, partitions and groups of one request: most are served without a turn for others."""
+"""The limit on topics, partitions and groups per request; most handlers do not yield."""
 _ENTRIES_PER_PARTITION = 5
 """A larger cluster allows more: a reassignment names a topic, a partition and three replicas."""
 
@@ -63,10 +63,10 @@ _RECORD_APIS = (ApiKey.PRODUCE, ApiKey.FETCH)
 
 
 class KafkaCall(Call):
-    """A request of a Kafka client, and its place in the order of answers.
+    """A request of a Kafka client, and its place in the order of responses.
 
     Attributes:
-        frame: The answer's frame as soon as there is one; empty where the client wants none.
+        frame: The response frame, once it is ready; empty if the client expects no response.
         size_bytes: The size of the request.
         client_id: The name that the client reports.
         refusals: Merges the refused parts of the request into its response.
@@ -103,21 +103,21 @@ class KafkaCall(Call):
         return self._size_bytes
 
     def deliver(self, frame: bytes) -> None:
-        """Send the answer as soon as it is its turn."""
+        """Queue the response; it is sent after those of earlier requests."""
         self.frame = frame
         self.connection.pending -= 1
         self.connection.server.dirty.append(self.connection)
 
     def refusal(self, code: int, detail: str) -> bytes:
-        """Build an answer with the same error for every item of the request."""
+        """Build a response with the same error forevery item of the request."""
         found = self.translation.refused(ErrorCode(code), detail)
         return self._frame(self.translation.answer(found, self.throttle_ms))
 
     def answered(self, found: Any) -> bytes:
-        """Build the answer."""
+        """Build the response."""
         try:
             return self._frame(self.translation.answer(found, self.throttle_ms))
-        except Exception as error:  # noqa: BLE001 - one bad answer costs nobody else anything
+        except Exception as error:  # noqa: BLE001 - one bad response must not affect others
             self.connection.server.unexpected(self.api, error)
             return self.refusal(ErrorCode.INTERNAL, ErrorCode.INTERNAL.advice)
 
@@ -136,7 +136,7 @@ class KafkaCall(Call):
 
 
 class FastPathCall(KafkaCall):
-    """A request that a lane has translated."""
+    """A request translated by the fast path."""
 
     __slots__ = ("_fast_path",)
 
@@ -146,13 +146,13 @@ class FastPathCall(KafkaCall):
         self._fast_path = fast_path
 
     def answered(self, found: Any) -> bytes:
-        """Build the answer."""
+        """Build the response."""
         usual = None if self.throttle_ms else self._fast_path.answer(found, self.correlation_id)
         return usual or super().answered(found)
 
 
 class TokenCall(KafkaCall):
-    """A login's message without a header, and its answer without one."""
+    """A raw SASL token: neither the request nor the response has a header."""
 
     __slots__ = ()
 
@@ -160,7 +160,7 @@ class TokenCall(KafkaCall):
         connection = self.connection
         assert isinstance(connection, KafkaConnection)
         connection.speaks_tokens = connection.login is not None
-        if response.error_code:  # there is no other way to say it
+        if response.error_code:  # a raw token cannot carry an error
             connection.server.close_for(connection, "no_login", response.error_message or "")
             return b""
         return len(response.auth_bytes).to_bytes(4, "big") + bytes(response.auth_bytes)
@@ -199,7 +199,7 @@ class KafkaConnection(Connection):
         self._order: deque[KafkaCall | _Ready] = deque()
         self.fast_paths: dict[bytes, FastPath | None] = {}  # by the bytes of API and version
         self._crowded = False
-        self._mechanism = ""  # as SaslHandshake has chosen it
+        self._mechanism = ""  # selected by SaslHandshake
         self.speaks_tokens = False  # the login's messages come without headers
 
     def data_received(self, data: bytes) -> None:
@@ -215,7 +215,7 @@ class KafkaConnection(Connection):
 
     @property
     def is_backed_up(self) -> bool:
-        """See `Connection`; here the answers wait for those of earlier requests, too."""
+        """See `Connection`; here the responses wait for those of earlier requests, too."""
         order = self._order
         return self._write_paused or (
             len(order) > 1
@@ -223,7 +223,7 @@ class KafkaConnection(Connection):
         )
 
     def flush(self) -> None:
-        """Write the answers whose turn it is."""
+        """Write the completed responses at the head of the queue."""
         order, out = self._order, self._out
         while order and (frame := order[0].frame) is not None:
             order.popleft()
@@ -235,7 +235,7 @@ class KafkaConnection(Connection):
             self.server.loop.call_soon(self.release_requests)
 
     def _serve(self, frame: Any) -> bytes | None:
-        """Serve one request; its answer leaves through `flush`."""
+        """Serve one request; `flush` sends the response."""
         started_ns = perf_counter_ns()
         stats = self._take_fast_path(frame) or self._take_general_way(frame)
         if stats is None:
@@ -243,8 +243,8 @@ class KafkaConnection(Connection):
         if not self.ready:
             self.greet()
         order = self._order
-        # A request with acks=0 does not count. A pause would send the answers in between, and an
-        # answer to a client that has closed ends the connection before its last records.
+        # A request with acks=0 does not count. A pause would send the responses in between, and a
+        # response to a client that has closed ends the connection before its last records.
         if order and order[-1].frame == b"":
             order.pop()
         elif len(order) >= _ANSWERS_MAX and not self._crowded:
@@ -256,7 +256,7 @@ class KafkaConnection(Connection):
         return None
 
     def _take_fast_path(self, frame: bytes) -> ApiStats | None:
-        """Serve a request that repeats the last one; None where it does not."""
+        """Serve a request that repeats the previous one; return None for any other."""
         fast_path = self.fast_paths.get(frame[:ID_FROM])
         if fast_path is None:
             return None
@@ -268,14 +268,14 @@ class KafkaConnection(Connection):
         self._order.append(call)
         try:
             call.frame = self._pipeline.pass_on(call, native)
-        except Exception as error:  # noqa: BLE001 - one bad request costs nobody else anything
+        except Exception as error:  # noqa: BLE001 - one bad request must not affect others
             self._refuse(call, error, fast_path.stats)
         if len(self.server.due) == 1:  # one waiting consumer delays the acknowledgement little
             self.server.answer_due()
         return fast_path.stats
 
     def _take_general_way(self, frame: bytes) -> ApiStats | None:
-        """Serve any request; None where it has ended the connection."""
+        """Serve any request; return None if the connection was closed instead."""
         try:
             header = TOKEN_HEADER if self.speaks_tokens else kafka.read_request_header(frame)
             if header.api_key == API_VERSIONS:
@@ -298,7 +298,7 @@ class KafkaConnection(Connection):
         """Answer SaslHandshake.
 
         Raises:
-            ProtocolError: It cannot be read.
+            ProtocolError: The request is malformed.
         """
         if header.api_version not in (0, 1):
             raise ProtocolError(f"SaslHandshake is not served in version {header.api_version}")
@@ -314,7 +314,7 @@ class KafkaConnection(Connection):
         """Translate a request into a native request, and pass it to the pipeline.
 
         Raises:
-            ProtocolError: It cannot be read, or is none that is served.
+            ProtocolError: The request is malformed, or its API version is not supported.
         """
         key, version, began_s = header.api_key, header.api_version, perf_counter()
         served = SERVED.get(key)
@@ -374,12 +374,12 @@ class KafkaConnection(Connection):
                     )
                 if call.frame is None:
                     translation.release()
-        except Exception as error:  # noqa: BLE001 - one bad request costs nobody else anything
+        except Exception as error:  # noqa: BLE001 - one bad request must not affect others
             self._refuse(call, error, stats)
         return stats
 
     def _check_on(self, call: KafkaCall, stats: ApiStats) -> None:
-        """Continue a check that takes several turns; then serve the request, and the held ones."""
+        """Resume an incremental validation; then serve the request and the backlog."""
         translation, began_s = call.translation, perf_counter()
         try:
             is_done = translation.check()
@@ -390,7 +390,7 @@ class KafkaConnection(Connection):
             call.frame = self._pipeline.pass_on(call, translation.native, translation.named)
             if call.frame is None:
                 translation.release()
-        except Exception as error:  # noqa: BLE001 - one bad request costs nobody else anything
+        except Exception as error:  # noqa: BLE001 - one bad request must not affect others
             self._refuse(call, error, stats)
         self.pending -= 1
         self.server.dirty.append(self)
@@ -409,7 +409,7 @@ class KafkaConnection(Connection):
             call.frame = call.refusal(ErrorCode.INTERNAL, ErrorCode.INTERNAL.advice)
 
     def _refusals(self, served: Served, refused: Refused, version: int) -> Callable[[Any], Any]:
-        """Answer the refused half of a request, to be put into the other half's response."""
+        """Return a function that merges the errors of the refused parts into the response."""
         translation = served.translation(refused.request, version, self._node)
         found = translation.refused(ErrorCode(refused.error.code), refused.error.detail)
         refusals = translation.answer(found, 0)
@@ -417,7 +417,7 @@ class KafkaConnection(Connection):
 
 
 class _Ready:
-    """An answer that was there at once."""
+    """A response that was available immediately."""
 
     __slots__ = ("frame",)
 

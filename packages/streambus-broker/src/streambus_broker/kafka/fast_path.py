@@ -1,14 +1,15 @@
-"""Fast lanes for Kafka's clients: a request that repeats the last one is not translated again.
+"""The fast path for Kafka clients: a request that repeats the last one skips translation.
 
 A client that writes or reads one partition sends the same bytes again and again. Only the
-correlation id differs, and the batch or the offset. A lane keeps the translation of such a request,
-and a stencil of its usual answer. The native request still passes the pipeline.
+correlation id differs, and the batch or the offset. A fast path keeps the translation of such a
+request, and a template of its usual response. The native request still passes the pipeline.
 
 Rules:
 
-- A lane ends with its partition, and when a rule changes (`DataServer.fast_path_generation`).
-- Every unusual request is left to the general way, and every unusual answer to the translation.
-- A test holds lanes and translations to the same answers.
+- A fast path is invalidated when its partition is removed or an access rule changes
+  (`DataServer.fast_path_generation`).
+- Every unusual request is left to the general path, and every unusual response to the translation.
+- A test checks that both paths produce the same responses.
 """
 
 from __future__ import annotations
@@ -37,28 +38,28 @@ if TYPE_CHECKING:
     from streambus_broker.network.connection import ApiStats
 
 ID_FROM, ID_TO = 4, 8
-"""Where a request has its correlation id. Its API and version stand before that."""
+"""The position of the correlation id in a request, after the API key and version."""
 _NUMBERS = struct.Struct(">qqq")
 _MARKS = (0x7FFF_0000_7FFF_0001,) * 3
-"""Stand-ins for the three numbers that change from answer to answer."""
+"""Placeholders for the three numbers that differ between responses."""
 _HEAD, _POSITION, _OFFSET = struct.Struct(">ii"), struct.Struct(">iiq"), struct.Struct(">q")
 _LENGTH_BYTES = 4
 _LAST_TAGS = b"\0\0\0"
 """In flexible versions, the empty tags of the last partition, its topic, and the message."""
 _FRAME_BYTES_MAX = 16 * 1024
-"""Larger requests gain nothing from a lane, and a bad batch in them would be checked twice."""
+"""Larger requests gain nothing, and an invalid batch in them would be checked twice."""
 _KEPT_BYTES_MAX = 1024
-"""Of a request, beside its batch: no budget counts what a lane keeps."""
+"""The limit on cached request bytes, excluding the batch; no memory budget counts them."""
 _VERSION_MIN = 5
-"""Answers of older versions lack the log start offset."""
+"""Responses of older versions lack the log start offset."""
 _new_tuple = tuple.__new__
 
 
 class FastPath:
-    """What a connection keeps of its last request of one partition.
+    """The cached translation of a connection's last single-partition request.
 
     Attributes:
-        translation: That request's. It makes the unusual answers.
+        translation: That request's translation, which builds the unusual responses.
         header: That request's header.
         stats: The counters of its API.
     """
@@ -81,11 +82,11 @@ class FastPath:
         self._tags = _LAST_TAGS if self._is_flexible else b""
 
     def native(self, frame: bytes) -> Any:
-        """Give the native request for a frame; None where it has to take the general way."""
+        """Return the native request for a frame; None if the general path is needed."""
         raise NotImplementedError
 
     def answer(self, found: Any, correlation_id: int) -> bytes | None:
-        """Build the usual answer's frame; None where the translation has to build it."""
+        """Build the usual response's frame; None if the translation has to build it."""
         raise NotImplementedError
 
     def _is_open(self) -> bool:
@@ -96,11 +97,11 @@ class FastPath:
         )
 
     def _length(self, size: int) -> bytes:
-        """Encode the length that stands before records."""
+        """Encode the length prefix of the records."""
         return kafka.write_varint(size + 1) if self._is_flexible else size.to_bytes(4)
 
     def _cut(self, found: Any) -> tuple[bytes, bytes]:
-        """Encode an answer; give its bytes between correlation id and `_MARKS`, and behind them."""
+        """Encode a response; split the bytes after the correlation id at `_MARKS`."""
         frame = kafka.encode_response(self.translation.answer(found, 0), self.header.api_version, 0)
         before, _, behind = frame[ID_TO:].rpartition(_NUMBERS.pack(*_MARKS))
         return before, behind
@@ -113,7 +114,7 @@ class ProduceFastPath(FastPath):
     """The request's bytes between correlation id and records."""
 
     def learn(self, frame: bytes) -> bool:
-        """Find the batch's place in the translated frame; False where it is in doubt."""
+        """Locate the batch in the translated frame; return False if that is ambiguous."""
         translation = self.translation
         assert isinstance(translation, ProduceTranslation)
         if not translation.is_plain or self._log.rewrite is not None:
@@ -154,7 +155,7 @@ class ProduceFastPath(FastPath):
         return self._cut([(0, None, *_MARKS)])
 
     def _records(self, frame: bytes) -> memoryview | None:
-        """The batch of a frame that is like the translated one otherwise."""
+        """Return a frame's batch, if the rest of the frame matches the cached request."""
         at, stop = ID_TO + len(self._before), len(frame) - len(self._tags)
         is_alike = frame.startswith(self._before, ID_TO) and frame.endswith(self._tags)
         if not is_alike or stop > _FRAME_BYTES_MAX:
@@ -172,10 +173,10 @@ class FetchFastPath(FastPath):
     """A fetch of one partition, apart from its offset."""
 
     _before = _behind = b""
-    """The request's bytes between correlation id and offset, and behind the offset."""
+    """The request's bytes between correlation id and offset, and after the offset."""
 
     def learn(self, frame: bytes) -> bool:
-        """Find the offset's place in the translated frame; False where it is in doubt."""
+        """Locate the offset in the translated frame; return False if that is ambiguous."""
         [one] = self.translation.request.topics[0].partitions
         offset = one.fetch_offset
         position = _POSITION.pack(one.partition, one.current_leader_epoch, offset)
@@ -207,7 +208,7 @@ class FetchFastPath(FastPath):
         return changed
 
     def answer(self, found: Any, correlation_id: int) -> bytes | None:
-        """Hand out batches of a partition without transactions."""
+        """Build the fetch response for a partition without transactions."""
         [(error, _, watermark, log_start, batches, replica, next_offset)] = found
         if error or replica != NO_REPLICA or next_offset >= 0 or self._log.transactions.matters:
             return None
@@ -228,7 +229,7 @@ class FetchFastPath(FastPath):
 def make_fast_path(
     translation: Translation, header: kafka.RequestHeader, frame: bytes, stats: ApiStats
 ) -> FastPath | None:
-    """Make the lane for a request that has passed the pipeline; None where it can have none."""
+    """Create the fast path for a request that passed the pipeline; None if ineligible."""
     request, node = translation.request, translation.node
     kind: type[ProduceFastPath | FetchFastPath]
     if isinstance(translation, ProduceTranslation):

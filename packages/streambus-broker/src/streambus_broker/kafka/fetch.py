@@ -1,4 +1,4 @@
-"""Fetch: batches of Kafka's clients leave as they came, native ones are translated."""
+"""Fetch: Kafka batches are returned unchanged, and native batches are converted."""
 
 from __future__ import annotations
 
@@ -33,8 +33,8 @@ if TYPE_CHECKING:
     from streambus_protocol import ErrorCode
 
 TRANSLATED_BYTES_MAX = 16 * 1024 * 1024
-"""An answer ends with the native batch that reaches this size, counted without compression."""
-_RECORD_BYTES = 50  # translating a record costs about as much as so many bytes
+"""A response ends with the native batch that reaches this size, counted without compression."""
+_RECORD_BYTES = 50  # translating a record costs about as much as this many bytes
 _LEADERS_FROM = 16
 _CONTROL = int(BatchFlags.CONTROL)
 _NO_ERROR = KafkaErrorCode.NONE
@@ -43,7 +43,7 @@ _CODES = {KafkaErrorCode.LEADER_NOT_AVAILABLE: KafkaErrorCode.UNKNOWN_TOPIC_OR_P
 
 
 class FetchTranslation(Translation):
-    """A fetch request. Sessions (KIP-227) are declined by session id 0 in the answer."""
+    """A fetch request. Sessions (KIP-227) are declined by session id 0 in the response."""
 
     api = ApiKey.FETCH
 
@@ -142,16 +142,16 @@ def _skip_to(next_offset: int) -> bytes:
 
 
 def kafka_records(batches: bytes, room_bytes: int = TRANSLATED_BYTES_MAX) -> tuple[bytes, int]:
-    """Turn stored batches into Kafka's, until an answer has translated enough.
+    """Convert stored batches to Kafka's format, within a response's conversion budget.
 
-    Kafka's own batches take no room. A compressed native batch of a few hundred bytes may hold a
+    Kafka's own batches cost nothing. A compressed native batch of a few hundred bytes may hold a
     million records. A consumer fetches the omitted batches next.
 
     Returns:
-        The leading batches, and the room that is left for other partitions.
+        The leading batches, and the budget that is left for other partitions.
 
     Raises:
-        BatchError: One of them is damaged.
+        BatchError: A batch is corrupt.
     """
     pieces = []
     for header, view in iterate_batches(batches):

@@ -33,11 +33,11 @@ class FirstBatches:
         return stream in self._streams
 
     def arrived(self, stream: Stream) -> None:
-        """Note a batch with sequence number 0; beyond the limit, forget the oldest note."""
+        """Record a batch with sequence number 0; at the limit, evict the oldest stream."""
         self._streams[stream] = None
         if len(self._streams) > _REMEMBERED_MAX:
             del self._streams[next(iter(self._streams))]
 
     def stored(self, stream: Stream) -> None:
-        """Note that the first batch is in the log."""
+        """Record that the first batch is in the log."""
         self._streams.pop(stream, None)

@@ -14,7 +14,7 @@ _ELSEWHERE = (KafkaErrorCode.NOT_LEADER_OR_FOLLOWER, KafkaErrorCode.FENCED_LEADE
 
 
 class Endpoint(NamedTuple):
-    """Where a broker listens for Kafka's clients."""
+    """Where a broker listens for Kafka clients."""
 
     node_id: int
     host: str
@@ -23,7 +23,7 @@ class Endpoint(NamedTuple):
 
 
 class LeaderHints:
-    """The leaders that one answer names.
+    """The new leaders reported in one response.
 
     Args:
         node: This broker.
@@ -39,7 +39,7 @@ class LeaderHints:
     def of(self, topic: str, partition: int, code: int) -> tuple[int, int] | None:
         """Leader and epoch of a partition that was refused with this code.
 
-        None where the code means something else, or where this broker knows no other leader.
+        None if the code means something else, or if this broker knows no other leader.
         """
         if code not in _ELSEWHERE:
             return None

@@ -1,4 +1,4 @@
-"""Metadata and DescribeCluster: topics, leaders, and the addresses for Kafka's clients."""
+"""Metadata and DescribeCluster: topics, leaders, and the addresses for Kafka clients."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 def _reachable(node: Node) -> Iterator[BrokerRecord]:
-    """The live brokers that listen for Kafka's clients."""
+    """The live brokers that listen for Kafka clients."""
     for broker in node.state.brokers.values():
         if broker.kafka_port and not broker.fenced:
             yield broker
@@ -46,7 +46,7 @@ class MetadataTranslation(Translation):
             self.native = MetadataRequest(None)
             return
         by_id = names_by_id(node)
-        once: dict[str | bytes, tuple[str | None, bytes]] = {}  # as Kafka answers
+        once: dict[str | bytes, tuple[str | None, bytes]] = {}  # deduplicated, as in Kafka
         for topic in request.topics:
             name = topic.name or by_id.get(topic.topic_id)
             once.setdefault(name or topic.topic_id, (name, topic.topic_id))
@@ -57,7 +57,7 @@ class MetadataTranslation(Translation):
         self.native = MetadataRequest(tuple(wanted), create)
 
     def answer(self, found: Any, throttle_ms: int) -> metadata.MetadataResponse:
-        """Report the partitions' leaders, and the brokers' addresses for Kafka's clients."""
+        """Report the partitions' leaders, and the brokers' addresses for Kafka clients."""
         brokers = {one.broker_id: one for one in _reachable(self.node)}
         topics = {one.name: one for one in found.topics}
         if self.native.topics is None:
@@ -103,7 +103,7 @@ class MetadataTranslation(Translation):
             code,
             topic.name,
             topic.topic_id or NO_ID,
-            is_internal=topic.name == COORDINATION_TOPIC,  # patterns pass over it
+            is_internal=topic.name == COORDINATION_TOPIC,  # patterns skip internal topics
             partitions=tuple(partitions),
             topic_authorized_operations=self.operations(
                 "topic",
@@ -135,7 +135,7 @@ class MetadataTranslation(Translation):
         return TopicInfo(0, name, topic.topic_id, partitions)
 
     def failed(self, code: ErrorCode) -> MetadataResponse:
-        """Give every topic the error; the brokers' addresses stay true.
+        """Return the error forevery topic; the broker addresses remain valid.
 
         A caller that may not see a topic does not learn its name by its id, nor whether it exists.
         """
@@ -146,7 +146,7 @@ class MetadataTranslation(Translation):
 
 
 def _unknown(name: str) -> KafkaErrorCode:
-    """Report whether a topic may still come; producers give up at once where it cannot."""
+    """The error for a missing topic; an invalid name makes producers fail immediately."""
     try:
         check_topic_name(name)
     except RefusedError as error:
@@ -160,7 +160,7 @@ def _missing(name: str | None, topic_id: bytes) -> metadata.MetadataResponseTopi
 
 
 class DescribeClusterTranslation(Translation):
-    """Asks for the brokers alone."""
+    """Describes the brokers, without topics."""
 
     api = ApiKey.METADATA
 
@@ -189,6 +189,6 @@ class DescribeClusterTranslation(Translation):
         )
 
     def refused(self, code: ErrorCode, detail: str) -> Any:
-        """The error as it is."""
+        """Return the error code unchanged."""
         del detail
         return code

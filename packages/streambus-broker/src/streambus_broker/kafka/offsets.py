@@ -26,13 +26,13 @@ if TYPE_CHECKING:
 _EPOCHS_FROM = 4
 _EARLIEST, _EARLIEST_LOCAL = -2, -4
 _ELSEWHERE = (-5, -6)
-"""The latest offset in another store, and the earliest that is only here."""
+"""Tiered storage queries: the latest remote offset, and the earliest not yet uploaded."""
 
 
 class ListOffsetsTranslation(Translation):
-    """Offsets by time. The special times have the same numbers for both.
+    """Looks up offsets by timestamp. Both protocols use the same special timestamps.
 
-    Newer ones ask about tiered storage (KIP-405): everything is local here.
+    Kafka's newer special values concern tiered storage (KIP-405); here all data is local.
     """
 
     api = ApiKey.LIST_OFFSETS
@@ -62,7 +62,7 @@ class ListOffsetsTranslation(Translation):
             for one in topic.partitions:
                 error, _, offset, timestamp_ms, epoch = next(outcomes)
                 if error == ErrorCode.INVALID_REQUEST and one.timestamp in _ELSEWHERE:
-                    error = 0  # there is nothing elsewhere
+                    error = 0  # there is no remote storage
                 answers.append(
                     list_offsets.ListOffsetsPartitionResponse(
                         one.partition_index,
@@ -82,7 +82,7 @@ class ListOffsetsTranslation(Translation):
 
 
 class EpochEndsTranslation(Translation):
-    """Where the records of leader epochs end (KIP-320)."""
+    """Looks up the end offsets of leader epochs (KIP-320)."""
 
     api = ApiKey.OFFSET_FOR_LEADER_EPOCH
 
@@ -99,7 +99,7 @@ class EpochEndsTranslation(Translation):
     def answer(
         self, found: Any, throttle_ms: int
     ) -> offset_for_leader_epoch.OffsetForLeaderEpochResponse:
-        """Put the ends into the request's order."""
+        """Put the end offsets into the request's order."""
         outcomes = iter(found.partitions)
         topics = []
         for topic in self.request.topics:

@@ -1,4 +1,4 @@
-"""``__consumer_offsets``: the coordination topic as Kafka's clients see it.
+"""``__consumer_offsets``: the coordination topic as Kafka clients see it.
 
 Lag monitors and Kafka's own tools read committed offsets from that topic. The listener shows
 `COORDINATION_TOPIC` under Kafka's name, and translates its entries into Kafka's records. Entries
@@ -54,7 +54,7 @@ _TEXT_BYTES_MAX = 2**15 - 1
 
 
 def other_name(topic: str) -> str:
-    """A topic's name on the other side of the listener; most topics keep theirs."""
+    """Map a topic name between Kafka and StreamBus; only the offsets topic differs."""
     return _OTHER_NAME.get(topic, topic)
 
 
@@ -96,10 +96,10 @@ class OffsetRecords:
     def translate(self, batches: bytes) -> tuple[bytes, int]:
         """Return native batches with Kafka's keys and values, at the entries' offsets.
 
-        The second result is the offset behind a final gap; -1 if there is no such gap.
+        The second result is the offset after a final gap; -1 if there is no such gap.
 
         Raises:
-            BatchError: A batch is damaged.
+            BatchError: A batch is corrupt.
         """
         pieces, gap_end = [], -1
         for header, view in iterate_batches(batches):

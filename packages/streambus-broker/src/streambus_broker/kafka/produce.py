@@ -51,7 +51,7 @@ _RECORD_ERRORS_MAX = 10_000  # the records of a full batch of librdkafka
 
 
 class ProduceTranslation(Translation):
-    """A produce request. A batch that is no batch is refused here, the others continue."""
+    """A produce request. An invalid batch is refused here; the other batches proceed."""
 
     api = ApiKey.PRODUCE
 
@@ -69,7 +69,7 @@ class ProduceTranslation(Translation):
 
     @property
     def is_plain(self) -> bool:
-        """Whether the answer follows from the native one alone; known after `check`."""
+        """Whether the response follows from the native one alone; known after `check`."""
         return not (self._refused or self._firsts or self.is_silent)
 
     def check(self) -> bool:
@@ -103,7 +103,7 @@ class ProduceTranslation(Translation):
         """Validate a partition's batch, and prepend StreamBus's header.
 
         Raises:
-            BatchError: It is not exactly one good batch.
+            BatchError: The records are not exactly one valid batch.
             RefusedError: It would overtake its producer's first batch.
         """
         log = self.node.logs.get((topic, partition))
@@ -115,7 +115,7 @@ class ProduceTranslation(Translation):
         return stored
 
     def _check_unknown(self, stream: Stream, header: RecordBatchHeader, *, leads: bool) -> None:
-        """Judge a batch of a producer that the partition does not know; see `first_batches`.
+        """Check a batch of a producer that the partition does not know; see `first_batches`.
 
         Raises:
             RefusedError: The producer's first batch is still missing.
@@ -192,10 +192,10 @@ class ProduceTranslation(Translation):
 def checked_batch(
     node: Node, log: PartitionLog | None, records: memoryview | None
 ) -> tuple[RecordBatchHeader, bytes]:
-    """Validate a partition's batch; give Kafka's header, and the batch as it is stored.
+    """Validate a partition's batch; return Kafka's header and the batch to store.
 
     Raises:
-        BatchError: It is not exactly one good batch.
+        BatchError: The records are not exactly one valid batch.
     """
     if not records:
         raise UnsupportedBatchError("a partition without a batch")
@@ -210,7 +210,7 @@ def _failed(partition: int, code: KafkaErrorCode, detail: str | None) -> Partiti
 
 
 def _without_key(batch: memoryview) -> tuple[BatchIndexAndErrorMessage, ...]:
-    """Name the records that a compacted topic cannot take (KIP-467): the others may come again."""
+    """List the records that lack a key (KIP-467), so that the client can retry the rest."""
     columns = decode_record_batch(batch, verify=False)
     keys = columns.keys or (None,) * len(columns.values)
     detail = "a record of a compacted topic needs a key"

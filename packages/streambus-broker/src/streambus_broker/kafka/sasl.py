@@ -1,8 +1,8 @@
-"""How Kafka's clients log in: SaslHandshake chooses the mechanism, SaslAuthenticate carries it.
+"""SASL authentication for Kafka clients: SaslHandshake and SaslAuthenticate.
 
-Behind SaslHandshake 0 the messages come without any header, as old clients send them: see
-`kafka.connection.TokenCall`.
-Everything else is the native AUTHENTICATE: the same mechanisms, sessions and limits (KIP-368).
+After SaslHandshake version 0, old clients send raw tokens without a header: see
+`kafka.connection.TokenCall`. Everything else is the native AUTHENTICATE: the same mechanisms,
+sessions and limits (KIP-368).
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 SASL_HANDSHAKE, SASL_AUTHENTICATE = 17, 36
 TOKEN_HEADER = kafka.RequestHeader(SASL_AUTHENTICATE, 0, 0, None, 0)
-"""Stands for the header that a message behind SaslHandshake 0 does not have."""
+"""A placeholder header for the raw tokens that follow SaslHandshake version 0."""
 
 
 class SaslAuthenticate(Translation):

@@ -20,13 +20,13 @@ if TYPE_CHECKING:
 
 
 class ConfigType:
-    """How Kafka's clients read a value (KIP-569)."""
+    """How Kafka clients read a value (KIP-569)."""
 
     INT, STRING, LONG, LIST = 3, 2, 5, 7
 
 
 class _Setting(NamedTuple):
-    """A setting that both have: StreamBus's name, Kafka's type, values with other names."""
+    """A shared setting: its native name, its Kafka type, and the values that are renamed."""
 
     name: str
     type: int
@@ -100,7 +100,7 @@ WITHOUT_EFFECT = frozenset(
 
 
 class KafkaSetting(NamedTuple):
-    """A setting as Kafka's clients see it."""
+    """A setting as Kafka clients see it."""
 
     name: str
     value: str
@@ -148,7 +148,7 @@ def _problem(name: str, value: str | None) -> str | None:
 
 
 def to_kafka(name: str, value: str) -> KafkaSetting | None:
-    """Translate a setting in force; None where Kafka has none like it."""
+    """Translate an effective setting; None if Kafka has no equivalent."""
     kafka_name = _KAFKA_NAMES.get(name)
     if kafka_name is None:
         return None

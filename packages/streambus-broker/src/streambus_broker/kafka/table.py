@@ -1,7 +1,7 @@
 """Which of Kafka's APIs are served, and in which versions.
 
 The listener offers the versions that clients need, not all that the codec knows. Clients take the
-highest version on offer, and each version brings duties (topic ids, transactions of KIP-890).
+highest version on offer, and each version brings requirements (topic ids, transactions of KIP-890).
 """
 
 from __future__ import annotations
@@ -84,12 +84,12 @@ class Served(NamedTuple):
     """One API.
 
     Attributes:
-        key: Its number.
+        key: The API key.
         name: Its name in metrics.
         version_min: The first version that is served.
         version_max: The last version that is served.
         translation: Translates the request into a native request.
-        offered_min: The first version that clients are told of.
+        offered_min: The first version advertised in ApiVersions.
         is_costly: Whether each entry of a request takes long. Such a request may have half as many
             entries, which is enough to name every partition with its topic.
     """
@@ -120,7 +120,7 @@ def _row(
 SERVED: dict[int, Served] = {
     row.key: row
     for row in (
-        # Old versions of librdkafka compress only where version 0 is on offer (KAFKA-18659).
+        # Old versions of librdkafka compress only if version 0 is on offer (KAFKA-18659).
         _row(0, "kafka_produce", 3, 13, ProduceTranslation, 0, is_costly=True),
         # librdkafka 2.6.0 sends version 12 to a broker that offers less (librdkafka#4870).
         _row(1, "kafka_fetch", 4, 18, FetchTranslation, is_costly=True),

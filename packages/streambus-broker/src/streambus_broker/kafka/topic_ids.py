@@ -1,4 +1,4 @@
-"""Topics by their ids: newer versions of some requests name them in no other way (KIP-516).
+"""Resolves topic ids, which replace topic names in newer request versions (KIP-516).
 
 A topic that was created again under an old name has another id. So a client that asks by the old id
 learns that the topic is gone. By name, it would silently continue in the new topic.
@@ -22,7 +22,7 @@ UNKNOWN = ""
 
 
 class _Topics(NamedTuple):
-    """The field with a request's topics, that with their names, and since when these are ids."""
+    """A request's topics field, their name field, and the first version that uses ids."""
 
     topics: str
     name: str
@@ -36,7 +36,7 @@ _BY_ID = {
     8: _Topics("topics", "name", 10),
     _OFFSET_FETCH: _Topics("topics", "name", 10),
 }
-"""By Kafka's number of the API."""
+"""Keyed by Kafka API key."""
 _KNOWN: WeakKeyDictionary[Node, tuple[int, dict[bytes, str]]] = WeakKeyDictionary()
 
 
@@ -51,11 +51,11 @@ def names_by_id(node: Node) -> Mapping[bytes, str]:
 
 
 def with_names(node: Node, key: int, version: int, request: Any) -> Any:
-    """Fill in the names of topics that a request gives by id; `UNKNOWN` where there is none.
+    """Fill in the names of topics that a request gives by id; `UNKNOWN` for unknown ids.
 
     Args:
         node: This broker.
-        key: Kafka's number of the API.
+        key: The Kafka API key.
         version: The request's version.
         request: Kafka's request.
     """

@@ -1,8 +1,8 @@
-"""Transactions of Kafka's clients: a ``transactional.id``, its producer, and what it writes.
+"""Handlers for the transaction APIs of Kafka producers.
 
-The leader of a partition announces a transaction by itself, for clients of both kinds. Clients of
-transactions v2 (KIP-890) rely on that. Older clients add their partitions beforehand, so that a
-late batch can be refused. `coordinators.named_producers` has the rules.
+The leader of a partition adds the partition to the transaction itself, for clients of both kinds.
+Clients of transactions v2 (KIP-890) rely on that. Older clients add their partitions beforehand, so
+that a late batch can be refused. `coordinators.txn.transactional_ids` has the rules.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ _OFFSET_CODES: dict[int, int] = {
     KafkaErrorCode.CONCURRENT_TRANSACTIONS: KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
     KafkaErrorCode.STALE_MEMBER_EPOCH: KafkaErrorCode.ILLEGAL_GENERATION,
 }
-"""Clients do not expect the first codes from TxnOffsetCommit, and would give up."""
+"""Replaces codes that clients do not expect from TxnOffsetCommit, and treat as fatal."""
 _BUMPS_FROM = 5
 
 
@@ -92,7 +92,7 @@ class TransactionRequest(GroupRequest):
         return Participant(known.partitions[partition].partition_id, topic, partition)
 
     def refused(self, code: ErrorCode, detail: str) -> Any:
-        """Say the error of the request as a whole."""
+        """Build an error response for the whole request."""
         del detail
         if code is ErrorCode.INVALID_PRODUCER_EPOCH and self.version < self._fenced_from:
             return self.failed(KafkaErrorCode.INVALID_PRODUCER_EPOCH)
@@ -100,10 +100,10 @@ class TransactionRequest(GroupRequest):
 
 
 def check_name(translation: GroupRequest, call: Any, name: str) -> None:
-    """See that a caller may use a ``transactional.id``.
+    """Check that a caller may use a ``transactional.id``.
 
     Raises:
-        RefusedError: It may not.
+        RefusedError: The caller is not authorized.
     """
     state = translation.node.state
     if not is_allowed(state, call.connection.principal, "write", "transaction", name):
@@ -113,12 +113,12 @@ def check_name(translation: GroupRequest, call: Any, name: str) -> None:
 
 
 class InitProducerId(TransactionRequest):
-    """Every Java producer asks for an id, idempotence is its default (KIP-679)."""
+    """Allocates producer ids; Java producers are idempotent by default (KIP-679)."""
 
     _fenced_from = 4
 
     async def serve(self, call: Any) -> Any:
-        """Give an id, or the next epoch of one."""
+        """Allocate a producer id, or bump an existing producer's epoch."""
         request, ids = self.request, self.groups.producer_ids
         claimed = None
         if (request.producer_id, request.producer_epoch) != (-1, -1):
@@ -135,7 +135,7 @@ class InitProducerId(TransactionRequest):
         return init_producer_id.InitProducerIdResponse(0, 0, *given)
 
     def failed(self, code: KafkaErrorCode) -> Any:
-        """Give no id. A producer without a name has no coordinator to look for."""
+        """Build an error response. A non-transactional producer has no coordinator to find."""
         if code is KafkaErrorCode.NOT_COORDINATOR and self.request.transactional_id is None:
             code = KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS
         return init_producer_id.InitProducerIdResponse(0, code, -1, -1)
@@ -145,7 +145,7 @@ class AddPartitionsToTxn(TransactionRequest):
     """A producer names the partitions that it is about to write to."""
 
     async def serve(self, call: Any) -> Any:
-        """Add all of them to its transaction, or none."""
+        """Add the partitions to the transaction atomically."""
         request, transactor = self.request, self.coordinator(call).transactor
         state, caller = self.node.state, call.connection.principal
         partitions, problems = {}, {}
@@ -170,7 +170,7 @@ class AddPartitionsToTxn(TransactionRequest):
         return name
 
     def failed(self, code: KafkaErrorCode) -> Any:
-        """Say the same of every partition."""
+        """Return the same error code for every partition."""
         return self._response(code, {})
 
     def _response(self, code: int, others: Mapping[tuple[str, int], int]) -> Any:
@@ -192,7 +192,7 @@ class AddPartitionsToTxn(TransactionRequest):
 
 
 class AddOffsetsToTxn(TransactionRequest):
-    """A producer says of which group it is about to commit offsets."""
+    """A producer names the group whose offsets it is about to commit."""
 
     async def serve(self, call: Any) -> Any:
         """Add the partition of the group's coordinator to its transaction."""
@@ -204,7 +204,7 @@ class AddOffsetsToTxn(TransactionRequest):
         return self.failed(KafkaErrorCode.NONE)
 
     def failed(self, code: KafkaErrorCode) -> Any:
-        """Say an error."""
+        """Build an error response."""
         return add_offsets_to_txn.AddOffsetsToTxnResponse(0, code)
 
 
@@ -212,7 +212,7 @@ class EndTxn(TransactionRequest):
     """A producer commits its transaction, or aborts it."""
 
     async def serve(self, call: Any) -> Any:
-        """End it; answer when every partition knows, as the next one has the same id."""
+        """End the transaction; wait for its markers, since the next one reuses the id."""
         request = self.request
         claimed = (request.producer_id, request.producer_epoch)
         # Taking an id may need the controller, so an ordinary commit does without.
@@ -224,15 +224,15 @@ class EndTxn(TransactionRequest):
         return end_txn.EndTxnResponse(0, 0, *following)
 
     def failed(self, code: KafkaErrorCode) -> Any:
-        """Say an error."""
+        """Build an error response."""
         return end_txn.EndTxnResponse(0, code)
 
 
 class TxnOffsetCommit(OffsetCommit):
-    """Offsets of a group that count once the producer's transaction is committed."""
+    """Offsets of a group that take effect once the producer's transaction is committed."""
 
     async def serve(self, call: Any) -> Any:
-        """Hold them until then."""
+        """Store the offsets as pending until the transaction ends."""
         request = self.request
         check_name(self, call, request.transactional_id)
         producer = (request.producer_id, request.producer_epoch)
@@ -268,6 +268,6 @@ class TxnOffsetCommit(OffsetCommit):
         return txn_offset_commit.TxnOffsetCommitResponse(topics=topics)
 
     def refused(self, code: ErrorCode, detail: str) -> Any:
-        """Say the error of every partition."""
+        """Return the same error code for every partition."""
         del detail
         return self.failed(_CODES.get(code) or group_code(code))

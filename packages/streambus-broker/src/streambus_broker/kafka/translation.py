@@ -22,20 +22,20 @@ READ_COMMITTED = 1
 
 
 class Translation:
-    """A request as a native one.
+    """Translates one Kafka request into a native request, and the native response back.
 
     Args:
         request: Kafka's message.
-        version: Its version, which the answer has, too.
+        version: The version of the request and its response.
         node: This broker.
 
     Attributes:
         api: The native API that serves it.
-        operation: The operation that Kafka authorizes, where it is not that of the native API.
+        operation: The operation that Kafka authorizes, if it is not that of the native API.
         native: The native request.
-        named: A request with every resource that the client names, for the rules; None where
-            ``native`` is one.
-        is_silent: Whether the client waits for no answer.
+        named: The request to authorize, with every resource that the client names; None if
+            ``native`` already has them all.
+        is_silent: Whether the client waits for no response.
         caller: The authenticated caller; set before the request is served.
     """
 
@@ -58,7 +58,7 @@ class Translation:
         return authorized_operations(self.node.state, self.caller, kind, name)
 
     def check(self) -> bool:
-        """Validate a request whose parts the caller may use; most requests need nothing.
+        """Validate an authorized request; most requests need no validation.
 
         Returns:
             Whether it is done. If not, call it again after other requests have had their turn.
@@ -69,18 +69,18 @@ class Translation:
         return True
 
     def release(self) -> None:
-        """Free what the answer does not need; called when the answer has to wait."""
+        """Free what the response does not need; called when the response has to wait."""
 
     def answer(self, found: Any, throttle_ms: int) -> tuple[Any, ...]:
-        """Make Kafka's response of the native answer."""
+        """Convert the native response into Kafka's response."""
         raise NotImplementedError
 
     def refused(self, code: ErrorCode, detail: str) -> Any:
-        """Make the native answer that says the same about everything in the request."""
+        """Build a native response with the same error forevery item of the request."""
         raise NotImplementedError
 
 
 @cache
 def kafka_code(code: int) -> KafkaErrorCode:
-    """Give Kafka's code for the number in a native answer."""
+    """Convert a native error code into Kafka's."""
     return kafka_code_of(ErrorCode(code))

@@ -1,4 +1,4 @@
-"""Connections: admission, framing, budgets and time limits on the asyncio protocol interface.
+"""Connections: admission, framing, budgets and timeouts on the asyncio protocol interface.
 
 Start with `connection` (the hot path), then `server`.
 """

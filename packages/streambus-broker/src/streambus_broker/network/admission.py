@@ -1,8 +1,8 @@
-"""Admission of connections: limits in all, per address, and on new connections per second. Pure.
+"""Connection limits: in total, per address, and on the rate of new connections. Pure.
 
-Clients may run on another broker's machine, and only the handshake tells them from that broker. So
-its address has a reserve beyond every limit. A connection keeps a reserved place only if its
-handshake shows a broker.
+Clients may share a machine with another broker, and only the handshake distinguishes them. So each
+broker's address has reserved slots beyond every limit. A connection keeps a reserved slot only if
+its handshake identifies a broker.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ class Arrival:
     """A new connection.
 
     Attributes:
-        address: Where it comes from.
-        exceeds: The name of the limit beyond which it has a reserved place; else empty.
+        address: The client's IP address.
+        exceeds: The name of the exceeded limit if the connection uses a reserved slot; else empty.
     """
 
     address: str
@@ -39,10 +39,10 @@ class Admission:
     """Counts connections and decides on new ones.
 
     Attributes:
-        connections_max: Limit in all.
+        connections_max: The limit on all connections.
         per_address_max: Limit from one address; also how many may come in one burst.
         new_per_s_max: New connections per second from one address, in the long run.
-        open_count: Connections that have not left, except those in reserved places.
+        open_count: Connections that have not left, except those in reserved slots.
         peers: The address at which each other broker was last reached, by node id.
     """
 
@@ -55,10 +55,10 @@ class Admission:
     _reserved: Counter[str] = field(default_factory=Counter)
 
     def arrive(self, address: str, now_s: float) -> str:
-        """Let a connection in, or say why not.
+        """Admit a connection, or return the limit that it exceeds.
 
         Args:
-            address: Where it comes from.
+            address: The client's IP address.
             now_s: Monotonic time.
 
         Returns:
@@ -83,7 +83,7 @@ class Admission:
         return ""
 
     def reserve(self, address: str) -> bool:
-        """Give a refused connection a reserved place, if there is one; `leave` must follow."""
+        """Give a refused connection a reserved slot, if there is one; `leave` must follow."""
         broker_count = list(self.peers.values()).count(address)
         if self._reserved[address] >= PEER_CONNECTIONS * broker_count:
             return False
@@ -99,7 +99,7 @@ class Admission:
         self.open_count -= 1
 
     def forget_idle(self, now_s: float) -> None:
-        """Forget addresses without connections whose burst has filled up again."""
+        """Forget addresses that have no connections and a full token bucket."""
         for address, known in list(self._addresses.items()):
             full_s = self.per_address_max / self.new_per_s_max
             if not known.open_count and now_s - known.filled_s > full_s:

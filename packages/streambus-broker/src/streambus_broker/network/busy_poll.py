@@ -1,17 +1,17 @@
-"""Busy polling (a *vigil*) for a moment after a request, because the next one is often near.
+"""Busy-polls briefly after a request, because the next request often follows at once.
 
-A client that sends one record at a time answers an answer with its next request, some ten
-microseconds later. If the loop sleeps by then, waking it and its core takes longer than the request
-itself. On two virtual cores, a vigil cut a round trip from 75 µs to 43. It also used less CPU time,
+A client that sends one record at a time sends its next request within tens of microseconds of a
+response. If the loop sleeps by then, waking it and its core takes longer than the request itself.
+On two virtual cores, a busy poll cut a round trip from 75 µs to 43. It also used less CPU time,
 because sleeping and waking cost the kernel as much. Hypervisors do the same under the name of halt
 polling.
 
 Rules:
 
 - Bounded: the loop stays awake for `busy_poll_us` after the last request, by default 50.
-- Not where the process has one core only: a vigil would keep the client from sending.
-- After a vigil without a request, the next `REST_REQUESTS` requests get none. So an occasional
-  request costs a thirtieth of a vigil.
+- Disabled if the process has only one core: a busy poll would keep the client from sending.
+- After a busy poll without a request, the next `REST_REQUESTS` requests get none. So an occasional
+  request costs a thirtieth of a busy poll.
 - Everything else on the loop, and every other thread, continues in between.
 """
 
@@ -31,7 +31,7 @@ class BusyPoll:
 
     Args:
         call_soon: The event loop's ``call_soon``.
-        clock_ns: A monotonic clock, real also where the loop's is not.
+        clock_ns: A monotonic clock that is real even if the loop's clock is simulated.
         awake_ns: How long to stay awake; 0 for never.
 
     Attributes:
@@ -61,7 +61,7 @@ class BusyPoll:
         self.may_begin = awake_ns > 0
 
     def begin(self) -> None:
-        """Stay awake from now on, unless it was in vain lately."""
+        """Start polling, unless a recent poll found no request."""
         if self._rest:
             self._rest -= 1
             return
@@ -70,7 +70,7 @@ class BusyPoll:
         self._call_soon(self._look)
 
     def _look(self) -> None:
-        """Turn the loop once more, or let it sleep."""
+        """Poll for one more loop iteration, or let the loop sleep."""
         if self._clock_ns() - self.last_ns < self._awake_ns:
             self._call_soon(self._look)
             return

@@ -1,4 +1,4 @@
-"""One request in flight, and the answer that its handler promises for later."""
+"""In-flight requests and deferred responses."""
 
 from __future__ import annotations
 
@@ -17,16 +17,15 @@ if TYPE_CHECKING:
 
 
 TURN_S = 0.01
-"""A handler with much to do lets other requests have their turn after so long."""
+"""A long-running handler yields to other requests after this time."""
 REST_MS_MAX = 1_000
-"""The longest pause in reading from a throttled client: its group must not take it for dead."""
+"""The longest pause in reading from a throttled client; its group session must not expire."""
 
 
 class Turn:
-    """The time for which a request with many entries may hold the event loop.
+    """The time slice for which a large request may block the event loop.
 
-    Such requests queue for their next turns. So a round of the loop serves only one of them,
-    however many there are.
+    Such requests queue for their next slices, so each loop iteration serves at most one of them.
 
     Args:
         server: Holds the queue.
@@ -54,33 +53,33 @@ class Turn:
 
 
 class Meter(Protocol):
-    """Counts what one user uses of this broker."""
+    """Tracks one user's usage of this broker against quotas."""
 
     def spend(self, limit: str, amount: float, now_s: float) -> None:
         """Count usage against one of the limits."""
 
     def answered(self, size_bytes: int, now_s: float) -> int:
-        """Count an answer; give how long the client has to wait, in ms."""
+        """Charge a response to the quota; return the throttle time in ms."""
 
     def withholds_records(self, now_s: float) -> bool:
         """Whether the user has read so far ahead of its quota that it gets no records."""
 
     def wait_ms(self, now_s: float) -> int:
-        """How long the user has to wait until everything is paid for."""
+        """The time until the user is back within all quotas."""
 
 
 class Call:
     """One request in flight.
 
     Attributes:
-        connection: Where it came from, and where the answer goes.
+        connection: The client's connection.
         api: The request's API.
-        version: The version of request and answer.
-        correlation_id: The id by which the client matches the answer to the request.
+        version: The version of request and response.
+        correlation_id: The id by which the client matches the response to the request.
         body: The encoded request.
-        encode: Makes the answer's frame out of a message and this call.
-        meter: Counts what the caller uses; None where it has no quota.
-        rest_ms_max: How long the connection may not be read from because of a quota.
+        encode: Makes the response's frame out of a message and this call.
+        meter: Tracks the caller's usage; None if it has no quota.
+        rest_ms_max: The longest pause in reading that a quota may impose.
         throttle_ms: How long the client is asked to wait before its next request.
     """
 
@@ -117,7 +116,7 @@ class Call:
 
     @property
     def operation(self) -> Any:
-        """The `requests.rules.Operation` to authorize; None for that of the API."""
+        """The `requests.authorizer.Operation` to authorize; None for that of the API."""
         return None
 
     @property
@@ -127,14 +126,14 @@ class Call:
 
     @property
     def withholds_records(self) -> bool:
-        """Whether the answer has to do without records: for a quota, or behind queued answers."""
+        """Whether the response must omit records, because of a quota or a full send queue."""
         if self.connection.is_backed_up:
             return True
         meter = self.meter
         return meter is not None and meter.withholds_records(self.connection.server.loop.time())
 
     def finish(self, message: Any) -> bytes:
-        """Build the answer's frame, and count it against the caller's quota.
+        """Build the response's frame, and count it against the caller's quota.
 
         A client over its quota is answered at once, and told how long to wait (KIP-219). If it does
         not wait, the broker reads nothing from it for that time.
@@ -150,7 +149,7 @@ class Call:
         return frame
 
     def deliver(self, frame: bytes) -> None:
-        """Send the answer that was promised for later."""
+        """Send a deferred response."""
         self.connection.answer_later(frame)
 
     def note_refusal(self, resource: str) -> None:
@@ -160,12 +159,12 @@ class Call:
             connection.server.audit.note("refusal", connection.principal, connection.address, what)
 
     def refusal(self, code: int, detail: str) -> bytes:
-        """Build the answer that says why the request as a whole was not served."""
+        """Build an error response for the whole request."""
         return error_frame(self.api, self.version, self.correlation_id, code, detail)
 
 
 def encode_plainly(message: Any, call: Call) -> bytes:
-    """Build an answer's frame as its type declares it."""
+    """Encode a response frame with the generic codec."""
     if call.throttle_ms and "throttle_ms" in message._fields:
         message = message._replace(throttle_ms=call.throttle_ms)
     encoded = encode_message(message, call.version)
@@ -173,10 +172,10 @@ def encode_plainly(message: Any, call: Call) -> bytes:
 
 
 class Later:
-    """The answer to a request, promised by its handler; give it once, by `answer` or `refuse`.
+    """A deferred response; complete it exactly once, with `answer` or `refuse`.
 
     Until then the connection counts the request as pending: it is not idle, and a shutdown waits
-    for it. Answers of one turn of the event loop leave with one write.
+    for it. The responses of one event loop iteration are sent in one write.
     """
 
     __slots__ = ("_call",)
@@ -187,7 +186,7 @@ class Later:
 
     @property
     def is_gone(self) -> bool:
-        """Whether the connection is closing; if so, `drop` the answer."""
+        """Whether the connection is closing; if so, `drop` the response."""
         return self._call.connection.transport.is_closing()
 
     @property
@@ -196,17 +195,17 @@ class Later:
         return self._call.withholds_records
 
     def answer(self, message: Any) -> None:
-        """Send the answer."""
+        """Send the response."""
         call = self._call
         call.deliver(call.finish(message))
         call.connection.server.flush_soon()
 
     def refuse(self, code: int, detail: str) -> None:
-        """Say why the request as a whole was not served."""
+        """Send an error response for the whole request."""
         call = self._call
         call.deliver(call.refusal(code, detail))
         call.connection.server.flush_soon()
 
     def drop(self) -> None:
-        """Send nothing: the client has asked for no answer, or is gone."""
+        """Send nothing: the client has asked for no response, or is gone."""
         self._call.connection.pending -= 1

@@ -1,7 +1,7 @@
-"""Serving heartbeats in batches while they come by the thousand.
+"""Serves heartbeats in batches while their rate is high.
 
-Such heartbeats come one at a time. Each wakes the loop, and is served with cold caches. A batch
-is served with warm ones. Network cards do the same under the name of interrupt coalescing.
+Such heartbeats come one at a time. Each wakes the loop, and is served with cold caches. A batch is
+served with warm ones. Network cards do the same under the name of interrupt coalescing.
 
 Rules:
 

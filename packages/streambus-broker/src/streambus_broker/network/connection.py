@@ -1,15 +1,15 @@
-"""One client connection: bytes in, requests dispatched, answers out. The hot path.
+"""One client connection: decodes and dispatches requests, and writes responses. The hot path.
 
 Rules:
 
 - Everything decoded from one read is answered with one write.
-- A handler is a plain function. It returns the answer's frame, or None where there is none or
-  where it comes later through `Connection.answer`. Answers may overtake each other; the
-  correlation id tells them apart.
+- A handler is a plain function. It returns the response's frame, or None if there is none or if it
+  comes later through `Connection.answer`. Responses may be sent out of order; the correlation id
+  tells them apart.
 - The first request is the handshake, then comes the login, if the broker wants one. Before both are
   done, frames are limited to 64 KiB and nothing else is served.
-- A client that does not read its answers is not read from either: requests wait in the backlog. So
-  do the requests behind a request that waits for the disk (`Connection.hold_requests`).
+- A client that does not read its responses is not read from either: requests wait in the backlog.
+  So do the requests behind a request that waits for the disk (`Connection.hold_requests`).
 - One client cannot starve the others: it yields to the event loop after `_BURST_BYTES_MAX`, and
   after `_BURST_NS_MAX` of processor time.
 """
@@ -48,7 +48,7 @@ _HEAD = struct.Struct(">IHBBI")  # docs/formats/frame.md: length, api, version, 
 _HEAD_BYTES = _HEAD.size
 _unpack_head = _HEAD.unpack_from
 _UNCOUNTED_BYTES = 4  # the size of the length field itself
-_LONG_READ_BYTES = 64 * 1024  # shorter reads end libuv's row of reads by themselves
+_LONG_READ_BYTES = 64 * 1024  # after a shorter read, libuv stops reading by itself
 _BURST_BYTES_MAX = 512 * 1024  # libuv reads up to 32 times in a row, before any timer fires
 _BURST_NS_MAX = 250_000_000  # more than a full read of produce requests takes
 _LOOK_NS = 10_000_000  # between readings of the processor time, which cost a system call each
@@ -85,7 +85,7 @@ class ApiStats:
 
 
 class Route:
-    """Where requests of one API and version go.
+    """The handler and counters of one API version.
 
     Attributes:
         is_urgent: Whether a client's latency depends on these requests.
@@ -115,10 +115,10 @@ class Connection(asyncio.Protocol):
     """One client's connection, created by the server's listener.
 
     Attributes:
-        offers_binding: Whether the clients of this dialect know logins that are bound to TLS.
+        offers_binding: Whether this protocol's clients support SASL channel binding.
         hears_refusals: Whether those clients understand an error response that refuses the
             connection.
-        serves_brokers: Whether other brokers speak this dialect.
+        serves_brokers: Whether other brokers use this protocol.
     """
 
     offers_binding: ClassVar[bool] = True
@@ -164,27 +164,27 @@ class Connection(asyncio.Protocol):
         self.transport: asyncio.Transport = cast("asyncio.Transport", None)
         self.address = ""  # empty until admitted
         self.exceeds = ""  # see `admission.Arrival`
-        self.principal: Principal | None = None  # who the client has proven to be
-        self.allowed: Set[Any] = frozenset()  # cached permissions: see `requests.rules`
+        self.principal: Principal | None = None  # the authenticated identity
+        self.allowed: Set[Any] = frozenset()  # cached permissions: see `requests.authorizer`
         self.is_dismissed = False  # the broker has ended the connection, not the client
         self.is_greeted = False  # the handshake was done
         self.is_peer = False  # the client is another broker
         self.ready = False  # the login is done too, or not needed
         self.login: Any = None  # the login in progress: see `requests.logins`
         self.is_judged = False  # a login message is being checked
-        self.keys: Mapping[str, ScramKeys] | None = None  # that the login was checked against
+        self.keys: Mapping[str, ScramKeys] | None = None  # the keys that verified the login
         self.ends_tick = NEVER_TICK  # from then on the client has to log in again
         self.end_point: bytes | None = None  # binds logins to this TLS connection
-        self.pending = 0  # requests whose answers come later
+        self.pending = 0  # requests whose responses come later
         self.opened_tick = self.heard_tick = server.tick
         self.frame_began_tick = -1
-        self.produce_fast_path: Any = None  # see `requests.fast_paths`
+        self.produce_fast_path: Any = None  # see `requests.fast_path`
         self.fetch_fast_path: Any = None
         self._decoder: Any = FrameDecoder(server.handshake_bytes_max)
         self._partial = False  # the decoder holds a part of a frame
         self._coalesced = b""  # whole requests that wait: see `network.coalescing`
         self._out: list[bytes] = []
-        self._later_bytes = 0  # of the answers in `_out` that came through `answer_later`
+        self._later_bytes = 0  # of the responses in `_out` that came through `answer_later`
         self._serving = False
         self._write_paused = False
         self._held = 0
@@ -194,18 +194,18 @@ class Connection(asyncio.Protocol):
     # --- asyncio.Protocol ----------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Admit the client or turn it away."""
+        """Admit or refuse the client."""
         self.transport = cast("asyncio.Transport", transport)
         self.server.opened(self)
 
-    def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 - the interface's
-        """Forget everything that was still to be answered here."""
+    def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 - an override
+        """Drop the queued requests and responses."""
         self._backlog.clear()
         self._out.clear()
         self.server.closed(self)
 
     def data_received(self, data: bytes) -> None:
-        """Decode the bytes, serve every whole request, answer with one write."""
+        """Decode the bytes, serve every complete request, and respond in one write."""
         server = self.server
         size = len(data)
         self.heard_tick = server.tick
@@ -285,7 +285,7 @@ class Connection(asyncio.Protocol):
         return False
 
     def pause_writing(self) -> None:
-        """Stop reading: the client does not take its answers."""
+        """Stop reading while the client is not reading its responses."""
         self._write_paused = True
         self.server.reading_paused += 1
         self.transport.pause_reading()
@@ -296,18 +296,18 @@ class Connection(asyncio.Protocol):
         self._go_on()
 
     def abort(self) -> None:
-        """End the connection at once, and drop its requests and answers."""
+        """End the connection at once, and drop its requests and responses."""
         self.is_dismissed = True
         self.transport.abort()
 
     def close(self) -> None:
-        """End the connection after its buffered answers, and drop its requests."""
+        """End the connection after its buffered responses, and drop its requests."""
         self.is_dismissed = True
         self.flush()
         self.transport.close()
 
     def end_session(self) -> None:
-        """Serve nothing more until the client has logged in again, for which it has a moment."""
+        """Expire the session: serve nothing until the client reauthenticates or times out."""
         self.ready = False
         self.produce_fast_path = self.fetch_fast_path = None
         self.opened_tick = self.server.tick
@@ -321,21 +321,21 @@ class Connection(asyncio.Protocol):
 
     @property
     def is_backed_up(self) -> bool:
-        """Whether more answers wait to leave than a connection may queue."""
+        """Whether the queued responses exceed the per-connection limit."""
         return self._write_paused or self._later_bytes > self.server.answer_bytes_max
 
     @property
     def is_held(self) -> bool:
-        """Whether the broker reads nothing for a reason of its own: see `hold_requests`."""
+        """Whether the broker has paused the connection: see `hold_requests`."""
         return self._held > 0
 
     @property
     def is_write_paused(self) -> bool:
-        """Whether the client has stopped reading its answers."""
+        """Whether the client has stopped reading its responses."""
         return self._write_paused
 
     def hold_requests(self) -> None:
-        """Serve and read nothing further until each call has its `release_requests`."""
+        """Pause reading and serving until a matching call of `release_requests`."""
         self._held += 1
         self.transport.pause_reading()
 
@@ -346,7 +346,7 @@ class Connection(asyncio.Protocol):
             self._go_on()
 
     def rest(self, rest_ms: int) -> None:
-        """Serve and read nothing further for a while."""
+        """Pause reading and serving for ``rest_ms``."""
         self.hold_requests()
         self.server.loop.call_later(rest_ms / 1000, self.release_requests)
 
@@ -358,22 +358,22 @@ class Connection(asyncio.Protocol):
         self.read_on()
 
     def read_on(self) -> None:
-        """Read again, unless there is a reason not to."""
+        """Resume reading, unless the connection is still paused or is closing."""
         paused = self._write_paused or self._held or self.server.is_over_budget(self)
         if not (paused or self.transport.is_closing()):
             self.transport.resume_reading()
 
     def _turn(self) -> None:
-        """Let the loop turn before this connection is read from again."""
+        """Yield to the event loop before reading from this connection again."""
         self._burst_bytes = 0
         if not (self._write_paused or self._held):
             self.transport.pause_reading()
             self.server.loop.call_soon(self.read_on)
 
-    # --- answers -------------------------------------------------------------------------------
+    # --- responses -----------------------------------------------------------------------------
 
     def answer(self, frame: bytes) -> None:
-        """Send an answer; together with others where requests are being served right now."""
+        """Send a response, or buffer it if requests are currently being served."""
         if self._serving:
             self._out.append(frame)
         elif not self.transport.is_closing():
@@ -381,7 +381,7 @@ class Connection(asyncio.Protocol):
             self.transport.write(frame)
 
     def answer_later(self, frame: bytes) -> None:
-        """Send the answer to a request that was counted as pending; flushed by the server."""
+        """Send the response to a request that was counted as pending; flushed by the server."""
         self.pending -= 1
         if not self._out and not self._serving:
             self.server.dirty.append(self)
@@ -389,7 +389,7 @@ class Connection(asyncio.Protocol):
         self._out.append(frame)
 
     def flush(self) -> None:
-        """Write the buffered answers."""
+        """Write the buffered responses."""
         out = self._out
         if out and not self._serving:
             frame = out[0] if len(out) == 1 else b"".join(out)
@@ -418,13 +418,13 @@ class Connection(asyncio.Protocol):
     # --- serving -------------------------------------------------------------------------------
 
     def _serve_alone(self, route: Route, correlation_id: int, body: bytes) -> None:
-        """Serve the usual read: exactly one whole, plain request. Does what `_serve_all` does."""
+        """The fast path of `_serve_all` for a read with exactly one request and no flags."""
         started_ns = perf_counter_ns()
         server, out = self.server, self._out
         self._serving = True
         try:
             answer = route.handler(self, route.version, correlation_id, body)
-        except Exception as error:  # noqa: BLE001 - one bad request costs nobody else anything
+        except Exception as error:  # noqa: BLE001 - one bad request must not affect others
             frame = Frame(route.api, route.version, 0, correlation_id, body)
             answer = self._failed(frame, route, error)
         self._serving = False
@@ -495,7 +495,7 @@ class Connection(asyncio.Protocol):
                 answer = self._handle(route, frame, body)
             else:
                 answer = route.handler(self, version, correlation_id, body)
-        except Exception as error:  # noqa: BLE001 - one bad request costs nobody else anything
+        except Exception as error:  # noqa: BLE001 - one bad request must not affect others
             answer = self._failed(frame, route, error)
         if route is not None:
             stats = route.stats
@@ -529,11 +529,11 @@ class Connection(asyncio.Protocol):
 
 
 def error_frame(api: int, version: int, correlation_id: int, code: int, detail: str) -> bytes:
-    """Build the frame that says why a request as a whole was not served."""
+    """Build an error frame for a whole request."""
     body = encode_message(ErrorResponse(code, detail), 0)
     return encode_frame(api, version, _ERROR, correlation_id, body)
 
 
 def response_frame(api: int, version: int, correlation_id: int, body: bytes) -> bytes:
-    """Build an answer's frame."""
+    """Build a response's frame."""
     return encode_frame(api, version, _RESPONSE, correlation_id, body)

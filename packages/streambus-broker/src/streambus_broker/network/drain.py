@@ -1,8 +1,8 @@
 """The requests that a TLS client sent before it closed, and that the broker has not served yet.
 
-A plain transport reports the end of the stream only after all bytes, and not while it is paused.
-A TLS transport reads ahead. It reports the end at once, and drops the bytes that it has buffered.
-A producer with ``acks=0`` closes right behind its last request, so it would lose those records.
+A plain transport reports the end of the stream only after all bytes, and not while it is paused. A
+TLS transport reads ahead. It reports the end at once, and drops the bytes that it has buffered. A
+producer with ``acks=0`` closes right after its last request, so it would lose those records.
 """
 
 from __future__ import annotations
@@ -66,8 +66,8 @@ class DrainTransport(asyncio.Transport):
         self._is_paused = False
         self._connection.server.loop.call_soon(self._deliver)
 
-    def write(self, data: bytes | bytearray | memoryview) -> None:  # noqa: ARG002 - the interface's
-        """End the connection, as a reset would: a client that expected answers has given up."""
+    def write(self, data: bytes | bytearray | memoryview) -> None:  # noqa: ARG002 - an override
+        """End the connection, as a reset would: a client that expected responses has given up."""
         self.close()
 
     def abort(self) -> None:

@@ -33,7 +33,7 @@ class Handshakes:
 
     @asynccontextmanager
     async def place(self) -> AsyncIterator[None]:
-        """Wait for a slot, and for a turn of the loop in which few others begin."""
+        """Wait for a slot, and for a loop iteration with few other new handshakes."""
         loop = asyncio.get_running_loop()
         await self._places.acquire()
         self.under_way += 1

@@ -15,13 +15,13 @@ def bind(address: str, setting: str) -> tuple[socket.socket, str]:
 
     Args:
         address: ``host:port``; port 0 takes a free one.
-        setting: The setting that names it, for the error.
+        setting: The name of the address's setting, for the error message.
 
     Returns:
         The socket and the address as bound.
 
     Raises:
-        AddressInUseError: It cannot be bound.
+        AddressInUseError: The address cannot be bound.
     """
     host, port = split_address(address)
     family = socket.AF_INET6 if ":" in host else socket.AF_INET

@@ -1,7 +1,8 @@
-"""Connections from one broker to another: the client's protocol, spoken by a broker.
+"""Connections between brokers, which use the client protocol.
 
-A `PeerConnection` is one connection with its handshake done; `request` waits for the answer, `post`
-sends a request that has no answer. Everything is on the event loop; nothing is retried here.
+A `PeerConnection` is one connection with its handshake done; `request` waits for the response,
+`post` sends a request that has no response. Everything is on the event loop; nothing is retried
+here.
 """
 
 from __future__ import annotations
@@ -58,7 +59,7 @@ _BETWEEN_BROKERS = (
 
 
 class PeerError(BrokerError):
-    """Another broker cannot be reached, broke off, or refused; try again later.
+    """Another broker is unreachable, disconnected, or refused the request; retry later.
 
     Attributes:
         code: The peer's error code; INTERNAL if it did not answer.
@@ -115,7 +116,7 @@ class PeerConnection(asyncio.Protocol):
         self._fail_all(PeerError(f"the connection broke: {exc or 'closed'}"))
 
     def data_received(self, data: bytes) -> None:
-        """Take answers."""
+        """Decode responses, and complete their requests."""
         self.heard()
         try:
             for frame in self._decoder.receive(data):
@@ -138,7 +139,7 @@ class PeerConnection(asyncio.Protocol):
             future.set_result(None)
         else:
             future.set_result(decode_message(response, frame.body, version))
-        del self._pending[frame.correlation_id]  # last: an invalid answer has to fail its request
+        del self._pending[frame.correlation_id]  # last: an invalid response has to fail its request
 
     def _fail_all(self, error: PeerError) -> None:
         pending, self._pending = self._pending, {}
@@ -173,11 +174,11 @@ class PeerConnection(asyncio.Protocol):
     def ask(
         self, request: tuple[Any, ...], response: type[_ResponseT]
     ) -> asyncio.Future[_ResponseT]:
-        """Send a request; the future gives its answer or `PeerError`."""
+        """Send a request; the future gives its response or `PeerError`."""
         return self._ask(request, response)
 
     def _ask(self, request: tuple[Any, ...], response: type[Any] | None) -> asyncio.Future[Any]:
-        """As `ask`; None where it only matters that an answer comes."""
+        """Like `ask`; with ``response`` None, the response is not decoded."""
         future: asyncio.Future[Any] = self._loop.create_future()
         api = api_of(type(request))
         if self.closed.is_set():
@@ -198,7 +199,7 @@ class PeerConnection(asyncio.Protocol):
     async def request(
         self, request: tuple[Any, ...], response: type[_ResponseT], timeout_s: float
     ) -> _ResponseT:
-        """Send a request and wait for its answer.
+        """Send a request and wait for its response.
 
         Raises:
             PeerError: The connection broke, the time ran out, or the whole request was refused.
@@ -215,7 +216,7 @@ class PeerConnection(asyncio.Protocol):
             raise PeerError(f"no answer within {timeout_s:g} s") from None
 
     def post(self, request: tuple[Any, ...]) -> bool:
-        """Send a request that has no answer; return False if it was dropped."""
+        """Send a request that has no response; return False if it was dropped."""
         api = api_of(type(request))
         version = self._versions.get(api.key)
         if self.closed.is_set() or version is None or self.queued_bytes > _QUEUED_BYTES_MAX:
@@ -226,10 +227,10 @@ class PeerConnection(asyncio.Protocol):
         return True
 
     async def probe(self, timeout_s: float) -> None:
-        """See whether the other side still answers on this connection.
+        """Check that the peer still responds on this connection.
 
         Raises:
-            PeerError: It does not.
+            PeerError: The peer did not respond in time.
         """
         await self._within(timeout_s, self._ask(_hello(self.cluster_id or None), None))
 
@@ -260,7 +261,7 @@ class PeerConnection(asyncio.Protocol):
         """Do the handshake: the first thing on a connection.
 
         Raises:
-            PeerError: The other side refuses it, or is of a release too far from this one.
+            PeerError: The peer refuses the handshake, or runs an incompatible release.
         """
         answer = await self.request(_hello(cluster_id), HandshakeResponse, timeout_s)
         if cluster_id and succeeds(answer.cluster_id, cluster_id):
@@ -283,7 +284,7 @@ def _check_versions(answer: HandshakeResponse, versions: dict[int, int]) -> None
     """Refuse a broker that shares no version of an API that brokers need.
 
     Raises:
-        PeerError: It is of a release too far from this one.
+        PeerError: The peer runs an incompatible release.
     """
     if versions.get(ApiKey.HEALTH) == 0:  # every later release has version 1
         raise OutdatedPeerError(
@@ -301,7 +302,7 @@ def _check_versions(answer: HandshakeResponse, versions: dict[int, int]) -> None
 
 
 async def _addresses(host: str, port: int) -> list[str]:
-    """Resolve a name. The time limit is apart from that for connecting, which has to be short."""
+    """Resolve a host name, with a timeout separate from the short connect timeout."""
     with contextlib.suppress(ValueError):
         return [str(ipaddress.ip_address(host))]
     async with asyncio.timeout(_RESOLVE_S):
@@ -315,11 +316,11 @@ async def _reach(
     """Connect to the first address of a name that accepts within ``timeout_s``.
 
     Raises:
-        PeerError: The name has no such address.
+        PeerError: No address accepted the connection.
     """
     try:
         addresses = await _addresses(host, port)
-    except OSError as exc:  # TimeoutError is one
+    except OSError as exc:  # includes TimeoutError
         why = str(exc) or f"its name was not resolved in {_RESOLVE_S:g} s"
         raise PeerError(f"{host}:{port} cannot be reached: {why}") from exc
     why = ""
@@ -338,9 +339,9 @@ async def _reach(
 async def _open(
     host: str, address: str, port: int, credentials: Credentials | None
 ) -> PeerConnection:
-    """Connect with TLS where there are certificates.
+    """Connect, with TLS if this broker has certificates.
 
-    While they are optional, a broker that does not speak TLS yet is spoken to without.
+    While certificates are optional, fall back to plaintext for a peer that has no TLS yet.
     """
     loop = asyncio.get_running_loop()
     if credentials is not None:
@@ -374,7 +375,7 @@ async def connect(
         port: The broker's data port.
         cluster_id: The cluster that it must belong to; None while that is not known.
         expect: The node id that it must have; None for any.
-        timeout_s: How long connecting to one address, and greeting, may take, each.
+        timeout_s: The timeout for each connection attempt, and for the handshake.
         credentials: This broker's certificates; None connects without TLS.
 
     Raises:

@@ -1,4 +1,4 @@
-"""A limit on naming the same thing again: a small request must not ask for a huge answer."""
+"""Limits duplicate entries in a request, so that a small request cannot cause a huge response."""
 
 from __future__ import annotations
 

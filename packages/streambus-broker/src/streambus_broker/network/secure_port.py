@@ -42,9 +42,9 @@ class Buffered(asyncio.BufferedProtocol):
         self._connection.connection_made(transport)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """See `Connection`; nothing is called any more.
+        """See `Connection`; this is the last callback.
 
-        uvloop's TLS transport refers to this object for ever. Letting go of the connection, which
+        uvloop's TLS transport refers to this object forever. Letting go of the connection, which
         refers to the transport, frees 36 KB at once instead of when garbage is collected.
         """
         connection = self._connection
@@ -55,8 +55,8 @@ class Buffered(asyncio.BufferedProtocol):
         else:
             connection.connection_lost(exc)
 
-    def get_buffer(self, sizehint: int) -> memoryview:  # noqa: ARG002 - the interface's
-        """Give the shared buffer: it is emptied before anybody else reads."""
+    def get_buffer(self, sizehint: int) -> memoryview:  # noqa: ARG002 - an override
+        """Return the shared buffer, which is consumed before the next read."""
         return self._buffer
 
     def buffer_updated(self, nbytes: int) -> None:
@@ -84,7 +84,7 @@ class SecurePort(TlsPort):
         listener: The bound socket; it is closed with the port.
         make: Creates the connection object for a new client.
         credentials: The certificates; each new client gets the current ones.
-        timeout_s: The time limit for the whole TLS handshake.
+        timeout_s: The timeout for the whole TLS handshake.
         is_native: Whether the port speaks StreamBus's own protocol. If so, other brokers connect to
             it, and clients without TLS are told why they are refused.
     """
@@ -133,8 +133,8 @@ class SecurePort(TlsPort):
         if self._credentials.optional:
             self._server.came_plain(arrival.address)
             return self._connection(arrival)
-        if self._is_native:  # as the answer to its first request
-            accepted.recv(_BUFFER_BYTES)  # unread bytes would turn the answer into a reset
+        if self._is_native:  # as the response to its first request
+            accepted.recv(_BUFFER_BYTES)  # unread bytes would turn the response into a reset
             code = ErrorCode.NOT_AUTHENTICATED
             accepted.send(error_frame(ApiKey.HANDSHAKE, 0, 1, code, _PLAIN))
         return None

@@ -1,4 +1,4 @@
-"""The data port: accepts, admits and watches connections, and holds what they share."""
+"""The data server: accepts connections, enforces limits and timeouts, and holds shared state."""
 
 from __future__ import annotations
 
@@ -48,21 +48,21 @@ class DataServer:
     """The broker's listeners and client connections.
 
     Attributes:
-        routes: ``api << 8 | version`` → where such requests go.
+        routes: The handlers, keyed by ``api << 8 | version``.
         connections: Every admitted connection.
-        tick: Seconds since the start, coarse; time limits are counted in it.
-        due: Waiting fetches that became answerable while requests were served.
-        dirty: Connections with gathered answers to flush.
-        logins: Logins that have ended, by outcome.
-        credentials: Certificates for every port; None where the broker speaks without TLS.
+        tick: Seconds since the start, coarse; timeouts are counted in it.
+        due: Delayed fetches that became ready while requests were served.
+        dirty: Connections with buffered responses to flush.
+        logins: The number of completed logins, by outcome.
+        credentials: The certificates forevery port; None if TLS is disabled.
         handshakes: Limits concurrent TLS handshakes, over all ports.
         turn_queue: Long requests wait here for their next turn: see `calls.Turn`.
         audit: The audit log; None if callers are not authenticated.
         busy_poll: Keeps the loop awake for a moment after a request.
         coalescing: Serves heartbeats in batches while there are many.
         when_closed: Called with each connection that has ended.
-        fast_path_generation: A fast lane (`requests.fast_paths`) is valid only while this equals the
-            generation in which it was made; -1 turns all lanes off.
+        fast_path_generation: A fast path (`requests.fast_path`) is valid only while this equals the
+            generation in which it was made; -1 turns all fast paths off.
     """
 
     def __init__(self, config: BrokerConfig, logger: Logger) -> None:
@@ -115,7 +115,7 @@ class DataServer:
         awake_us = self._config.busy_poll_us if core_count() > 1 else 0
         self.busy_poll = BusyPoll(self.loop.call_soon, perf_counter_ns, awake_us * 1000)
 
-    # --- life ----------------------------------------------------------------------------------
+    # --- lifecycle -----------------------------------------------------------------------------
 
     async def listen(self) -> str:
         """Open the port; return the address as bound.
@@ -130,7 +130,7 @@ class DataServer:
 
         Args:
             address: ``host:port``; port 0 takes a free one.
-            name: The setting that names it, for the error.
+            name: The name of the address's setting, for the error message.
             make: Creates the connection object for a new client.
 
         Raises:
@@ -155,24 +155,24 @@ class DataServer:
         return join_address(host, opened.sockets[0].getsockname()[1])
 
     def stop_listening(self) -> None:
-        """Take no new connections."""
+        """Stop accepting connections."""
         for port in self._ports:
             port.close()
 
     def close_connections(self) -> None:
-        """Close every connection; buffered answers are still sent."""
+        """Close every connection; buffered responses are still sent."""
         for connection in list(self.connections):
             connection.close()
 
     @property
     def pending(self) -> int:
-        """Requests of all connections whose answers come later."""
+        """The number of deferred responses, over all connections."""
         return sum(connection.pending for connection in self.connections)
 
-    # --- what connections tell -----------------------------------------------------------------
+    # --- callbacks from connections ------------------------------------------------------------
 
     def opened(self, connection: Connection) -> None:
-        """Admit a new connection, or count why not and close it."""
+        """Admit a new connection, or count the refusal and close it."""
         if not connection.address:
             peer = connection.transport.get_extra_info("peername")
             arrival = Arrival(str(peer[0]) if peer else "unknown")
@@ -203,7 +203,7 @@ class DataServer:
             self.close_for(connection, "revoked", "its certificate was revoked")
 
     def revoked(self, connection: Connection) -> Principal | None:
-        """The owner of a client's certificate, if it was revoked; that is logged."""
+        """If a client's certificate was revoked, log that and return its principal."""
         if self.credentials is None or connection.principal is not None:
             return None
         named = principal_of(connection.transport.get_extra_info("peercert"))
@@ -219,7 +219,7 @@ class DataServer:
         return credentials is not None and not credentials.optional and not connection.principal
 
     def may_be_broker(self, connection: Connection) -> bool:
-        """Whether a client that calls itself a broker is believed."""
+        """Whether to trust a client's claim to be a broker."""
         if connection.principal is not None:
             return connection.principal.kind == BROKER
         return self.credentials is None or self.credentials.optional
@@ -238,10 +238,10 @@ class DataServer:
         self._refused_again[reason] = self.tick + _REFUSALS_QUIET_TICKS
 
     def admit(self, arrival: Arrival, *, serves_brokers: bool) -> bool:
-        """Let a connection in, or count why not; `Admission.leave` has to follow a yes.
+        """Admit a connection or count its refusal; if True, `Admission.leave` must follow.
 
         Args:
-            arrival: The connection; it is marked if it gets a reserved place.
+            arrival: The connection; it is marked if it gets a reserved slot.
             serves_brokers: Whether other brokers connect to its port.
         """
         reason = self.admission.arrive(arrival.address, self._loop.time())
@@ -252,7 +252,7 @@ class DataServer:
         return True
 
     def turn_away(self, connection: Connection) -> None:
-        """Refuse a client that has got a place which is reserved for brokers."""
+        """Refuse a client that occupies a slot reserved for brokers."""
         self._count_refusal(connection.exceeds, connection.address)
         connection.abort()
 
@@ -267,7 +267,7 @@ class DataServer:
                 self._close_if_distrusted(connection)
 
     def _close_if_distrusted(self, connection: Connection) -> bool:
-        """Close a connection whose certificate a dropped authority may have signed."""
+        """Close a connection whose certificate may be from a CA that is no longer trusted."""
         inside, credentials = connection.transport.get_extra_info, self.credentials
         if not credentials or not inside("peercert") or credentials.trusts(inside("sslcontext")):
             return False
@@ -286,7 +286,7 @@ class DataServer:
             self.audit.note("no_login", None, address, problem)
 
     def closed(self, connection: Connection) -> None:
-        """Forget a connection; a client's place is free once its tasks have ended, too.
+        """Forget a connection; a client's slot is free once its tasks have ended, too.
 
         Otherwise a client could leave tasks behind, and begin more on each new connection.
         """
@@ -305,7 +305,7 @@ class DataServer:
         self._task_counts[connection] += 1
 
     def task_ended(self, connection: Connection) -> None:
-        """Count the end of a task; the last task of a closed connection frees its place."""
+        """Count the end of a task; the last task of a closed connection frees its slot."""
         self._task_counts[connection] -= 1
         if not self._task_counts[connection]:
             del self._task_counts[connection]
@@ -357,7 +357,7 @@ class DataServer:
         self._resume()
 
     def _postpone(self, connection: Connection) -> None:
-        """Stop the time limits of a held connection: its next bytes may be waiting unread.
+        """Restart the timeouts of a held connection: its next bytes may be waiting unread.
 
         Its unfinished frame becomes the youngest, so that no other frame waits for it.
         """
@@ -377,19 +377,19 @@ class DataServer:
                 paused.read_on()
 
     def is_over_budget(self, connection: Connection) -> bool:
-        """Report whether a connection is paused because of the bytes that all of them hold."""
+        """Whether a connection is paused by the shared memory budget."""
         return connection in self._full
 
     def answer_due(self) -> None:
-        """Answer the fetches that became due, after the answers that made them so."""
+        """Complete the delayed fetches that are ready, after the triggering responses."""
         due, self.due = self.due, []
-        asked, self._flush_asked = self._flush_asked, True  # the answers are written below
+        asked, self._flush_asked = self._flush_asked, True  # the responses are written below
         self.answer_waits(due)
         self._flush_asked = asked
         self.flush_dirty()
 
     def flush_soon(self) -> None:
-        """Write the answers that have gathered, once, at the end of this turn of the loop."""
+        """Schedule one write of the buffered responses, after this loop iteration."""
         if not self._flush_asked:
             self._flush_asked = True
             self._loop.call_soon(self._flush)
@@ -399,7 +399,7 @@ class DataServer:
         self.answer_due()
 
     def flush_dirty(self) -> None:
-        """Write the gathered answers of every connection that has some: one write each."""
+        """Flush the buffered responses, with one write per connection."""
         dirty, self.dirty = self.dirty, []
         for connection in dirty:
             connection.flush()
@@ -407,7 +407,7 @@ class DataServer:
     # --- time limits ---------------------------------------------------------------------------
 
     async def watch(self) -> None:
-        """Count the ticks and close connections that exceed a time limit, for ever."""
+        """Count the ticks and close connections that exceed a timeout, forever."""
         while True:
             await asyncio.sleep(TICK_S)
             self.tick += 1
@@ -415,7 +415,7 @@ class DataServer:
             await self._sweep(self.tick)
 
     async def _sweep(self, tick: int) -> None:
-        """Check each connection's time limits; in `watch`, a local would keep the last alive."""
+        """Check the timeouts; separate from `watch`, whose locals would pin a connection."""
         config = self._config
         idle = max(1, config.idle_timeout_ms // 1000)
         handshake = max(1, config.handshake_timeout_ms // 1000)

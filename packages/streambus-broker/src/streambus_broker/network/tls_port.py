@@ -1,4 +1,4 @@
-"""A port with TLS: admission and time limits come before the first byte of the handshake.
+"""A port with TLS: admission and timeouts come before the first byte of the handshake.
 
 asyncio's own TLS servers make the protocol when the handshake is done; clients that never finish it
 would be outside of every limit. Here the connection is accepted, admitted and only then encrypted.
@@ -32,7 +32,7 @@ class TlsPort:
     Args:
         listener: The bound socket; it is closed with the port.
         handshakes: Limits concurrent handshakes.
-        timeout_s: The time limit for the whole TLS handshake.
+        timeout_s: The timeout for the whole TLS handshake.
     """
 
     def __init__(self, listener: socket.socket, handshakes: Handshakes, timeout_s: float) -> None:
@@ -46,7 +46,7 @@ class TlsPort:
     # --- for subclasses ------------------------------------------------------------------------
 
     def admits(self, arrival: Arrival) -> bool:
-        """Let a client in, or not; `leaves` has to follow a yes that led to no connection."""
+        """Decide on admission; `leaves` must follow if an admitted client fails to connect."""
         raise NotImplementedError
 
     def leaves(self, arrival: Arrival) -> None:
@@ -70,7 +70,7 @@ class TlsPort:
         del accepted, arrival
         return None
 
-    # --- life ----------------------------------------------------------------------------------
+    # --- lifecycle -----------------------------------------------------------------------------
 
     def close(self) -> None:
         """Stop accepting connections, and abort unfinished handshakes."""
@@ -95,7 +95,7 @@ class TlsPort:
             task.add_done_callback(lambda done: self.greeting.pop(done, None))
 
     async def _greet(self, accepted: socket.socket, arrival: Arrival) -> None:
-        """Do the TLS handshake; from then on the connection lives by itself."""
+        """Perform the TLS handshake, and hand the socket over to its protocol object."""
         is_connected = False
         problems: list[str] = []
         PROBLEMS.set(problems)
@@ -121,7 +121,7 @@ class TlsPort:
     async def _encrypt(self, accepted: socket.socket, arrival: Arrival) -> None:
         accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         async with self._handshakes.place():
-            if _has_left(accepted):  # handshakes for nobody would keep a busy broker busy
+            if _has_left(accepted):  # an overloaded broker must not waste handshakes
                 raise ConnectionResetError
             await self._loop.connect_accepted_socket(
                 lambda: self.protocol(arrival),
@@ -132,7 +132,7 @@ class TlsPort:
             )
 
     async def _first_byte(self, accepted: socket.socket) -> bytes:
-        """Wait for the first byte and leave it where it is."""
+        """Wait for the first byte, and peek at it."""
         readable: asyncio.Future[None] = self._loop.create_future()
         self._loop.add_reader(accepted, _resolve, readable)
         try:
@@ -143,7 +143,7 @@ class TlsPort:
 
 
 def _has_left(accepted: socket.socket) -> bool:
-    """Whether the client has closed its end behind bytes that are not read yet; Linux tells."""
+    """Whether the client has closed its end, even if unread bytes remain; Linux only."""
     if not hasattr(select, "POLLRDHUP"):
         return False
     poll = select.poll()

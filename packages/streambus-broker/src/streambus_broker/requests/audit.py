@@ -1,4 +1,4 @@
-"""The request that reads a broker's audit log, and what the cluster remembers of all of them."""
+"""READ_AUDIT, and the checkpoints of each broker's audit log in the cluster metadata."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _BYTES_MAX = 4 * 1024 * 1024
 async def note_head(audit: AuditLog, node: Node, quorum: MetadataQuorum) -> None:
     """Record the audit log's newest entry in the metadata, if it has changed.
 
-    The entry that the cluster knew is looked up first: afterwards nothing else remembers it.
+    The previously recorded entry is verified first, because this call overwrites its only record.
 
     Raises:
         OSError: The log cannot be read.
@@ -33,12 +33,12 @@ async def note_head(audit: AuditLog, node: Node, quorum: MetadataQuorum) -> None
             await audit.look_for(*known, is_new_directory=not quorum.machine.history_end)
         if audit.synced[0] and known != audit.synced:
             await quorum.propose(NoteAudit(quorum.node_id, *audit.synced))
-    except (RefusedError, UncertainError):  # no controller, or no room; the next time will do
+    except (RefusedError, UncertainError):  # no controller or no space; the next call retries
         return
 
 
 class AuditApi:
-    """The handler.
+    """Handles READ_AUDIT.
 
     Args:
         node: This broker.

@@ -34,7 +34,7 @@ def _factor_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
 
 
 def _moves_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
-    """Where the partitions are that a request moves."""
+    """The replicas of the partitions that a request reassigns."""
     return _placed(((each.topic, each.partition) for each in request.moves), state)
 
 
@@ -69,7 +69,7 @@ def _replacement_changed(request: Any, state: ClusterState) -> dict[str, Any] | 
 
 
 def _settings_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
-    """The settings of the cluster that a request sets; None leaves one to the brokers."""
+    """The settings of the cluster that a request sets; None means the broker default."""
     known: dict[str, Any] = {**state.settings, LEVEL: state.cluster.level}
     return {key: known.get(key) for key in request.settings} or None
 
@@ -96,7 +96,7 @@ def _user_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
 
 
 def _revocation_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
-    """The second before which certificates of their owner are refused."""
+    """The revocation time, in seconds: the owner's earlier certificates are refused."""
     owner = f"{request.kind} {request.name}"
     return {owner: state.revoked.get(owner)}
 
@@ -130,7 +130,7 @@ def _import_changed(request: Any, _: ClusterState) -> dict[str, Any] | None:
 
 
 def _backup_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
-    """Where the cluster is backed up to."""
+    """The backup action and the repository's URL."""
     if request.action == "status":
         return None
     return {"action": request.action, "backup": state.backup and state.backup.url}

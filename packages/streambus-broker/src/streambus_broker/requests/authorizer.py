@@ -1,4 +1,4 @@
-"""Access rules: the questions that the pipeline asks before a request is served.
+"""Authorization: the checks of grants and ACLs that run before a request is served.
 
 A broker without rules allows every request. It then listens on loopback only, unless it is
 configured as insecure.
@@ -27,11 +27,11 @@ class Callers(IntEnum):
     """The kinds of caller that an API admits; each kind may do what the lower ones may."""
 
     ANYBODY = 0
-    """Also before a login: greeting, login, health."""
+    """Includes unauthenticated clients: for handshake, login and health."""
     CLIENT = 1
-    """Everybody who has logged in."""
+    """Any authenticated client."""
     BROKER = 2
-    """Other brokers of the cluster alone."""
+    """Only the other brokers of the cluster."""
 
 
 class Operation(StrEnum):
@@ -57,12 +57,12 @@ class Operation(StrEnum):
 
 
 class Resource(NamedTuple):
-    """Something that a right is for.
+    """A resource that a permission applies to.
 
     Attributes:
         kind: ``topic``, ``group``, ``transaction``, ``user``, ``cluster``, ``grants``, ``acls`` or
             ``audit``; `SOME_TOPIC`; ``broker`` for the sender of a request between brokers.
-        name: Its name; empty where there is only one.
+        name: The resource's name; empty for singletons such as the cluster.
     """
 
     kind: str
@@ -73,17 +73,17 @@ CLUSTER = Resource("cluster", "")
 GRANTS = Resource("grants", "")
 ACLS = Resource("acls", "")
 LINK_SOURCES = Resource("link sources", "")
-"""Which clusters this one copies from. No grant but ``admin`` covers it."""
+"""The source clusters of links. Requires the ``admin`` grant."""
 BACKUP_PLACE = Resource("the backup's place", "")
-"""Where all records and the keys of passwords are copied to. No grant but ``admin`` covers it."""
+"""The backup repository, which receives all records and credentials. Requires ``admin``."""
 AUDIT = Resource("audit", "")
 WRITABLE = Resource(SOME_TOPIC, "")
-"""Whichever topic the caller may write to."""
+"""Any topic that the caller may write to."""
 _COORDINATION = Resource("topic", COORDINATION_TOPIC)
 _ALLOWED_MAX = 10_000
-"""Verdicts that are kept, of all callers."""
+"""The size limit of the authorization cache, over all callers."""
 _NAME_CHARACTERS_MAX = 249
-"""No verdict is kept for a longer name: a grant for a prefix allows names of megabytes."""
+"""Longer names are not cached: a prefix grant also matches names that are megabytes long."""
 
 
 class Rules(Protocol):
@@ -96,7 +96,7 @@ class Rules(Protocol):
         """Refuse a connection that may not perform the operation on the resource."""
 
     def shows(self, connection: Connection, resource: Resource) -> bool:
-        """Report whether a list for this connection may name the resource."""
+        """Whether a listing for this connection may include the resource."""
 
     def meter(self, connection: Connection) -> Meter | None:
         """Return the caller's quota meter; None if it has no quota."""
@@ -105,12 +105,13 @@ class Rules(Protocol):
 class GrantRules:
     """The rules for authenticated clients: each user is limited by its grants and ACLs.
 
-    Brokers may do everything, each in its own name. Requests between brokers are theirs alone.
+    Brokers may do everything, but only under their own id. Only they may send inter-broker
+    requests.
 
     Args:
         domain: The trust domain of this broker's own certificate.
         state: The metadata, with the grants.
-        optional: Whether clients without a certificate may do everything, as before there were any.
+        optional: Whether unauthenticated clients still have full access.
     """
 
     def __init__(self, domain: str, state: ClusterState, *, optional: bool = False) -> None:
@@ -137,7 +138,7 @@ class GrantRules:
     def authorise(self, connection: Connection, operation: Operation, resource: Resource) -> None:
         """See `Rules`; the refusal says which grant is missing.
 
-        Cost: one look into a set, where the same was allowed before.
+        Cost: one set lookup if the result is cached.
         """
         asked = (operation, resource)
         if asked in connection.allowed and self._allowed_by is self._state.grants:
@@ -150,7 +151,7 @@ class GrantRules:
     def _remember(
         self, connection: Connection, caller: Principal, allowed: tuple[Operation, Resource]
     ) -> None:
-        """Keep a verdict for all connections of the caller, until any grant changes.
+        """Cache a permission for all of the caller's connections, until any grant changes.
 
         Connections refer to the sets. So a set is emptied before it is forgotten here.
         """
@@ -176,7 +177,7 @@ class GrantRules:
                 detail = f"{caller.name} is denied by the ACL `{acl!s:.400}`"
                 raise RefusedError(ErrorCode.NOT_ALLOWED, detail)
             operation = Operation(right_for(operation.value, resource.kind))
-            # Kafka's answers repeat the refusal for each partition, so a long name is cut.
+            # Kafka's responses repeat the refusal for each partition, so a long name is cut.
             resource = resource._replace(name=resource.name[:_NAME_CHARACTERS_MAX])
             wanted = _missing(operation, resource)
             what = f"{operation.value} {resource.kind} {resource.name}".rstrip()
@@ -212,12 +213,12 @@ class GrantRules:
 
     def _may(self, caller: Principal, operation: Operation, resource: Resource) -> bool:
         if resource == _COORDINATION and right_for(operation.value, "topic") == "describe":
-            return True  # by it clients find the coordinator of their group
+            return True  # clients need it to find their group's coordinator
         return is_allowed(self._state, caller, operation.value, *resource)
 
 
 def _missing(operation: Operation, resource: Resource) -> str:
-    """The grant that would allow this, as it is typed."""
+    """The grant that would allow an operation, in command-line syntax."""
     if resource.kind in (GRANTS.kind, ACLS.kind, LINK_SOURCES.kind, BACKUP_PLACE.kind):
         return ADMIN
     if resource.kind == "audit":

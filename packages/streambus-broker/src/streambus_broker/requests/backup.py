@@ -1,4 +1,4 @@
-"""The requests by which operators have a cluster backed up, and fill an empty one from a backup."""
+"""BACKUP and RESTORE: manage a cluster's backup, and restore it into an empty cluster."""
 
 from __future__ import annotations
 
@@ -31,12 +31,12 @@ _PARTITION_ID_MAX = 2**62
 
 
 class BackupApi:
-    """The handlers.
+    """Handles BACKUP and RESTORE.
 
     Args:
         node: This broker.
         quorum: The metadata quorum.
-        conductor: Knows the backup where this broker is the controller.
+        conductor: The backup coordinator, which is active while this broker is the controller.
     """
 
     def __init__(self, node: Node, quorum: MetadataQuorum, conductor: BackupCoordinator) -> None:
@@ -125,7 +125,7 @@ class BackupApi:
 
 
 def _rehearse(state: ClusterState, command: Restore) -> None:
-    """Apply a restore to a copy of the metadata. A command that fails in the log ends every broker.
+    """Try a restore on a copy of the metadata: a failure in the log would crash every broker.
 
     Raises:
         RefusedError: The restore is refused, or its metadata cannot be applied.
@@ -144,10 +144,10 @@ def _rehearse(state: ClusterState, command: Restore) -> None:
 
 
 def _check_numbers(state: ClusterState) -> None:
-    """Check the numbers that only later commands compute with.
+    """Validate the numeric fields that only later commands use.
 
     Raises:
-        ValueError: One is no number, or partitions would share an id.
+        ValueError: A field is not an integer, or partitions would share an id.
     """
     ids = [record.partition_id for topic in state.topics.values() for record in topic.partitions]
     counters = (state.cluster.next_partition_id, state.schemas.revision, state.schemas.next_id)
@@ -162,7 +162,7 @@ def _check_numbers(state: ClusterState) -> None:
 
 
 def _opened(metadata: bytes) -> tuple[str, ...]:
-    """The saved topics that everybody could write to.
+    """The saved topics that were writable, that is, not being imported.
 
     Raises:
         RefusedError: The metadata cannot be read.

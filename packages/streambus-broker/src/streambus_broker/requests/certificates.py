@@ -1,6 +1,6 @@
-"""Certificate renewal: the holder of a certificate gets the next over the same connection.
+"""Certificate renewal and revocation. A client renews by connecting with its current certificate.
 
-A broker that has the authority's key signs; the others ask it. The new certificate has the same
+A broker that has the CA private key signs; the others ask it. The new certificate has the same
 owner as the caller's current certificate, regardless of the request.
 """
 
@@ -36,7 +36,7 @@ _SIGN_S = 10.0
 
 
 class CertificatesApi:
-    """The handler.
+    """Handles RENEW_CERTIFICATE and REVOKE_CERTIFICATES.
 
     Args:
         node: This broker.
@@ -88,7 +88,7 @@ class CertificatesApi:
 
 
 class Renewal:
-    """Renews this broker's own certificate, and takes new authorities over; a job.
+    """A background job that renews this broker's certificate and installs new CAs.
 
     Args:
         node: This broker.
@@ -107,17 +107,17 @@ class Renewal:
         self._due_s = node.steady_s() + RENEW_S
 
     async def tend(self) -> None:
-        """Call `look` every `RENEW_S`; during a rotation each time, to notice its end soon."""
+        """Call `look` every `RENEW_S`, or on every call during a CA rotation."""
         if self._credentials.is_rotating or self._node.steady_s() >= self._due_s:
             await self.look()
             self._due_s = self._node.steady_s() + RENEW_S
 
     async def look(self) -> None:
-        """Renew the certificate if a third of its life is left, or the authority has changed."""
+        """Renew the certificate if a third of its lifetime is left, or the CA has changed."""
         credentials = self._credentials
         is_due = credentials.is_due(self._node.clock_ms())
         answer = await self._ask(b"")
-        if answer is None:  # somebody else renews the files
+        if answer is None:  # the files are renewed externally
             return
         trusted = credentials.trusted()
         if not is_due and answer.authorities == trusted:
@@ -131,7 +131,7 @@ class Renewal:
         credentials.look(self._node.clock_ms(), self._logger)
 
     async def _ask(self, request: bytes) -> RenewCertificateResponse | None:
-        """Get a signature from any broker; None if no broker has the authority's key."""
+        """Get a signature from any broker; None if no broker has the CA private key."""
         credentials, problem = self._credentials, "no broker that lives has the authority's key"
         if credentials.has_authority:
             own, hosts = credentials.own, credentials.hosts
@@ -158,10 +158,10 @@ class Renewal:
 async def sign(
     credentials: Credentials, request: bytes, owner: Principal, hosts: list[str]
 ) -> tuple[bytes, bytes]:
-    """Return a signed certificate and the trusted authorities; an empty request gets only those.
+    """Return a signed certificate and the trusted CAs; an empty request gets only the CAs.
 
     Raises:
-        RefusedError: The authority's key is not here.
+        RefusedError: The CA private key is not here.
         AuthorityError: The request is not a valid certificate signing request.
     """
     if not credentials.has_authority:

@@ -1,11 +1,11 @@
-"""The fast lanes: a request that repeats the one before it is served without being decoded.
+"""The fast paths: a request that repeats the previous one is served without full decoding.
 
 A client that produces or fetches one record at a time sends the same bytes again and again. Only
-the batch or the offset differs. Once such a request has passed the pipeline, the connection
-remembers the verdict: that is a lane. A changed rule changes `DataServer.fast_path_generation`, which
-ends every lane. So the new rule holds for the next request.
+the batch or the offset differs. Once such a request has passed the pipeline, the connection caches
+the result of the checks. A changed access rule changes `DataServer.fast_path_generation`, which
+invalidates every cached result, so the new rule applies to the next request.
 
-A test holds lanes and pipeline to the same answers.
+Tests check that the fast paths and the pipeline produce the same responses.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ _BIN_8, _BIN_16, _BIN_32 = 0xC4, 0xC5, 0xC6
 _UINT_64 = b"\xcf"
 _HEARTBEAT_BYTES_MAX = 1024
 _HEARTBEAT_TAILS = {0: (), 1: ((),)}
-"""The fields after ``wait_max_ms`` in each version, where the program is at no record for long."""
+"""The fields after ``wait_max_ms`` in each version, if the member reports no slow records."""
 _INT_64 = 1 << 63
 
 
@@ -46,9 +46,9 @@ class ProduceFastPath:
     Attributes:
         prefix: The request's bytes before the batch: topic, partition, acks, timeout.
         version: The version of the request.
-        generation: The server's lane generation when this lane was made.
+        generation: The server's fast path generation when this object was created.
         replica: The partition.
-        acks: How it is acknowledged.
+        acks: The requested acknowledgement level.
         timeout_ms: How long the request may wait.
     """
 
@@ -77,7 +77,7 @@ class ProduceFastPath:
 
 
 def remember_produce(call: Call, request: ProduceRequest, replica: Replica) -> None:
-    """Remember what a request of one batch begins with, if it ends with the batch."""
+    """Cache the prefix of a single-batch request, if the batch is its last field."""
     if not call.body or call.connection.server.fast_path_generation < 0 or call.meter is not None:
         return
     batch = request.partitions[0].batch
@@ -93,7 +93,7 @@ def remember_produce(call: Call, request: ProduceRequest, replica: Replica) -> N
 def batch_behind(body: bytes, start: int) -> bytes | memoryview | None:
     """Read one msgpack bin that reaches exactly to the end of the body; None if it does not.
 
-    A short one is copied, which costs less than a view of it.
+    A short value is copied, which is cheaper than creating a view.
     """
     mark = body[start] if start + 1 < len(body) else 0
     if mark == _BIN_8:
@@ -114,20 +114,20 @@ def batch_behind(body: bytes, start: int) -> bytes | memoryview | None:
 class FetchFastPath:
     """A connection's last fetch of one partition, apart from the offset.
 
-    It is followed only where an answer would hold records, and only for consumers that would not be
-    sent on to another replica.
+    Used only if the response would contain records, and the consumer would not be redirected to
+    another replica.
 
     Attributes:
         head: The request's bytes before the offset.
-        tail: The request's bytes behind the offset.
+        tail: The request's bytes after the offset.
         size: Length of the whole request.
         version: The version of the request.
-        generation: The server's lane generation when this lane was made.
+        generation: The server's fast path generation when this object was created.
         log: The partition.
         leader_epoch: The leader epoch that the consumer knows; -1 for any.
         bytes_min: With fewer bytes the request waits for more.
-        bytes_max: More bytes are not given, beyond one batch.
-        rack: The consumer's rack; None where it reads from leaders.
+        bytes_max: The size limit of the response; the first batch may exceed it.
+        rack: The consumer's rack; None if it reads from leaders.
     """
 
     __slots__ = (
@@ -164,7 +164,7 @@ class FetchFastPath:
 
 
 def remember_fetch(call: Call, request: FetchRequest, log: PartitionLog) -> None:
-    """Remember a request of one partition, if the place of its offset is beyond doubt."""
+    """Cache a single-partition fetch, if its offset can be located unambiguously."""
     if not call.body or call.connection.server.fast_path_generation < 0 or call.meter is not None:
         return
     [wanted] = request.partitions

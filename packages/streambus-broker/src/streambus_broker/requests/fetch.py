@@ -1,11 +1,12 @@
-"""FETCH: read several partitions up to the high watermark; wait where there is too little.
+"""FETCH: read partitions up to the high watermark, waiting if too few bytes are available.
 
 Readers of committed records get the batches below the stable offset, except aborted batches. So
-they have nothing to filter. The answer gives the offset at which to continue after omitted records.
+they have nothing to filter. The response gives the offset at which to continue after omitted
+records.
 
-A leader sends consumers on to the closest replica (KIP-392), and followers serve them. A follower
-serves only consumers that name their rack: these return to the leader by themselves. It never gives
-more than is committed as far as it knows. A consumer that is ahead of that waits here until the
+A leader redirects consumers to the closest replica (KIP-392), and followers serve them. A follower
+serves only consumers that name their rack: these return to the leader by themselves. A follower
+serves only up to its own high watermark. A consumer that is ahead of that waits here until the
 leader reports a higher watermark.
 """
 
@@ -43,14 +44,14 @@ if TYPE_CHECKING:
     from streambus_broker.requests.fast_path import FetchFastPath
     from streambus_protocol import FetchPartition
 
-_ROOM_BYTES = 256 * 1024  # reserved in a frame for everything but records
+_ROOM_BYTES = 256 * 1024  # reserved in a frame foreverything but records
 NO_REPLICA = -1
 FetchResult = tuple[int, str | None, int, int, bytes, int, int]
 """The fields of a `FetchedPartition`."""
 
 
 class FetchApi:
-    """The handler and its counters.
+    """Handles FETCH, and keeps its counters.
 
     Args:
         node: This broker.
@@ -59,8 +60,8 @@ class FetchApi:
         record_bytes: Bytes of batches sent.
         waited: Fetches that had to wait.
         sent_on: How often a consumer was sent from a leader here to a closer replica.
-        follower_reads: Answers with records that a follower here gave.
-        follower_read_bytes: Bytes of batches in them.
+        follower_reads: Non-empty responses served by follower replicas on this broker.
+        follower_read_bytes: Bytes of batches in those responses.
         follower_refusals: Fetches of consumers with a rack that a follower here refused.
     """
 
@@ -92,7 +93,7 @@ class FetchApi:
         return None
 
     def fast_path(self, serve: Callable[..., bytes | None]) -> Callable[..., bytes | None]:
-        """Put the fast lane before the pipeline's way of serving this API."""
+        """Wrap the pipeline's handler in the fast path."""
         server = self._node.server
 
         def quick(
@@ -115,7 +116,7 @@ class FetchApi:
         return quick
 
     def answer_waits(self, due: list[Wait]) -> None:
-        """Answer fetches whose wait is over, for whatever reason."""
+        """Complete delayed fetches that are ready or have timed out."""
         for wait in due:
             if wait.timer is not None:
                 wait.timer.cancel()
@@ -133,7 +134,7 @@ class FetchApi:
     def _answer_again(
         self, fast_path: FetchFastPath, correlation_id: int, body: bytes
     ) -> bytes | None:
-        """Answer a request that differs from the last one in its offset; None if not this way."""
+        """Serve a fetch that differs from the last only in its offset; None to fall back."""
         log, at = fast_path.log, fast_path.at
         offset = int.from_bytes(body[at : at + 8], "big")
         watermark = log.high_watermark
@@ -177,10 +178,10 @@ class FetchApi:
             self._node.waits.remove(wait)
             self.answer_waits([wait])
 
-    # --- who serves it -------------------------------------------------------------------------
+    # --- replica selection ---------------------------------------------------------------------
 
     def _serves(self, log: PartitionLog, rack: str | None) -> bool:
-        """Whether this broker may be read from now by a consumer that stands in ``rack``."""
+        """Whether this broker may currently serve a consumer in ``rack``."""
         node = self._node
         if log.leads:
             return not node.lapsed()
@@ -188,7 +189,7 @@ class FetchApi:
         return rack is not None and replica is not None and node.follows_in_step(replica)
 
     def closer(self, log: PartitionLog, offset: int, rack: str) -> int:
-        """The broker that a consumer in ``rack`` should rather read from; NO_REPLICA for none."""
+        """The preferred read replica for a consumer in ``rack``; NO_REPLICA for none."""
         node = self._node
         replica, me = node.replicas.get(log.partition_id), node.me
         if replica is None or replica.leading is None or me is None or rack == node.config.rack:
@@ -270,7 +271,7 @@ class FetchApi:
 
 
 def _out_of_range(log: PartitionLog, offset: int) -> FetchResult:
-    """Nothing is at this offset; a follower may simply not have it yet."""
+    """The error for an offset outside the log; retriable if a follower may be lagging."""
     watermark, start = log.high_watermark, log.earliest_offset
     detail = f"offset {offset} is not within {start} to {watermark}"
     if offset >= start and not log.leads:
@@ -286,7 +287,7 @@ def _wrong_epoch(log: PartitionLog, leader_epoch: int, lost_offset: int) -> Fetc
 
 
 def encode_fetched(results: Any, call: Call) -> bytes:
-    """Build the answer's frame; one struct packs the case of a single good partition."""
+    """Build the response's frame; one struct packs the case of a single good partition."""
     version, correlation_id = call.version, call.correlation_id
     if len(results) == 1 and not results[0][0] and results[0][5] == NO_REPLICA:
         _, _, watermark, log_start_offset, batches, _, next_offset = results[0]

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class GrantsApi:
-    """The handler.
+    """Handles ALTER_GRANTS.
 
     Args:
         state: The metadata.

@@ -1,6 +1,6 @@
-"""GROUP_HEARTBEAT, COMMIT_OFFSETS, DESCRIBE_GROUPS and ALTER_GROUP: what members and operators ask.
+"""Handlers for GROUP_HEARTBEAT, COMMIT_OFFSETS, DESCRIBE_GROUPS and ALTER_GROUP.
 
-A coordinator decides (`streambus_broker.coordinators`); another broker's answer is NOT_LEADER.
+The coordinator serves them (`streambus_broker.coordinators`); other brokers return NOT_LEADER.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ _UNCLAIMED = -1
 
 
 class GroupsApi:
-    """The handlers.
+    """Handles the group APIs.
 
     Args:
         node: This broker.
@@ -65,7 +65,7 @@ class GroupsApi:
         self._coordinators.of(request.group).heartbeat(call, request)
 
     def fast_path(self, serve: Serve) -> Serve:
-        """Put the fast lane before the pipeline's way of serving GROUP_HEARTBEAT."""
+        """Wrap the pipeline's handler in the fast path."""
         return heartbeat_fast_path(self._coordinators, serve)
 
     def commit(self, call: Call, request: CommitOffsetsRequest) -> None:
@@ -110,7 +110,8 @@ class GroupsApi:
         """Find the partition that an offset is for.
 
         Raises:
-            RefusedError: There is none that the caller may see, or the offset is too low.
+            RefusedError: The partition is unknown or hidden from the caller, or the offset is too
+                low.
         """
         topic, number, offset = wanted
         placed = self._coordinators.catalogue().topics.get(topic)
@@ -133,8 +134,9 @@ def without_hidden_topics(
 ) -> GroupDescription:
     """Remove the topics that a caller may not see from a group's members and partitions.
 
-    A member that works on a hidden record shows none: the visible ones would get all the blame.
-    Hidden unclaimed partitions are not counted, or a member could probe for topics by assignments.
+    A member that is processing a hidden record reports no busy records, since the visible ones
+    would wrongly appear to cause the delay. Hidden unclaimed partitions are not counted, or a
+    member could probe for topics by assignments.
     """
     members = tuple(
         member._replace(

@@ -1,4 +1,4 @@
-"""The duties of a broker with certificates: access rules for the pipeline, and upkeep."""
+"""Sets up a broker with certificates: access rules, certificate renewal and audit log jobs."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def _check_change(node: Node, quorum: MetadataQuorum, call: Call, message: Any) 
 
 
 def begin_upkeep(jobs: Jobs, node: Node, quorum: MetadataQuorum, logger: Logger) -> None:
-    """Look after the certificates and the audit log."""
+    """Start the jobs that maintain the certificates and the audit log."""
     credentials, audit = node.server.credentials, node.server.audit
     if credentials is not None:
         jobs.every(RELOAD_S, "certificates", lambda: credentials.look(node.clock_ms(), logger))

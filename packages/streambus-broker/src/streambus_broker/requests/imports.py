@@ -22,7 +22,7 @@ _UNKNOWN = (b"", -1, -1, -1)
 
 
 class ImportsApi:
-    """The handler.
+    """Handles IMPORT.
 
     Args:
         node: This broker.
@@ -52,14 +52,14 @@ class ImportsApi:
         return self._answer(replica, code, detail)
 
     def _replica(self, request: ImportRequest) -> Replica:
-        """Find the partition that a request means.
+        """Find the leader replica for a request.
 
         Raises:
-            RefusedError: Another broker leads it, or there is another topic of that name by now.
+            RefusedError: Another broker leads the partition, or the topic was recreated.
         """
         node, name = self._node, request.topic
         log = node.logs.get((name, request.partition))
-        if log is None or not log.settings.importing:  # only a restore sets an internal one to it
+        if log is None or not log.settings.importing:  # only a restore imports internal topics
             refuse_clients(name)
         replica = None if log is None else node.replicas.get(log.partition_id)
         if replica is None or replica.leading is None or node.closing or node.lapsed():

@@ -1,7 +1,7 @@
 """NEW_TOKEN and ENROL: how a new broker gets its certificate.
 
-A token is ``sb1.HASH.ID.SECRET``. The hash covers the authorities' certificates. With it, the new
-broker verifies the cluster before sending anything. Its key never leaves its machine.
+A token is ``sb1.HASH.ID.SECRET``. The hash covers the CA certificates. With it, the new broker
+verifies the cluster before sending anything. Its key never leaves its machine.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ _NO_TOKEN = "the token is wrong, or has ended; make a new one: `streambus securi
 
 
 class JoiningApi:
-    """The handlers.
+    """Handles NEW_TOKEN and ENROL.
 
     Args:
         node: This broker.
@@ -111,7 +111,7 @@ class JoiningApi:
             raise RefusedError(ErrorCode.NOT_AUTHENTICATED, _NO_TOKEN)
 
     async def _pass_on(self, call: Call, request: EnrolRequest) -> EnrolResponse:
-        """Forward the request to a broker that has the authority's key; one hop at most."""
+        """Forward the request to a broker that has the CA private key; one hop at most."""
         caller = call.connection.principal
         problem = "no broker that lives has the authority's key (ca.key)"
         if caller is None or caller.kind != BROKER:

@@ -1,4 +1,4 @@
-"""The door to `streambus_broker.links`, which a broker without links never imports."""
+"""Loads `streambus_broker.links` lazily, so that a broker without links never imports it."""
 
 from __future__ import annotations
 
@@ -29,9 +29,9 @@ class LinksApi:
     Args:
         node: This broker.
         quorum: The metadata quorum.
-        coordinators: Those of this broker.
+        coordinators: This broker's coordinators.
         registry: The schema registry.
-        doors: The outside world.
+        doors: The injected clock, disk and threads.
 
     Attributes:
         service: Does the work; None until it is needed.
@@ -55,13 +55,13 @@ class LinksApi:
 
     @property
     def problem(self) -> str | None:
-        """Why this broker's part of a link does not go on; None while all do."""
+        """Why a link is stalled on this broker; None if no link is."""
         links = {} if self.service is None else self.service.running
         found = (f"link {name}: {why}" for name, each in links.items() if (why := each.obstacle))
         return next(found, None)
 
     def begin(self, jobs: Jobs) -> None:
-        """Look at the links after each change of the metadata."""
+        """Start the job that reconciles links after each metadata change."""
         self._jobs = jobs
         jobs.every(_LOOK_S, "links", self._look)
 
@@ -70,7 +70,7 @@ class LinksApi:
         return await (self.service or await self._load()).serve(call, request)
 
     async def describe(self, call: Call, request: DescribeLinksRequest) -> Any:
-        """DESCRIBE_LINKS; also answered without a controller, from the metadata at hand."""
+        """DESCRIBE_LINKS; also answered without a controller, from the metadata on this broker."""
         await self._quorum.catch_up(_FRESH_S)
         if not self._node.state.links:
             return DescribeLinksResponse(())

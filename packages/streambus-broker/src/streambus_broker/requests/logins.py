@@ -1,11 +1,12 @@
-"""Logging in: takes SASL's messages from any dialect, and begins and ends sessions.
+"""SASL authentication and session lifetimes, for native and Kafka clients.
 
 Rules:
 
-- A session is bound to the keys that its login was checked against. When they change, or when
-  the user is removed, it ends at once. A change of another mechanism's keys does not end it.
-- It ends by the broker's clock, whatever the client does. A new login of the same user prolongs it.
-- Nothing that a client sent is logged, but the name of a user who exists.
+- A session is bound to the keys that its login was checked against. When they change, or when the
+  user is removed, it ends at once. A change of another mechanism's keys does not end it.
+- A session expires by the broker's clock, whatever the client does. A new login of the same user
+  prolongs it.
+- Nothing that a client sent is logged, except the name of an existing user.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ if TYPE_CHECKING:
 _PASSWORDS_AT_ONCE, _TOKENS_AT_ONCE = 2, 4
 """Concurrent login checks in threads. Tokens that wait for an issuer's keys block no passwords."""
 _WAITING_MAX = 100
-"""Logins that need a thread; more are refused as too many."""
+"""The limit on logins that wait for a thread; further logins get TOO_BUSY."""
 _HELD_MAX = 200
 """The most refusals that are delayed. Further ones are sent at once, to leave room for requests."""
 
@@ -47,7 +48,7 @@ class _UnderWay(NamedTuple):
 
 
 class LoginAnswer(NamedTuple):
-    """The answer to one step of a login.
+    """The response to one step of a login.
 
     Attributes:
         data: The mechanism's message.
@@ -80,7 +81,7 @@ class Logins:
         self._waiting = self._held = 0
 
     async def step(self, connection: Connection, mechanism: str, message: bytes) -> LoginAnswer:
-        """Take a client's next message.
+        """Handle a client's next message.
 
         Args:
             connection: The client's connection.
@@ -122,7 +123,7 @@ class Logins:
         """Authenticate an HTTPS ``Authorization`` header; return None if that fails.
 
         Args:
-            address: Where the client is.
+            address: The client's IP address.
             header: ``Basic`` with name and password, or ``Bearer`` with a token.
         """
         server = self._server
@@ -181,7 +182,7 @@ class Logins:
                 self._held -= 1
 
     def _begin_session(self, connection: Connection, passed: Passed, under_way: _UnderWay) -> int:
-        """Let the connection be this user's; return when the next login is due, in ms."""
+        """Bind the user to the connection; return the ms until it must reauthenticate."""
         node, server = self._node, self._server
         assert server.credentials is not None
         principal = Principal(server.credentials.own.domain, USER, passed.user)

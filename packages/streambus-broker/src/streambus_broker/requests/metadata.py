@@ -42,7 +42,7 @@ LISTED_S = 0.5
 
 
 class MetadataApi:
-    """The handlers.
+    """Handles HANDSHAKE and METADATA.
 
     Args:
         node: This broker.
@@ -58,7 +58,7 @@ class MetadataApi:
         self._listing = asyncio.Lock()
 
     def handshake(self, call: Call, request: HandshakeRequest) -> HandshakeResponse:
-        """Say who this is; from here on the client may log in, and send requests.
+        """Identify this broker; afterwards the client may log in and send requests.
 
         Raises:
             RefusedError: The client's certificate was revoked.
@@ -111,14 +111,14 @@ class MetadataApi:
     def metadata(
         self, call: Call, request: MetadataRequest
     ) -> MetadataResponse | Coroutine[Any, Any, MetadataResponse]:
-        """Say which topics there are and who leads their partitions.
+        """Describe topics and the leaders of their partitions.
 
-        The answer comes from this broker's copy. For unknown topics, and for a list of all topics,
-        the broker first tries to bring that copy up to date.
+        The response comes from this broker's copy. For unknown topics, and for a list of all
+        topics, the broker first tries to bring that copy up to date.
 
         Raises:
-            RefusedError: The copy may be old for as long as this broker is cut off. Or the request
-                repeats its topics.
+            RefusedError: This broker has lost its lease, so its metadata may be stale; or the
+                request repeats its topics.
         """
         if request.topics is None:
             known = not self._quorum.has_quorum
@@ -134,11 +134,11 @@ class MetadataApi:
         return self._describe(request) if known else self._fresh(call, request)
 
     async def _fresh(self, call: Call, request: MetadataRequest) -> MetadataResponse:
-        """Answer from a copy that holds everything that was acknowledged before."""
+        """Catch up with all acknowledged metadata changes, then respond."""
         node = self._node
         fresh = await self._quorum.catch_up(LISTED_S if request.topics is None else FRESH_S)
         if request.topics is None:
-            async with self._listing:  # one listing a turn: each walks through all partitions
+            async with self._listing:  # one per loop iteration: each scans all partitions
                 await asyncio.sleep(0)
                 return self._describe(request)
         missing = [name for name in request.topics if name not in node.state.topics]

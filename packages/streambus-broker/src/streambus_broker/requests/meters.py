@@ -3,8 +3,8 @@
 For each limit a meter keeps the time at which the use so far is paid for. Use beyond the rate is a
 debt, and the client waits until it is paid. A short burst costs no wait.
 
-A reader that does not wait cannot be paused for long, or its group would take it for dead. It gets
-answers without records instead, once its debt is large.
+A consumer that ignores the throttle time cannot be paused for long, or its group session would
+expire. It gets responses without records instead, once its debt is large.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ class Meter:
             self._paid_s[limit] = paid_s + amount / per_s
 
     def answered(self, size_bytes: int, now_s: float) -> int:
-        """Count an answer; give how long the client has to wait, in ms."""
+        """Charge a response to the quota; return the throttle time in ms."""
         self.spend(BYTES_OUT, size_bytes, now_s)
         return self.wait_ms(now_s)
 
@@ -66,7 +66,7 @@ class Meter:
         return self._paid_s.get(BYTES_OUT, now_s) - now_s > _CREDIT_S
 
     def wait_ms(self, now_s: float) -> int:
-        """How long the user has to wait until everything is paid for."""
+        """The time until the user is back within all quotas."""
         owed_s = max(self._paid_s.values()) - now_s
         return int(owed_s * 1000) + 1 if owed_s > 0 else 0
 
@@ -84,7 +84,7 @@ class Meters:
         self._made_with = (state.quotas, state.grants)
 
     def of(self, caller: Principal | None) -> Meter | None:
-        """The meter of a caller; None where it has no limit. Brokers have none."""
+        """The meter of a caller; None if it has no limit. Brokers have none."""
         state = self._state
         if not state.quotas or caller is None or caller.kind == BROKER:
             return None

@@ -1,4 +1,4 @@
-"""LIST_OFFSETS and OFFSET_FOR_LEADER_EPOCH: where something is in a partition's log."""
+"""LIST_OFFSETS and OFFSET_FOR_LEADER_EPOCH: look up offsets by timestamp or leader epoch."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 
 class OffsetsApi:
-    """The handlers.
+    """Handles the offset lookups.
 
     Args:
         node: This broker.
@@ -45,7 +45,7 @@ class OffsetsApi:
     ) -> ListOffsetsResponse | Coroutine[Any, Any, ListOffsetsResponse]:
         """LIST_OFFSETS: earliest, latest, by timestamp, and the largest timestamp.
 
-        Each search by time opens a batch, so many of them take several turns.
+        Each timestamp lookup decodes a batch, so a large request yields to the event loop.
         """
         found: list[FoundOffset] = []
         turn = Turn(self._node.server, self._node.steady_s)
@@ -58,7 +58,7 @@ class OffsetsApi:
     async def _find_rest(
         self, call: Call, request: ListOffsetsRequest, found: list[FoundOffset], turn: Turn
     ) -> ListOffsetsResponse:
-        """Answer the remaining queries in turns.
+        """Serve the remaining queries, yielding to other requests in between.
 
         Raises:
             RefusedError: The client has left.

@@ -1,4 +1,4 @@
-"""The requests by which a cluster is operated: members, replicas, leaders, settings, progress."""
+"""Cluster administration requests: members, replicas, leaders, settings and progress."""
 
 from __future__ import annotations
 
@@ -59,14 +59,14 @@ if TYPE_CHECKING:
 
 
 _RESTART_S = 5.0
-"""How long a broker may take to say that it is going to restart."""
+"""The timeout for a broker to acknowledge a restart request."""
 _PROBE_S = 1.0
-"""How long a broker may take to show that it lives."""
+"""The timeout for a broker to respond to a liveness probe."""
 _RANKING_LEVEL = level_of_field(c.ElectLeaders, "fullest")
 
 
 class OperationsApi:
-    """The handlers.
+    """Handles the cluster administration APIs.
 
     Args:
         node: This broker.
@@ -80,7 +80,7 @@ class OperationsApi:
     async def describe(
         self, call: Call, request: DescribeClusterRequest
     ) -> DescribeClusterResponse:
-        """DESCRIBE_CLUSTER; from a copy that is up to date, if that can be had soon."""
+        """DESCRIBE_CLUSTER; waits briefly for up-to-date metadata."""
         del call, request
         if self._quorum.has_quorum:
             await self._quorum.catch_up(LISTED_S)
@@ -123,7 +123,7 @@ class OperationsApi:
         """Forward a restart request to another broker.
 
         Raises:
-            RefusedError: It cannot be reached, or does not do it.
+            RefusedError: The broker is unreachable, or refuses to restart.
         """
         broker_id = request.broker_id
         self._node.state.broker(broker_id)
@@ -208,9 +208,10 @@ class OperationsApi:
         return 0, None
 
     def _keepers(self, command: c.Command) -> set[int]:
-        """The other brokers that keep a partition of which a command drops an in-sync replica.
+        """The other brokers that remain in the ISRs from which a command removes a replica.
 
-        They have to answer first. A broker that has just died counts as live until it is fenced.
+        They are probed first, because a broker that has just died counts as live until it is
+        fenced.
         """
         state, keepers = self._node.state, set[int]()
         try:
@@ -225,7 +226,7 @@ class OperationsApi:
         return (keepers & state.living) - {self._node.config.node_id}
 
     async def _responses(self, broker_id: int) -> bool:
-        """Whether another broker answers now."""
+        """Whether another broker responds to a probe."""
         link = self._quorum.transport.link(broker_id)
         if link is None:
             return False

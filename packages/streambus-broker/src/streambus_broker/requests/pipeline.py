@@ -1,4 +1,4 @@
-"""The one way through the broker: every request, on every listener, passes these stages in turn.
+"""The request pipeline: every request, on every listener, passes through these stages.
 
     decode -> authenticate -> authorise -> quota -> trace -> handle -> encode
 
@@ -6,11 +6,11 @@
 
 Rules:
 
-- A handler takes the `Call` and the decoded message. It returns the answer's message, or a
-  coroutine that finds it. Or it makes a `Later`, keeps it, and returns None. It returns None, too,
-  where the request asks for no answer.
-- An error of a handler answers that request alone, and the broker serves on. A `RefusedError` is
-  answered with its code. Any other error is logged, and answered with INTERNAL.
+- A handler takes the `Call` and the decoded message. It returns the response's message, or a
+  coroutine that computes it. Or it makes a `Later`, keeps it, and returns None. It returns None,
+  too, if the request asks for no response.
+- A handler's error fails only its own request. A `RefusedError` is answered with its code. Any
+  other error is logged, and answered with INTERNAL.
 - The stages before the handler see every resource that a request names.
 """
 
@@ -51,7 +51,7 @@ if TYPE_CHECKING:
 WRITER_REST_MS_MAX = 10_000
 """The longest pause for a throttled client that writes or changes something."""
 _TASKS_MAX = 1_000
-"""Requests whose answers are being found at the same time; more are refused as too many."""
+"""The limit on concurrent handler tasks; further requests get TOO_BUSY."""
 _PENDING_ASSURED = 16
 """A connection with fewer pending requests is never refused: other clients cannot lock it out."""
 
@@ -60,18 +60,18 @@ class Row(NamedTuple):
     """How one API is served.
 
     Attributes:
-        api: Its number.
+        api: The API key.
         handle: The handler.
         callers: Who may call it.
         operation: The operation that the caller must be granted.
         resources: Lists the resources that a request names.
-        encode: Builds the answer's frame.
-        shown: Filters an answer down to the resources that the caller may see.
-        fast_path: Puts a fast lane before the pipeline.
-        changes: Describes a request's change for the audit log (`requests.changed`).
+        encode: Builds the response's frame.
+        shown: Filters a response down to the resources that the caller may see.
+        fast_path: Wraps the pipeline's handler in a fast path.
+        changes: Describes a request's change for the audit log (`requests.audit_diff`).
         is_urgent: Whether a client's latency depends on it. Such a request is followed by a
             `network.busy_poll`; any other may wait for a batch (`network.coalescing`).
-        narrow: Returns the part of ``operation`` that a request needs, where ACLs distinguish it.
+        narrow: Returns the part of ``operation`` that a request needs, if ACLs distinguish it.
     """
 
     api: ApiKey
@@ -88,7 +88,7 @@ class Row(NamedTuple):
 
 
 def _result(answer: Any) -> str:
-    """The outcome of a change: ``ok``, or the first error in its answer."""
+    """The outcome of a change: ``ok``, or the first error in its response."""
     parts = getattr(answer, "topics", None)
     for each in parts if isinstance(parts, tuple) else (answer,):
         if getattr(each, "error", 0):
@@ -107,7 +107,7 @@ class Pipeline:
     Attributes:
         rows: How each API is served.
         stats: API name (lower case) → counters.
-        check_current: Called before each audited change; refuses it while the rules may be old.
+        check_current: Called before each audited change; refuses it while the rules may be stale.
     """
 
     def __init__(self, server: DataServer, rows: Iterable[Row]) -> None:
@@ -130,30 +130,30 @@ class Pipeline:
 
     @property
     def task_count(self) -> int:
-        """Requests whose answers are being found."""
+        """The number of running handler tasks."""
         return len(self._tasks)
 
     @property
     def has_rules(self) -> bool:
-        """Whether anybody may be refused anything."""
+        """Whether authorization is enabled."""
         return self._rules is not None
 
     def use_rules(self, rules: Rules | None) -> None:
-        """Go by these rules from the next request on; None lets everybody do everything.
+        """Apply these rules from the next request on; None disables authorization.
 
-        To be called again whenever the answers of the same rules change.
+        Call this again whenever the permissions behind the same rules change.
         """
         self._rules = rules
         self._verdicts_changed()
 
     def _verdicts_changed(self) -> None:
-        """Make every connection pass all stages again before it may use a fast lane."""
+        """Make every connection pass all stages again before it may use a fast path."""
         self._generation += 1
         traced = self._server.tracer is not None
         self._server.fast_path_generation = -1 if traced else self._generation
 
     def trace(self) -> None:
-        """Close the fast lanes once the server has a tracer, so that every request has a span."""
+        """Disable the fast paths if the server has a tracer, so that every request has a span."""
         self._verdicts_changed()
 
     # --- the stages ----------------------------------------------------------------------------
@@ -176,12 +176,12 @@ class Pipeline:
         """Take a decoded request through all further stages.
 
         Args:
-            call: The request's.
+            call: The request in flight.
             message: The decoded request, for the handler.
             named: The request to authorise, if it names more resources than ``message``.
 
         Returns:
-            The answer's frame; None where it comes later, or where there is none.
+            The response's frame; None if it is deferred, or if there is none.
 
         Raises:
             RefusedError, ProtocolError: The request as a whole is refused.
@@ -218,10 +218,11 @@ class Pipeline:
 
     @staticmethod
     async def _change(audit: AuditLog, call: Call, tell: Tell, work: Callable[[], Any]) -> Any:
-        """Carry a change out between two entries of the audit log.
+        """Apply a change, with audit log entries before and after it.
 
         Raises:
-            RefusedError: The log cannot be written; nothing was changed. Or as the handler.
+            RefusedError: The log cannot be written; nothing was changed. The handler's errors also
+                propagate.
         """
         caller, name = call.connection.principal, call.api.name.lower()
         number = audit.begin_change(caller, call.connection.address, name, tell() or {})
@@ -241,7 +242,7 @@ class Pipeline:
 
     @staticmethod
     def _show(rules: Rules, shown: Callable[..., Any], call: Call, answer: Any) -> Any:
-        """Filter a ready or pending answer down to the parts that the caller may see."""
+        """Filter a ready or pending response down to the parts that the caller may see."""
         shows = partial(rules.shows, call.connection)
         if type(answer) is not CoroutineType:
             return shown(answer, shows)
@@ -252,12 +253,12 @@ class Pipeline:
         return find()
 
     def admit(self, call: Call, named: Any) -> None:
-        """Ask the rules about a request that a dialect serves itself.
+        """Authorize a request that the Kafka listener serves without a native handler.
 
         Each change of that request has to go through `carry_out`.
 
         Raises:
-            RefusedError: The caller may not do this.
+            RefusedError: The caller is not authorized.
         """
         if self._rules is not None:
             self._judge(self._rules, self._row_of[call.api], call, named)
@@ -268,14 +269,14 @@ class Pipeline:
         """Authorise and audit one part of an admitted request; return the result of ``work``.
 
         Args:
-            call: The request's.
+            call: The request in flight.
             message: The native request that stands for this part.
-            work: Does it.
-            tell: Describes the changed state, where no native request does the same.
+            work: Performs the change.
+            tell: Describes the changed state, if there is no equivalent native request.
 
         Raises:
-            RefusedError: The caller may not do this, or the audit log cannot be written; nothing
-                was changed. Or as ``work``.
+            RefusedError: The caller is not authorized, or the audit log cannot be written; nothing
+                was changed. Errors of ``work`` also propagate.
         """
         row, audit = self._row_of[call.api], self._server.audit
         if self._rules is not None:
@@ -290,7 +291,7 @@ class Pipeline:
     def judge_one(
         self, connection: Connection, api: ApiKey, operation: Operation | None, resource: Resource
     ) -> RefusedError | None:
-        """Say why a caller may not use an API on one resource; None where it may.
+        """Authorize an API on one resource; return the error, or None if allowed.
 
         An ``operation`` replaces that of the API.
         """
@@ -315,10 +316,10 @@ class Pipeline:
         operation: Operation,
         resources: Iterable[Resource],
     ) -> None:
-        """Authenticate and authorise; a refusal is in the audit log.
+        """Authenticate and authorise; write any refusal to the audit log.
 
         Raises:
-            RefusedError: The caller may not do this.
+            RefusedError: The caller is not authorized.
         """
         resource = None
         try:
@@ -337,23 +338,23 @@ class Pipeline:
         return None if self._rules is None else self._rules.meter(connection)
 
     def count_time(self, connection: Connection, began_s: float) -> None:
-        """Count a dialect's own work on a request, since a `perf_counter`, as a handler's time."""
+        """Charge a listener's work since ``began_s`` (`perf_counter`) to the handler quota."""
         meter = self.meter_of(connection)
         if meter is not None:
             meter.spend(HANDLER, perf_counter() - began_s, self._server.loop.time())
 
     def stats_of(self, name: str) -> ApiStats:
-        """The counters of an API that another dialect has, by its name in metrics."""
+        """The counters of a non-native API, by its name in metrics."""
         found = self.stats.get(name)
         if found is None:
             found = self.stats[name] = ApiStats()
         return found
 
     def _judge(self, rules: Rules, row: Row, call: Call, message: Any) -> None:
-        """Authenticate, authorise, count.
+        """Authenticate, authorise, and charge the request to the caller's quota.
 
         Raises:
-            RefusedError: The caller may not do this.
+            RefusedError: The caller is not authorized.
         """
         connection = call.connection
         self._permit_request(rules, row, call, message)
@@ -366,13 +367,13 @@ class Pipeline:
             if row.changes is not None or row.api is ApiKey.PRODUCE:
                 call.rest_ms_max = WRITER_REST_MS_MAX  # members of groups do neither
 
-    # --- answers that take their time ----------------------------------------------------------
+    # --- asynchronous handlers -----------------------------------------------------------------
 
     def find(self, call: Call, finding: Coroutine[Any, Any, Any]) -> None:
-        """Compute the answer in a task.
+        """Compute the response in a task.
 
         Raises:
-            RefusedError: Too many are being found.
+            RefusedError: Too many handler tasks are running.
         """
         if len(self._tasks) >= _TASKS_MAX and call.connection.pending >= _PENDING_ASSURED:
             finding.close()
@@ -394,6 +395,6 @@ class Pipeline:
             later.refuse(error.code, str(error))
         except UncertainError as error:
             later.refuse(ErrorCode.REQUEST_TIMED_OUT, str(error))
-        except Exception as error:  # noqa: BLE001 - one bad request costs nobody else anything
+        except Exception as error:  # noqa: BLE001 - one bad request must not affect others
             self._server.unexpected(api, error)
             later.refuse(ErrorCode.INTERNAL, ErrorCode.INTERNAL.advice)

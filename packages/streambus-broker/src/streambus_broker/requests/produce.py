@@ -52,11 +52,11 @@ _STALL_RETRY_S = 0.002
 _TIMEOUT_MS = 10_000  # the longest that a request waits for storage; then it is too busy
 _MAGIC_AT, _FLAGS_AT, _PRODUCER_AT = 24, 27, 56  # in a batch; of the flags the low byte
 _EPOCH_AT = _PRODUCER_AT + 12
-_TURN_BYTES = 256 * 1024  # appended in a row for one request, before others have their turn
+_TURN_BYTES = 256 * 1024  # a request yields to others after appending this many bytes
 
 
 class _Announcement(NamedTuple):
-    """A partition whose leader has to announce a transaction before it appends a batch."""
+    """A partition that must be added to a transaction before its batch is appended."""
 
     place: int
     replica: Replica
@@ -96,8 +96,8 @@ class _Pending:
         self.ends: list[_End] = []
         self.later: Later | None = None
         self.refused: dict[int, PartitionAnswer] = {}  # by the coordinators of transactions
-        self.stalled = False  # storage has just refused the next batch for now
-        self.has_stalled = False  # once; then the request ends with its connection
+        self.stalled = False  # the next batch has hit a write stall
+        self.has_stalled = False  # if so, the request is abandoned when its connection closes
         timeout_ms = min(request.timeout_ms, _TIMEOUT_MS)
         self.deadline_s = call.connection.server.loop.time() + timeout_ms / 1000
 
@@ -125,7 +125,7 @@ class _Commit:
         ]
 
     def _settle(self, place: int, problem: str | None) -> None:
-        """One partition is committed, or will not be known to be."""
+        """Record one partition's result: committed, or an unknown outcome."""
         if place not in self._missing:
             return
         self._missing.discard(place)
@@ -152,7 +152,7 @@ class _Commit:
 
 
 class ProduceApi:
-    """The handler and its counters.
+    """Handles PRODUCE, and keeps its counters.
 
     Args:
         node: This broker.
@@ -175,7 +175,7 @@ class ProduceApi:
         """Serve one request.
 
         Raises:
-            InvalidAcksError: It asks for an acknowledgement that does not exist.
+            InvalidAcksError: ``acks`` is not 0, 1 or -1.
         """
         if request.acks not in (ACKS_LEADER, ACKS_ALL, ACKS_NONE):
             raise InvalidAcksError(request.acks)
@@ -198,7 +198,7 @@ class ProduceApi:
         return self._acknowledge(pending)
 
     def fast_path(self, serve: Callable[..., bytes | None]) -> Callable[..., bytes | None]:
-        """Put the fast lane before the pipeline's way of serving this API."""
+        """Wrap the pipeline's handler in the fast path."""
         node, server = self._node, self._node.server
 
         def quick(
@@ -220,7 +220,7 @@ class ProduceApi:
             try:
                 offset, end, _, count, size_bytes = append(node, replica, batch, fast_path.acks)
             except (ProtocolError, StorageError, RefusedError):
-                # Nothing was appended. The pipeline meets the same error, and knows what to do.
+                # Nothing was appended. The pipeline hits the same error, and handles it.
                 return serve(connection, version, correlation_id, body)
             if count:  # else it was a duplicate
                 self.batches += 1
@@ -242,7 +242,7 @@ class ProduceApi:
     # --- transactions --------------------------------------------------------------------------
 
     def _unannounced(self, request: ProduceRequest) -> list[_Announcement]:
-        """The partitions that take part in a transaction from this request on."""
+        """The request's partitions that are not yet added to their transactions."""
         found = []
         for place, (topic, partition, batch) in enumerate(request.partitions):
             if len(batch) <= BATCH_HEADER_BYTES or not batch[_FLAGS_AT] & TRANSACTIONAL:
@@ -258,7 +258,7 @@ class ProduceApi:
         return found
 
     async def _announce(self, pending: _Pending, several: list[_Announcement]) -> None:
-        """Tell the coordinators of transactions which partitions take part, then append."""
+        """Add the partitions to their transactions, then append."""
         client, user = pending.call.connection.address, user_of(pending.call.connection.principal)
         numbers, asked = [], []
         for place, replica, leading, transaction_id, epoch in several:
@@ -342,10 +342,10 @@ class ProduceApi:
         return (code, detail, -1, -1, -1)
 
     def _go_on_later(self, pending: _Pending) -> None:
-        """Continue soon: at the loop's next turn, or a little later.
+        """Resume in the next loop iteration, or after a short delay during a write stall.
 
-        Later where flush and compaction are behind: so a producer that is faster than the disk is
-        slowed down, and sees no error. Its next requests are held until this one has its turn.
+        The delay slows down a producer that is faster than the disk, without returning an error.
+        The producer's later requests are held until this request is appended.
         """
         loop = self._node.loop
         if pending.stalled:
@@ -374,7 +374,7 @@ class ProduceApi:
     # --- acknowledging -------------------------------------------------------------------------
 
     def _acknowledge(self, pending: _Pending) -> list[_Result] | None:
-        """Answer now, or see to it that the answer comes when it may."""
+        """Return the results now, or defer the response until the batches are committed."""
         acks, results = pending.request.acks, pending.results
         if acks == ACKS_NONE:
             return None
@@ -399,7 +399,7 @@ def _is_committed(replica: Replica, end: int) -> bool:
 
 
 class InvalidAcksError(ProtocolError):
-    """A request asks for an acknowledgement that does not exist."""
+    """A produce request has an invalid ``acks`` value."""
 
     code = ErrorCode.INVALID_REQUEST
 
@@ -408,7 +408,7 @@ class InvalidAcksError(ProtocolError):
 
 
 def encode_produced(results: Any, call: Call) -> bytes:
-    """Build the answer's frame; one struct packs the case of a single good batch."""
+    """Build the response's frame; one struct packs the case of a single good batch."""
     version, correlation_id = call.version, call.correlation_id
     if len(results) == 1 and not call.throttle_ms:
         code, _, base_offset, append_time_ms, log_start_offset = results[0]

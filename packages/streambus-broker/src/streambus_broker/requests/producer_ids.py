@@ -3,7 +3,7 @@
 An id consists of a number that counts up and 32 random bits. The number makes it unique. The random
 bits make it hard to guess, so a batch with a forged id cannot block the producer that gets this id
 later. Brokers take the numbers in blocks. A block is durable before its first id is given out, and
-a broker that ends leaves the rest of its block unused.
+a broker that stops leaves the rest of its block unused.
 
 The next epoch of an id is the one after the epoch that the request names; nothing is remembered for
 it. Only the one producer that was given the id asks, and the partitions learn the epoch from the
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from streambus_broker.quorum.metadata import MetadataQuorum
 
 BLOCK = 1_000
-"""Numbers taken at once."""
+"""The number of ids that a broker reserves at once."""
 RANDOM_BITS = 32
 PRODUCER_EPOCH_MAX = 2**15 - 1  # the batch header has 16 bits for it
 
@@ -43,11 +43,11 @@ class ProducerIdentity(NamedTuple):
 
 
 class ProducerIds:
-    """Gives ids out; one for each broker.
+    """A broker's producer id allocator.
 
     Args:
         take_block: Reserves a count of numbers permanently, and returns the first.
-        taken: Says below which number all have been taken, as far as this broker knows.
+        taken: Returns the first unreserved number, according to this broker's metadata.
         random: Makes ids that cannot be guessed.
     """
 
@@ -79,7 +79,7 @@ class ProducerIds:
         return ProducerIdentity(number << RANDOM_BITS | self._random.getrandbits(RANDOM_BITS), 0)
 
     async def after(self, before: ProducerIdentity) -> ProducerIdentity:
-        """Give the next epoch of an id; a new id where there is none.
+        """Bump a producer's epoch; allocate a new id if the epochs are exhausted.
 
         Raises:
             RefusedError: There is no such id, or as `take`.
@@ -102,7 +102,7 @@ class ProducerIds:
 
 
 class ProducersApi:
-    """The handler.
+    """Handles INIT_PRODUCER_ID.
 
     Args:
         node: This broker.

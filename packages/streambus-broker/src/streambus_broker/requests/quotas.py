@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class QuotasApi:
-    """The handler.
+    """Handles ALTER_QUOTA.
 
     Args:
         state: The metadata.

@@ -19,7 +19,7 @@ _FORBIDDEN, _UNAVAILABLE = 403, 503
 
 
 class SchemasApi:
-    """The handler.
+    """Handles SCHEMAS.
 
     Args:
         registry: The schema registry.
@@ -29,17 +29,17 @@ class SchemasApi:
         self._registry = registry
 
     async def ask(self, call: Call, request: SchemasRequest) -> SchemasResponse:
-        """SCHEMAS; the registry judges what the caller may do.
+        """SCHEMAS; the registry performs the authorization.
 
         Raises:
-            RefusedError: The caller may not do this, or has to ask a broker that has caught up.
+            RefusedError: The caller is not authorized, or has to ask a broker that has caught up.
         """
         from urllib.parse import parse_qsl, unquote
 
         from streambus_broker.schemas.rest import Ask, answer  # most brokers are never asked
 
         async def pay() -> None:
-            if call.meter is not None:  # the wait comes with the answer, as for every request
+            if call.meter is not None:  # the wait comes with the response, as forevery request
                 call.meter.spend(CHANGES, 1, call.connection.server.loop.time())
                 call.rest_ms_max = WRITER_REST_MS_MAX
 

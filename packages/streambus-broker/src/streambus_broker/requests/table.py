@@ -1,4 +1,4 @@
-"""Every API in one table: its handler, its allowed callers, and the right that it needs."""
+"""Every API in one table: its handler, its allowed callers, and the permission that it needs."""
 
 from __future__ import annotations
 
@@ -90,16 +90,16 @@ def make_table(
     conductor: BackupCoordinator,
     status: StatusReporter,
 ) -> Iterable[Row]:
-    """Give the row of each API.
+    """Return the row of each API.
 
     Args:
-        handlers: Those with counters.
+        handlers: The produce and fetch handlers.
         node: This broker.
         quorum: The metadata quorum.
         control: The broker's role as controller.
-        coordinators: Those of this broker.
-        add_partitions: Announces transactions to their coordinators.
-        logins: Judges logins.
+        coordinators: This broker's coordinators.
+        add_partitions: Adds partitions to transactions.
+        logins: Authenticates clients.
         schemas: The schema registry.
         conductor: The broker's role in backups.
         status: Reports this broker's health.
@@ -197,7 +197,7 @@ def make_table(
 
 
 def _cluster_rows(node: Node, quorum: MetadataQuorum, control: Control) -> Iterable[Row]:
-    """Give the rows by which brokers replicate records and metadata."""
+    """Return the rows by which brokers replicate records and metadata."""
     broker, operate, key = Callers.BROKER, Operation.OPERATE, ApiKey
     ends = _answering(partial(tell_ends, node, quorum))
     return (
@@ -210,7 +210,7 @@ def _cluster_rows(node: Node, quorum: MetadataQuorum, control: Control) -> Itera
 
 
 def link_rows(links: LinksApi, node: Node) -> Iterable[Row]:
-    """Give the rows of links between clusters. The source lists only what its caller may read."""
+    """Return the rows of the link APIs. The source lists only what its caller may read."""
     client, broker, key = Callers.CLIENT, Callers.BROKER, ApiKey
     describe, read, operate = Operation.DESCRIBE, Operation.READ, Operation.OPERATE
     changes = tell_changes(key.ALTER_LINK, node.state)
@@ -226,7 +226,7 @@ def link_rows(links: LinksApi, node: Node) -> Iterable[Row]:
 
 
 def _answering(handle: Callable[[Any], Any]) -> Callable[[Any, Any], Any]:
-    """Make a handler of a function that needs no more than the request."""
+    """Adapt a function that takes only the request to the handler signature."""
     return lambda _call, request: handle(request)
 
 
@@ -272,12 +272,12 @@ def _grants(_: Any) -> Iterable[Resource]:
 
 
 def _access(request: Any) -> Iterable[Resource]:
-    """The grants; for the requests of Kafka's clients, the ACLs."""
+    """The grants; for the requests of Kafka clients, the ACLs."""
     return (GRANTS,) if isinstance(request, AlterGrantsRequest) else (ACLS,)
 
 
 def _backup_action(request: Any) -> Iterable[Resource]:
-    """Only administrators choose the place of a backup: its owner can read everything."""
+    """Only administrators choose the backup repository: its owner can read everything."""
     return (CLUSTER,) if request.action in ("status", "stop") else (BACKUP_PLACE,)
 
 
@@ -351,15 +351,16 @@ def _partitions(request: Any) -> Iterator[Resource]:
 
 
 def _group(request: Any) -> Iterable[Resource]:
-    """The group of a request; those of Kafka's clients may name several."""
+    """The group of a request; those of Kafka clients may name several."""
     names = request.groups if hasattr(request, "groups") else (request.group,)
     return [Resource("group", name) for name in names]
 
 
 def _read_group(request: Any) -> Iterable[Resource]:
-    """The group whose offsets a transaction moves, if it does.
+    """The group whose offsets a transaction commits, if any.
 
-    The transaction itself is judged by its topics, where they are known (`requests.transactions`).
+    The transaction itself is authorized by its coordinator, which knows its topics
+    (`requests.transactions`).
     """
     return (Resource("group", request.group),) if request.group else ()
 

@@ -46,7 +46,7 @@ _SETTINGS_MAX = 100
 
 
 class TopicsApi:
-    """The handlers.
+    """Handles the topic administration APIs.
 
     Args:
         node: This broker.
@@ -91,7 +91,7 @@ class TopicsApi:
         return DeleteTopicsResponse(await self._outcomes(changes, request.timeout_ms))
 
     def describe(self, call: Call, request: DescribeTopicsRequest) -> DescribeTopicsResponse:
-        """Say which settings are in force for topics.
+        """Describe the effective settings of topics.
 
         Raises:
             RefusedError: The request repeats its topics.
@@ -101,11 +101,11 @@ class TopicsApi:
         return DescribeTopicsResponse(tuple(self._describe(name) for name in request.topics))
 
     async def create_coordination(self) -> None:
-        """Create the coordination log's topic, unless somebody else was faster."""
+        """Create the coordination log's topic, unless it already exists."""
         await self._outcome(self._quorum.propose(creation(self._node)))
 
     async def create_missing(self, names: Iterable[str]) -> None:
-        """Create topics with the defaults, where they can be."""
+        """Create missing topics with the default settings, ignoring failures."""
         for name in dict.fromkeys(names):
             if name not in self._node.state.topics:
                 await self._outcome(self._create_default(name))
@@ -138,7 +138,7 @@ class TopicsApi:
         """The id for a new topic.
 
         Raises:
-            RefusedError: It is not 16 bytes, or another topic's.
+            RefusedError: The requested id is not 16 bytes long, or belongs to another topic.
         """
         wanted = topic.topic_id
         if not wanted:
@@ -203,12 +203,12 @@ class TopicsApi:
             settings.append(TopicSetting(key, setting_text(getattr(effective, key)), source))
         return TopicSettings(0, None, tuple(settings), topic.topic_id)
 
-    # --- what became of it ---------------------------------------------------------------------
+    # --- results -------------------------------------------------------------------------------
 
     async def _outcomes(
         self, changes: Iterable[Coroutine[Any, Any, None]], timeout_ms: int
     ) -> tuple[TopicResult, ...]:
-        """Make changes, each after the other.
+        """Apply changes sequentially.
 
         A change is skipped once the request has timed out. The client has given up, and may have
         changed the topic again since.
@@ -217,7 +217,7 @@ class TopicsApi:
         results, turn = [], Turn(self._node.server, self._node.steady_s)
         for change in changes:
             with closing(change):  # it may never begin
-                await turn.wait_if_over()  # a refused or validated change waits for nothing else
+                await turn.wait_if_over()  # a refusal or dry run would never yield otherwise
                 results.append(await self._outcome(change, ends_s))
         return tuple(results)
 

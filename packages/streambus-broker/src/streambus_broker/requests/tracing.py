@@ -1,4 +1,4 @@
-"""Traces of requests: begun when the broker serves already, since their packages load slowly."""
+"""Request tracing; started once the broker is serving, because its packages import slowly."""
 
 from __future__ import annotations
 

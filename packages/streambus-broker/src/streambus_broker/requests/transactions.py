@@ -1,6 +1,6 @@
 """Requests of producers, operators and other brokers about transactions.
 
-A coordinator decides (`streambus_broker.coordinators.txn.state`); another broker's answer is
+The coordinator serves them (`streambus_broker.coordinators.txn.state`); other brokers return
 NOT_LEADER.
 """
 
@@ -40,12 +40,12 @@ if TYPE_CHECKING:
 
 
 class TransactionsApi:
-    """The handlers.
+    """Handles the transaction APIs.
 
     Args:
         node: This broker.
-        coordinators: Those of this broker.
-        add_partitions: Announces transactions to them.
+        coordinators: This broker's coordinators.
+        add_partitions: Adds partitions to transactions.
     """
 
     def __init__(
@@ -89,7 +89,7 @@ class TransactionsApi:
     async def describe(
         self, call: Call, request: DescribeTransactionsRequest
     ) -> DescribeTransactionsResponse:
-        """Say which transactions this broker coordinates."""
+        """Describe the transactions that this broker coordinates."""
         del call
         found = []
         for coordinator in await self._coordinators.all():
@@ -99,7 +99,7 @@ class TransactionsApi:
         return DescribeTransactionsResponse(0, None, tuple(found))
 
     async def enlist(self, call: Call, request: EnlistRequest) -> EnlistResponse:
-        """Another broker's partitions are about to take part in transactions."""
+        """Add another broker's partitions to their transactions."""
         del call
         if not request.partitions:
             return EnlistResponse(())
@@ -120,7 +120,7 @@ class TransactionsApi:
         return CheckTransactionsResponse(await decide(self._coordinators, request.transactions))
 
     async def markers(self, call: Call, request: WriteMarkersRequest) -> WriteMarkersResponse:
-        """A coordinator says how transactions have ended.
+        """Write the transaction markers that a coordinator sends.
 
         Raises:
             RefusedError: The metadata here does not name the sender as the coordinator.

@@ -1,4 +1,4 @@
-"""AUTHENTICATE and ALTER_USER: logging in, and who may."""
+"""AUTHENTICATE and ALTER_USER: logins and user management."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _SECRET_BYTES = 32
 
 
 class UsersApi:
-    """The handlers.
+    """Handles AUTHENTICATE and ALTER_USER.
 
     Args:
         node: This broker.

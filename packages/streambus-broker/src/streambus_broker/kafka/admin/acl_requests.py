@@ -1,7 +1,7 @@
 """DescribeAcls, CreateAcls and DeleteAcls.
 
-A request is applied whole or refused whole: storing an ACL that allows without the one beside it
-that denies would give more access than was asked for.
+Each request is atomic: storing an Allow ACL without its accompanying Deny ACL would give more
+access than was requested.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ class _AclRequest(GroupRequest):
 
     @property
     def is_disabled(self) -> bool:
-        """Whether everybody may do everything here."""
+        """Whether authentication and authorization are disabled."""
         return self.node.server.credentials is None
 
     @property
@@ -83,7 +83,7 @@ class _AclRequest(GroupRequest):
             return self.said(KafkaErrorCode.REQUEST_TIMED_OUT, str(error))
 
     def refused(self, code: ErrorCode, detail: str) -> Any:
-        """Refuse the whole request. In Kafka, ACL requests need a right on the cluster."""
+        """Refuse the whole request. In Kafka, ACL requests need a cluster permission."""
         found = kafka_code(code)
         if code == ErrorCode.NOT_ALLOWED:
             found = KafkaErrorCode.CLUSTER_AUTHORIZATION_FAILED
@@ -94,7 +94,7 @@ class _AclRequest(GroupRequest):
         return self.said(code, None)
 
     def said(self, code: KafkaErrorCode, detail: str | None) -> Any:
-        """Build a response with the same result for every item of the request."""
+        """Build a response with the same result forevery item of the request."""
         raise NotImplementedError
 
 
@@ -104,7 +104,7 @@ class DescribeAcls(_AclRequest):
     operation = Operation.DESCRIBE
 
     def serve(self, call: Any) -> Any:
-        """List them by resource."""
+        """List the matching ACLs, grouped by resource."""
         del call
         if self.is_disabled:
             return self.said(*_DISABLED)

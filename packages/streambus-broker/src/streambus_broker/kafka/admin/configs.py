@@ -41,7 +41,7 @@ _UNSUPPORTED = "only topics and brokers have settings here"
 
 
 class DescribeConfigsTranslation(Translation):
-    """Asks for settings in force."""
+    """Describes the effective settings of topics and brokers."""
 
     api = ApiKey.DESCRIBE_TOPICS
     operation = Operation.DESCRIBE_CONFIGS
@@ -153,7 +153,7 @@ class ChangeConfigsTranslation(Translation):
         self.native = AlterTopicsRequest(tuple(changes), timeout_ms, request.validate_only)
 
     def _changed(self, one: Any) -> dict[str, str | None]:
-        """The settings to change; None resets one.
+        """The settings to change; a value of None resets a setting.
 
         Raises:
             RefusedError: The requested change is not possible.
@@ -207,9 +207,9 @@ class ChangeConfigsTranslation(Translation):
 
 
 class ReplaceConfigsTranslation(ChangeConfigsTranslation):
-    """Sets all settings of topics: a setting that is not named goes back to its default.
+    """AlterConfigs: replaces a topic's settings, resetting those that the request omits.
 
-    Settings that Kafka lacks stay, such as ``importing``: its clients cannot name them.
+    Settings that Kafka lacks, such as ``importing``, are kept: Kafka clients cannot specify them.
     """
 
     _messages = alter_configs

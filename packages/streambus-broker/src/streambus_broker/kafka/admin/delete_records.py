@@ -1,9 +1,10 @@
 """DeleteRecords: delete the records before an offset.
 
-Kafka Streams shortens its own topics with it.
+Kafka Streams uses this API to purge its internal topics.
 
 A batch that holds the offset stays on disk, but clients cannot fetch from before the offset. The
-answer comes when the in-sync followers have deleted the same, so an election brings nothing back.
+response waits until the in-sync followers have deleted the records too, so an election cannot
+restore them.
 """
 
 from __future__ import annotations
@@ -88,10 +89,10 @@ class DeleteRecords(GroupRequest):
         return delete_records.DeleteRecordsPartitionResult(partition, start)
 
     def _led(self, topic: str, partition: int) -> Replica:
-        """The partition, if clients may change it here.
+        """Return the leader replica of a partition that clients may modify.
 
         Raises:
-            RefusedError: Another broker leads it, or it belongs to the brokers.
+            RefusedError: Another broker leads the partition, or the topic is internal.
         """
         refuse_clients(topic)
         node = self.node
@@ -103,7 +104,7 @@ class DeleteRecords(GroupRequest):
         return replica
 
     def _cut(self, log: PartitionLog, offset: int) -> bool:
-        """Delete here; False where the partition never reached the offset.
+        """Advance the local log start offset; return False if the offset is out of range.
 
         Raises:
             RefusedError: The disk fails.
@@ -124,7 +125,7 @@ class DeleteRecords(GroupRequest):
         return self.failed(kafka_code(code))
 
     def failed(self, code: KafkaErrorCode) -> Any:
-        """Build the response that says an error of every partition."""
+        """Build a response with the same error for every partition."""
         return delete_records.DeleteRecordsResponse(
             topics=tuple(
                 delete_records.DeleteRecordsTopicResult(

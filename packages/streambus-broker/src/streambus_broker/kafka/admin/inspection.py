@@ -28,11 +28,11 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
 
 _PAGE_MAX = 2000
-"""Partitions in one answer; Kafka's own limit."""
+"""Partitions in one response; Kafka's own limit."""
 
 
 class DescribeTopicPartitions(Translation):
-    """Topics in pages: by name, or all of them."""
+    """Describes the requested topics, or all topics, with pagination."""
 
     api = ApiKey.METADATA
 
@@ -47,7 +47,7 @@ class DescribeTopicPartitions(Translation):
     def answer(
         self, found: Any, throttle_ms: int
     ) -> describe_topic_partitions.DescribeTopicPartitionsResponse:
-        """Give as many partitions as one answer holds, and where the next one begins."""
+        """Build one page of partitions, with the cursor for the next page."""
         cursor = self.request.cursor
         first, number = ("", 0) if cursor is None else cursor
         room = min(max(1, self.request.response_partition_limit), _PAGE_MAX)
@@ -77,7 +77,7 @@ class DescribeTopicPartitions(Translation):
         )
 
     def refused(self, code: ErrorCode, detail: str) -> Any:
-        """Say the error of every topic."""
+        """Return the same error code for every topic."""
         del detail
         return self._topics.failed(code)
 
@@ -97,7 +97,7 @@ class DescribeLogDirs(GroupRequest):
     api = ApiKey.DESCRIBE_REPLICAS
 
     def serve(self, call: Any) -> Any:
-        """Measure every replica that is asked for."""
+        """Report the size and lag of each requested replica."""
         del call
         node, wanted = self.node, self.request.topics
         chosen = None if wanted is None else {
@@ -129,7 +129,7 @@ class AlterReplicaLogDirs(GroupRequest):
     api = ApiKey.DESCRIBE_REPLICAS
 
     def serve(self, call: Any) -> Any:
-        """Confirm each replica that is where it is wanted."""
+        """Succeed for each replica that is already in the requested directory."""
         del call
         return self.failed(KafkaErrorCode.NONE)
 
@@ -140,7 +140,7 @@ class AlterReplicaLogDirs(GroupRequest):
         return KafkaErrorCode.NONE if is_here else KafkaErrorCode.REPLICA_NOT_AVAILABLE
 
     def failed(self, code: KafkaErrorCode) -> Any:
-        """Build the response with this error for every replica, or with its own outcome."""
+        """Build the response with this error forevery replica, or with its own outcome."""
         row = alter_replica_log_dirs.AlterReplicaLogDirPartitionResult
         results = tuple(
             alter_replica_log_dirs.AlterReplicaLogDirTopicResult(
@@ -163,7 +163,7 @@ class ListConfigResources(Translation):
         self.native = MetadataRequest(None if TOPIC in self._types else ())
 
     def answer(self, found: Any, throttle_ms: int) -> Any:
-        """List them."""
+        """List the topics and brokers."""
         if isinstance(found, ErrorCode):
             code = KafkaErrorCode.CLUSTER_AUTHORIZATION_FAILED
             if found is not ErrorCode.NOT_ALLOWED:
@@ -176,6 +176,6 @@ class ListConfigResources(Translation):
         return list_config_resources.ListConfigResourcesResponse(throttle_ms, 0, resources)
 
     def refused(self, code: ErrorCode, detail: str) -> ErrorCode:
-        """The error as it is."""
+        """Return the error code unchanged."""
         del detail
         return code

@@ -25,7 +25,7 @@ class DescribeQuorum(Translation):
         self.native = DescribeClusterRequest()
 
     def answer(self, found: Any, throttle_ms: int) -> describe_quorum.DescribeQuorumResponse:
-        """Describe the quorum. A member's end is -1 where this broker does not know it."""
+        """Describe the quorum. A member's log end offset is -1 if unknown."""
         del throttle_ms  # the response has no field for it
         if isinstance(found, describe_quorum.DescribeQuorumResponse):
             return found

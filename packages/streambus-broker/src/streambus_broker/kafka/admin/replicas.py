@@ -1,7 +1,7 @@
 """Moves replicas and leaders: the APIs for reassignments and elections.
 
 An item that names a partition that does not exist, or is otherwise invalid, is refused by itself.
-The rest of a request is one change of the cluster: all or none of it.
+The rest of a request is applied atomically.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ def _record(node: Node, topic: str, partition: int) -> PartitionRecord | None:
 
 
 class AlterReassignments(Translation):
-    """Moves partitions to other brokers, or cancels that."""
+    """Starts or cancels partition reassignments."""
 
     api = ApiKey.REASSIGN
 
@@ -62,7 +62,7 @@ class AlterReassignments(Translation):
         self.native = ReassignRequest(tuple(moves))
 
     def _refusal(self, topic: str, wanted: Any) -> _Refusal | None:
-        """Say why a single partition is not moved; None where it may be."""
+        """Validate one partition's reassignment; return the error, or None."""
         record = _record(self.node, topic, wanted.partition_index)
         if record is None:
             detail = f"there is no partition {wanted.partition_index} of {topic[:300]!r}"
@@ -111,12 +111,12 @@ class AlterReassignments(Translation):
 
 
 class ListReassignments(GroupRequest):
-    """The partitions that are being moved."""
+    """Lists the reassignments in progress."""
 
     api = ApiKey.DESCRIBE_CLUSTER
 
     def serve(self, call: Any) -> Any:
-        """List them as this broker knows them."""
+        """List the reassignments in this broker's metadata."""
         del call
         wanted = self.request.topics
         if wanted is None:
@@ -187,7 +187,7 @@ class ElectLeaders(Translation):
     def answer(
         self, found: ElectLeadersResponse, throttle_ms: int
     ) -> elect_leaders.ElectLeadersResponse:
-        """Say of each partition whether it has the leader that was asked for."""
+        """Report the election result for each partition."""
         topics: dict[str, list[elect_leaders.PartitionResult]] = {}
         for topic, partition in self._asked:
             code, detail = self._outcome(topic, partition, found)
@@ -204,7 +204,7 @@ class ElectLeaders(Translation):
         )
 
     def _outcome(self, topic: str, partition: int, found: ElectLeadersResponse) -> _Refusal:
-        if found.error == ErrorCode.NOT_ALLOWED:  # and does not hear whether it exists
+        if found.error == ErrorCode.NOT_ALLOWED:  # checked first, to hide whether it exists
             return kafka_code(found.error), found.detail
         if _record(self.node, topic, partition) is None:
             return KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION, "there is no such partition"

@@ -1,4 +1,4 @@
-"""Users with passwords, as Kafka's tools show and change them (KIP-554).
+"""DescribeUserScramCredentials and AlterUserScramCredentials (KIP-554).
 
 Setting or deleting the credential of one mechanism leaves that of the other. Deleting a credential
 leaves the user's grants.
@@ -39,7 +39,7 @@ _EVERYBODY = AlterUserRequest("list", "", ())
 
 
 class DescribeScramUsers(GroupRequest):
-    """Which mechanisms the users have."""
+    """Lists the SCRAM mechanisms of users."""
 
     api = ApiKey.ALTER_USER
     operation = Operation.DESCRIBE
@@ -49,7 +49,7 @@ class DescribeScramUsers(GroupRequest):
         self.native = _EVERYBODY
 
     def serve(self, call: Any) -> Any:
-        """Answer at once: it is in the metadata."""
+        """Respond immediately from the local metadata."""
         del call
         known = self.node.state.users.passwords
         asked = [each.name for each in self.request.users or ()] or sorted(known)
@@ -70,7 +70,7 @@ class DescribeScramUsers(GroupRequest):
         return DescribeUserScramCredentialsResponse(error_code=code)
 
     def refused(self, code: ErrorCode, detail: str) -> Any:
-        """Say why the caller may not ask."""
+        """Build the response for a refused request."""
         return DescribeUserScramCredentialsResponse(0, _code(code), detail)
 
 
@@ -97,7 +97,7 @@ class AlterScramUsers(GroupRequest):
         """Change one user after the other; each has a result of its own."""
         results, turn = [], Turn(self.node.server, self.node.steady_s)
         for name in self._names:
-            await turn.wait_if_over()  # a refused change waits for nothing else
+            await turn.wait_if_over()  # a refused change would never yield otherwise
             code, text = KafkaErrorCode.NONE, None
             native = AlterUserRequest("password", name, ())
             try:
@@ -113,8 +113,8 @@ class AlterScramUsers(GroupRequest):
         """Propose the requested change of a user.
 
         Raises:
-            RefusedError: A mechanism is unknown, or the metadata says no.
-            UncertainError: Whether it has changed is not known.
+            RefusedError: A mechanism is unknown, or the change is invalid.
+            UncertainError: The outcome of the change is unknown.
         """
         given, deleted = self._given[name], self._deleted[name]
         if not {*deleted, *(each.mechanism for each in given)} <= set(_MECHANISMS):
@@ -148,7 +148,7 @@ class AlterScramUsers(GroupRequest):
         return AlterUserScramCredentialsResponse(0, results)
 
     def refused(self, code: ErrorCode, detail: str) -> Any:
-        """Say why the caller may not change them."""
+        """Return the same error and message forevery user."""
         results = tuple(
             AlterUserScramCredentialsResult(name, _code(code), detail) for name in self._names
         )
@@ -156,7 +156,7 @@ class AlterScramUsers(GroupRequest):
 
 
 def _code(code: int) -> KafkaErrorCode:
-    """Give Kafka's code; users are a matter of the cluster there."""
+    """Return Kafka's error code; Kafka authorizes user management on the cluster."""
     if code == ErrorCode.NOT_ALLOWED:
         return KafkaErrorCode.CLUSTER_AUTHORIZATION_FAILED
     return kafka_code(code)

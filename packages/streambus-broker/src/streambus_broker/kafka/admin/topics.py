@@ -122,7 +122,7 @@ def _failed(
 
 
 class CreatePartitionsTranslation(Translation):
-    """More partitions for topics."""
+    """Adds partitions to topics."""
 
     api = ApiKey.ALTER_TOPICS
     operation = Operation.ALTER
@@ -153,7 +153,7 @@ class CreatePartitionsTranslation(Translation):
 
 
 class DeleteTopicsTranslation(Translation):
-    """Topics to delete, by name or by id."""
+    """Deletes topics by name or id."""
 
     api = ApiKey.DELETE_TOPICS
     operation = Operation.DELETE

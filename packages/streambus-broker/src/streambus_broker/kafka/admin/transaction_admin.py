@@ -1,6 +1,6 @@
 """ListTransactions, DescribeTransactions and DescribeProducers: find a transaction that hangs.
 
-The first two know producers with a ``transactional.id``. Transactions of StreamBus's own clients
+The first two cover producers with a ``transactional.id``. Transactions of StreamBus's own clients
 have no name: `streambus transaction list` shows them.
 
 Source: KIP-664 (tools for hanging transactions).
@@ -50,7 +50,7 @@ def _state(value: TransactionValue | None) -> str:
 
 
 class _Inquiry(GroupRequest):
-    """A request that every client may send; the answer holds only what the caller may see."""
+    """A request that every client may send; the response holds only what the caller may see."""
 
     api = ApiKey.METADATA
 
@@ -95,7 +95,7 @@ class ListTransactions(_Inquiry):
 
     def failed(self, code: KafkaErrorCode) -> Any:
         """Build the response for an error."""
-        if code is KafkaErrorCode.NOT_COORDINATOR:  # clients retry only after this one
+        if code is KafkaErrorCode.NOT_COORDINATOR:  # the only code that clients retry
             code = KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS
         return list_transactions.ListTransactionsResponse(0, code)
 
@@ -139,14 +139,14 @@ class DescribeTransactions(_Inquiry):
         )
 
     def failed(self, code: KafkaErrorCode) -> Any:
-        """Build the response with the same error for every id."""
+        """Build the response with the same error forevery id."""
         names = self.request.transactional_ids
         states = tuple(describe_transactions.TransactionState(code, name) for name in names)
         return describe_transactions.DescribeTransactionsResponse(0, states)
 
 
 class DescribeProducers(GroupRequest):
-    """The producers that replicas on this broker remember. It needs the right to read the topic."""
+    """Lists the producers known to local replicas; requires read permission on the topic."""
 
     api = ApiKey.FETCH
 

@@ -1,4 +1,4 @@
-"""DescribeGroups, ListGroups and DeleteGroups: what operators ask about groups of both kinds."""
+"""Handlers for DescribeGroups, ListGroups, DeleteGroups and OffsetDelete."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ class DescribeGroups(GroupRequest):
         )
 
     def failed(self, code: KafkaErrorCode) -> Any:
-        """Build a response with the same error for every group."""
+        """Build a response with the same error forevery group."""
         groups = tuple(
             describe_groups.DescribedGroup(code, group_id=one) for one in self.request.groups
         )
@@ -105,8 +105,8 @@ class ListGroups(GroupRequest):
         self.native = NamedGroups(None)
 
     async def serve(self, call: Any) -> Any:
-        """List the groups that the caller may see: of both kinds, and those of offsets alone."""
-        await self.groups.coordinators.all()  # after a start, they read their logs first
+        """List the groups visible to the caller, including groups that only have offsets."""
+        await self.groups.coordinators.all()  # wait until they have loaded their logs
         metadata, caller = self.node.state, call.connection.principal
         sees_all = is_allowed(metadata, caller, "describe", "cluster")
         found: dict[str, list_groups.ListedGroup] = {}
@@ -134,7 +134,7 @@ class ListGroups(GroupRequest):
 
 
 class DeleteGroups(GroupRequest):
-    """Forgets groups without members."""
+    """Deletes empty groups."""
 
     api = ApiKey.ALTER_GROUP
     operation = Operation.DELETE
@@ -144,7 +144,7 @@ class DeleteGroups(GroupRequest):
         self.native = NamedGroups(tuple(request.groups_names))
 
     async def serve(self, call: Any) -> Any:
-        """Delete each; answer when that is committed."""
+        """Delete each group, and respond once the deletions are committed."""
         results, turn = [], Turn(self.node.server, self.node.steady_s)
         for name in self.request.groups_names:
             await turn.wait_if_over()
@@ -163,20 +163,20 @@ class DeleteGroups(GroupRequest):
         await coordinator.committed()
 
     def failed(self, code: KafkaErrorCode) -> Any:
-        """Build a response with the same error for every group."""
+        """Build a response with the same error forevery group."""
         names = self.request.groups_names
         results = tuple(delete_groups.DeletableGroupResult(name, code) for name in names)
         return delete_groups.DeleteGroupsResponse(results=results)
 
 
 class DeleteOffsets(GroupRequest):
-    """Forgets a group's offsets of topics that none of its members reads (KIP-496)."""
+    """Deletes a group's offsets of topics that none of its members reads (KIP-496)."""
 
     api = ApiKey.ALTER_GROUP
     operation = Operation.DELETE
 
     async def serve(self, call: Any) -> Any:
-        """Answer when they are forgotten."""
+        """Delete the offsets, and respond once the deletion is committed."""
         offsets = tuple(
             GroupOffset(topic.name, one.partition_index, NO_OFFSET)
             for topic in self.request.topics

@@ -1,13 +1,13 @@
 """Kafka's classic group protocol: membership and rebalances.
 
-The broker only counts members and passes bytes on: one member, the leader, deals the partitions. So
-groups of any kind work, also those of Connect and of schema registries. A group goes round::
+The broker only tracks members and relays opaque metadata; the group leader assigns the partitions.
+So any protocol type works, including those of Connect and schema registries. The states are::
 
-    EMPTY -> PREPARING (members join) -> COMPLETING (the leader deals) -> STABLE -> PREPARING ...
+    EMPTY -> PREPARING (members join) -> COMPLETING (the leader assigns) -> STABLE -> PREPARING ...
 
-Everything here is pure: time comes in, answers leave through the functions that requests bring.
-Each whole round is kept in the coordination log (`last_round`). So members of a stable group notice
-nothing when their coordinator changes: their heartbeats continue at the next one.
+Everything here is pure: the caller passes the time, and responses are delivered through callbacks.
+Each completed generation is stored in the coordination log (`last_round`). So members of a stable
+group notice nothing when their coordinator changes: their heartbeats continue at the next one.
 
 Source: KIP-62 (session and rebalance timeouts), KIP-345 (static members), KIP-394 (member ids).
 """
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
 FIRST_WAIT_S = 0.2
-"""How long a new group waits for further members before the first partitions are dealt."""
+"""The initial rebalance delay: how long a new group waits for more members."""
 SESSION_S_MIN, SESSION_S_MAX = 0.1, 1800.0
 MEMBERS_MAX = 10_000
 
@@ -41,15 +41,15 @@ class State(StrEnum):
 
 
 class Joined(NamedTuple):
-    """The answer to a member that wants to join.
+    """The result of JoinGroup.
 
     Attributes:
-        error: 0, or why not.
+        error: the error code; 0 on success.
         member_id: the member's id, even if it must repeat the request with that id.
-        generation: number of this round; -1 with an error.
-        protocol: the way of dealing that all members know.
-        leader: who deals.
-        members: for the leader: id, fixed name and metadata of each member.
+        generation: the generation id; -1 with an error.
+        protocol: the selected assignment protocol, which all members support.
+        leader: the member id of the group leader.
+        members: for the leader: id, instance id and metadata of each member.
         skips_assignment: whether the leader must keep the present assignment.
     """
 
@@ -63,7 +63,7 @@ class Joined(NamedTuple):
 
 
 class Synced(NamedTuple):
-    """The answer to a member that asks for its partitions."""
+    """The result of SyncGroup."""
 
     error: int
     assignment: bytes = b""
@@ -74,13 +74,13 @@ class Joining(NamedTuple):
 
     Attributes:
         member_id: empty the first time.
-        name: a fixed name (``group.instance.id``), or None.
+        name: a static member's ``group.instance.id``, or None.
         client_id: the name that the client reports.
-        host: where it comes from.
-        session_s: silence after which it counts as dead.
+        host: the client's address.
+        session_s: the session timeout.
         rebalance_s: how long a rebalance waits for this member.
         kind: the group's protocol type, such as "consumer".
-        protocols: ways of dealing that it knows, with its metadata for each; the best first.
+        protocols: the supported assignment protocols with their metadata, in order of preference.
     """
 
     member_id: str
@@ -93,7 +93,7 @@ class Joining(NamedTuple):
     protocols: Mapping[str, bytes]
 
     def topics(self) -> set[str] | None:
-        """The topics that the member reads; None where it is no ordinary consumer."""
+        """The subscribed topics; None if the member does not use the consumer protocol."""
         if self.kind != "consumer":
             return None
         # Every version of a subscription begins with its number, and the topics.
@@ -129,22 +129,22 @@ class Member:
         self.syncs: Callable[[Synced], None] | None = None
 
     def dies_at(self) -> float:
-        """When the member expires; it does not expire while it waits for an answer."""
+        """When the member expires; it does not expire while it waits for a response."""
         waits = self.joins is not None or self.syncs is not None
         return float("inf") if waits else self.heard_s + self.said.session_s
 
 
 class ClassicGroup:
-    """One group.
+    """The state machine of one classic group.
 
     Attributes:
         state: the group's state.
         kind: the members' protocol type; empty before the first member joins.
-        generation: number of the last round.
-        protocol: the chosen way of dealing.
-        leader: the member that deals.
-        members: by id.
-        has_news: whether the last round differs from the stored round.
+        generation: the current generation id.
+        protocol: the selected assignment protocol.
+        leader: the member that assigns the partitions.
+        members: the members, by id.
+        has_news: whether the current generation still has to be stored.
     """
 
     def __init__(self) -> None:
@@ -155,13 +155,13 @@ class ClassicGroup:
         self.leader = ""
         self.members: dict[str, Member] = {}
         self.has_news = False
-        self._invited: dict[str, float] = {}  # ids that were given out, and until when they count
+        self._invited: dict[str, float] = {}  # issued member ids and their expiry times
         self._deadline_s = 0.0
         self._waits_for_more = False
 
     @classmethod
     def restored(cls, kind: str, last: ClassicValue, now_s: float) -> Self:
-        """Continue after the last round that was kept; each member has its whole session again."""
+        """Restore the last stored generation; each member gets a full session timeout."""
         group = cls()
         group.state, group.kind = State.STABLE, kind
         group.generation, group.protocol, group.leader, members = last
@@ -205,15 +205,15 @@ class ClassicGroup:
         asks_twice: bool,
         can_skip: bool = False,
     ) -> None:
-        """Take a member in; it is answered when all have joined.
+        """Handle JoinGroup; the response is sent once all members have joined.
 
         Args:
             said: the member's request to join.
-            now_s: the time.
-            answer: called once.
+            now_s: the current time.
+            answer: called exactly once, with the result.
             new_id: an unused id, for a new member.
             asks_twice: whether a new member first gets its id, and then joins with it (KIP-394). A
-                client that never reads the answer then leaves no ghost member.
+                client that never reads the response then leaves no ghost member.
             can_skip: whether the client can lead without assigning partitions (KIP-814).
         """
         member_id = said.member_id
@@ -241,7 +241,7 @@ class ClassicGroup:
         known = self.members.get(member_id)
         same = known is not None and known.said.protocols == said.protocols
         if known is not None and same and member_id != self.leader and self.state is State.STABLE:
-            known.heard_s = now_s  # its last answer was lost; nothing has changed
+            known.heard_s = now_s  # its last response was lost; nothing has changed
             answer(self._told(member_id))
             return
         if known is not None and same and self.state is State.COMPLETING:
@@ -251,7 +251,7 @@ class ClassicGroup:
         self.kind = said.kind
         if known is None:
             known = self.members[member_id] = Member(said, now_s)
-        elif known.joins is not None:  # an unanswered request would keep its connection for ever
+        elif known.joins is not None:  # an unanswered request would keep its connection forever
             known.joins(Joined(Code.REBALANCE_IN_PROGRESS, member_id))
         known.said, known.heard_s, known.joins = said, now_s, answer
         self._prepare(now_s)
@@ -265,7 +265,7 @@ class ClassicGroup:
         now_s: float,
         answer: Callable[[Synced], None],
     ) -> None:
-        """Give a member its partitions, as soon as the leader has dealt them."""
+        """Handle SyncGroup; the response is sent once the leader has sent the assignment."""
         problem = self.check(member_id, generation)
         if problem:
             answer(Synced(problem))
@@ -295,7 +295,7 @@ class ClassicGroup:
         return Code.REBALANCE_IN_PROGRESS if self.state is State.PREPARING else 0
 
     def leave(self, member_id: str, name: str | None, now_s: float) -> int:
-        """Let a member go; one with a fixed name may be named by that alone."""
+        """Remove a member; a static member may be identified by its instance id alone."""
         found = self._named(name) if name is not None and not member_id else member_id
         if found is None or (found not in self.members and found not in self._invited):
             return Code.UNKNOWN_MEMBER_ID
@@ -305,7 +305,7 @@ class ClassicGroup:
         return 0
 
     def subscribed_topics(self) -> set[str] | None:
-        """The topics that the members read; None where they are no ordinary consumers."""
+        """All subscribed topics; None if a member does not use the consumer protocol."""
         topics: set[str] = set()
         for member in self.members.values():
             if (found := member.said.topics()) is None:
@@ -314,14 +314,14 @@ class ClassicGroup:
         return topics
 
     def is_replaced(self, member_id: str, name: str | None) -> bool:
-        """Whether another member has taken over this fixed name (KIP-345).
+        """Whether another member has taken over this instance id (KIP-345).
 
         The replaced member must stop. If it joined again, the two would replace each other forever.
         """
         return member_id not in self.members and self._named(name) is not None
 
     def check(self, member_id: str, generation: int) -> int:
-        """Say why a member may not speak for this generation; 0 where it may."""
+        """Validate a member id and generation; return an error code, or 0."""
         if member_id not in self.members:
             return Code.UNKNOWN_MEMBER_ID
         return 0 if generation == self.generation else Code.ILLEGAL_GENERATION
@@ -329,7 +329,7 @@ class ClassicGroup:
     # --- time ----------------------------------------------------------------------------------
 
     def next_due(self) -> float:
-        """When time alone changes something."""
+        """The next deadline at which `tick` must run."""
         times = [member.dies_at() for member in self.members.values()]
         if self.state in (State.PREPARING, State.COMPLETING):
             times.append(self._deadline_s)
@@ -346,7 +346,7 @@ class ClassicGroup:
         self._try_to_complete(now_s)
 
     def end(self) -> None:
-        """Answer everybody who waits: this broker is not the coordinator any more."""
+        """Fail all pending requests: this broker is no longer the coordinator."""
         for member_id, member in self.members.items():
             joins, member.joins = member.joins, None
             syncs, member.syncs = member.syncs, None
@@ -356,7 +356,7 @@ class ClassicGroup:
                 syncs(Synced(Code.NOT_COORDINATOR))
         self.members.clear()
 
-    # --- a round -------------------------------------------------------------------------------
+    # --- rebalancing ---------------------------------------------------------------------------
 
     def _problem(self, said: Joining) -> int:
         if not SESSION_S_MIN <= said.session_s <= SESSION_S_MAX:
@@ -370,12 +370,12 @@ class ClassicGroup:
         return 0 if not others or shared & set(said.protocols) else Code.INCONSISTENT_GROUP_PROTOCOL
 
     def _shared(self, member_ids: list[str]) -> set[str]:
-        """The ways of dealing that all of these know."""
+        """The assignment protocols that all the given members support."""
         known = [set(self.members[each].said.protocols) for each in member_ids]
         return set.intersection(*known) if known else set()
 
     def _named(self, name: str | None) -> str | None:
-        """The member with a fixed name."""
+        """The id of the static member with this instance id."""
         if name is None:
             return None
         return next((each for each, one in self.members.items() if one.said.name == name), None)
@@ -388,7 +388,7 @@ class ClassicGroup:
         answer: Callable[[Joined], None],
         can_skip: bool,
     ) -> None:
-        """A member with a fixed name has come back: it takes its own place (KIP-345)."""
+        """Replace a static member with its restarted instance (KIP-345)."""
         old, new_id = self.members.pop(old_id), said.member_id
         if old.joins is not None:
             old.joins(Joined(Code.FENCED_INSTANCE_ID, old_id))
@@ -412,7 +412,7 @@ class ClassicGroup:
         self._try_to_complete(now_s)
 
     def _prepare(self, now_s: float) -> None:
-        """Begin a round, unless one has begun."""
+        """Start a rebalance, unless one is in progress."""
         if self.state is State.PREPARING:
             return
         if self.state is State.COMPLETING:
@@ -424,11 +424,11 @@ class ClassicGroup:
         self.state = State.PREPARING
 
     def _try_to_complete(self, now_s: float) -> None:
-        """End the joining where everybody is there, or the time is over."""
+        """Complete the join phase if all members have joined or the deadline has passed."""
         if self.state is not State.PREPARING:
             return
         missing = [each for each, member in self.members.items() if member.joins is None]
-        # Nobody waits for an id that was only given out: it may never be used (librdkafka#5570).
+        # Do not wait for issued member ids: they may never be used (librdkafka#5570).
         if now_s < self._deadline_s and (missing or self._waits_for_more):
             return
         for member_id in missing:
@@ -452,7 +452,7 @@ class ClassicGroup:
                 joins(self._told(member_id))
 
     def _chosen(self) -> str:
-        """The shared way of dealing that most members like best."""
+        """The common assignment protocol that most members prefer."""
         shared = self._shared(list(self.members))
         votes: dict[str, int] = {}
         for member in self.members.values():

@@ -1,4 +1,4 @@
-"""Requests of members of groups: join, deal, live, leave."""
+"""Handlers for JoinGroup, SyncGroup, Heartbeat and LeaveGroup."""
 
 from __future__ import annotations
 
@@ -30,13 +30,13 @@ _PROTOCOL_TYPE_FROM = 7
 
 
 class NamedGroups(NamedTuple):
-    """The groups that a request is about, for the rules of the pipeline; None for all."""
+    """The groups of a request, for authorization; None means all groups."""
 
     groups: tuple[str, ...] | None
 
 
 class GroupRequest(Translation):
-    """A request that the listener serves itself; ``serve`` gives Kafka's response at once or later.
+    """A request that the Kafka listener serves itself, without a native handler.
 
     Attributes:
         groups: The groups of this broker; set before it is served.
@@ -52,7 +52,7 @@ class GroupRequest(Translation):
         self.native = NamedGroups((getattr(request, "group_id", ""),))
 
     def serve(self, call: Any) -> Any:
-        """Give the response, or None where it comes later.
+        """Return Kafka's response, or None if it is deferred.
 
         Raises:
             RefusedError: This broker does not coordinate the group.
@@ -60,23 +60,23 @@ class GroupRequest(Translation):
         raise NotImplementedError
 
     def answer(self, found: Any, throttle_ms: int) -> tuple[Any, ...]:
-        """The response is Kafka's already."""
+        """Add the throttle time; the response needs no translation."""
         response: tuple[Any, ...] = found
         if throttle_ms:
             response = found._replace(throttle_time_ms=throttle_ms)
         return response
 
     def refused(self, code: ErrorCode, detail: str) -> Any:
-        """Say the error of the request as a whole."""
+        """Build an error response for the whole request."""
         del detail
         return self.failed(group_code(code))
 
     def failed(self, code: KafkaErrorCode) -> Any:
-        """Build the response that says an error."""
+        """Build an error response."""
         raise NotImplementedError
 
     async def described(self, names: Iterable[str], one: Callable[[str], Any]) -> tuple[Any, ...]:
-        """Describe each group with ``one``; other requests have their turn in between."""
+        """Describe each group with ``one``, yielding to other requests in between."""
         asked = self.request.include_authorized_operations
         groups, turn = [], Turn(self.node.server, self.node.steady_s)
         for name in names:
@@ -90,11 +90,11 @@ class JoinGroup(GroupRequest):
     """A member joins or rejoins."""
 
     def serve(self, call: Any) -> Any:
-        """Answer when all members have joined."""
+        """Respond when all members have joined."""
         request, groups = self.request, self.groups
         group = groups.of(request.group_id)
         known = group.coordinator.shard.groups.get(group.name)
-        if known is not None and known.members:  # StreamBus's own clients are at work
+        if known is not None and known.members:  # the group uses server-side assignment
             return self.failed(KafkaErrorCode.INCONSISTENT_GROUP_PROTOCOL)
         rebalance_ms = request.rebalance_timeout_ms
         if self.version < _REBALANCE_FROM:
@@ -146,15 +146,15 @@ class JoinGroup(GroupRequest):
         )
 
     def failed(self, code: KafkaErrorCode) -> Any:
-        """Build the response that says an error."""
+        """Build an error response."""
         return join_group.JoinGroupResponse(error_code=code, member_id=self.request.member_id)
 
 
 class SyncGroup(GroupRequest):
-    """A member asks for its partitions; the leader brings those of all."""
+    """A member requests its assignment; the leader supplies those of all members."""
 
     def serve(self, call: Any) -> Any:
-        """Answer when the leader has dealt."""
+        """Respond once the leader has sent the assignment."""
         request = self.request
         group = self.groups.of(request.group_id)
         if group.classic.is_replaced(request.member_id, request.group_instance_id):
@@ -189,14 +189,14 @@ class SyncGroup(GroupRequest):
         )
 
     def failed(self, code: KafkaErrorCode) -> Any:
-        """Build the response that says an error."""
-        if code is KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS:  # a round in progress is lost
+        """Build an error response."""
+        if code is KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS:  # the rebalance is lost
             code = KafkaErrorCode.REBALANCE_IN_PROGRESS
         return sync_group.SyncGroupResponse(error_code=code)
 
 
 class Heartbeat(GroupRequest):
-    """A member says that it lives."""
+    """Keeps a member's session alive."""
 
     def serve(self, call: Any) -> Any:
         """Tell the member whether it must rejoin."""
@@ -209,17 +209,17 @@ class Heartbeat(GroupRequest):
         return heartbeat.HeartbeatResponse(error_code=code)
 
     def failed(self, code: KafkaErrorCode) -> Any:
-        """Build the response that says an error."""
+        """Build an error response."""
         if code is KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS:  # Java's members would give up
             code = KafkaErrorCode.NONE
         return heartbeat.HeartbeatResponse(error_code=code)
 
 
 class LeaveGroup(GroupRequest):
-    """Members leave."""
+    """Removes members from their group."""
 
     def serve(self, call: Any) -> Any:
-        """Let them go."""
+        """Remove the members, and rebalance."""
         del call
         request, now_s = self.request, self.groups.now_s
         group = self.groups.of(request.group_id)
@@ -239,5 +239,5 @@ class LeaveGroup(GroupRequest):
         return leave_group.LeaveGroupResponse(members=answers)
 
     def failed(self, code: KafkaErrorCode) -> Any:
-        """Build the response that says an error."""
+        """Build an error response."""
         return leave_group.LeaveGroupResponse(error_code=code)

@@ -1,10 +1,10 @@
 """Groups whose coordinator assigns the partitions (KIP-848): `group.protocol=consumer`.
 
-StreamBus's own groups work like this. So members of KIP-848 are ordinary members of them, beside
-clients of the other kind. Only the messages differ: see `assignments`.
+Native groups work the same way, so KIP-848 members and native clients can share a group. Only the
+messages differ: see `member_assignment`.
 
-While a group has members of the older protocol, the newer ones are told to wait. So a rolling
-restart changes a group over: the last of the old members hands it to the new ones.
+While a group has classic members, KIP-848 members are told to wait. So a rolling restart migrates
+the group when its last classic member leaves.
 """
 
 from __future__ import annotations
@@ -36,15 +36,15 @@ if TYPE_CHECKING:
 
 _JOINS, _LEAVES, _COMES_BACK = 0, -1, -2
 INTERVAL_MS = 1000
-"""Between two heartbeats: a partition moves in two or three of them."""
+"""The heartbeat interval; moving a partition takes two or three heartbeats."""
 _UNIFORM, _RANGE = _ASSIGNORS = ("uniform", "range")
 EPOCH_MAX = 2**31 - 1
 _NOTHING = ""
-"""The name of no topic, for a member that wants none."""
+"""A placeholder topic name for an empty subscription."""
 _CODES = {
     ErrorCode.UNKNOWN_MEMBER: KafkaErrorCode.UNKNOWN_MEMBER_ID,
     ErrorCode.DUPLICATE_MEMBER: KafkaErrorCode.UNRELEASED_INSTANCE_ID,
-    ErrorCode.GROUP_NOT_EMPTY: KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS,  # it waits
+    ErrorCode.GROUP_NOT_EMPTY: KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS,  # retried
     ErrorCode.INVALID_REQUEST: KafkaErrorCode.INVALID_REQUEST,
 }
 
@@ -68,7 +68,7 @@ class ConsumerHeartbeat(GroupRequest):
         self._group: KafkaGroup | None = None
 
     def serve(self, call: Any) -> Any:
-        """Answer once the member's assignment is committed."""
+        """Respond once the member's assignment is committed."""
         request, epoch = self.request, self.request.member_epoch
         if request.server_assignor not in (None, *_ASSIGNORS):
             return self.failed(KafkaErrorCode.UNSUPPORTED_ASSIGNOR)
@@ -143,7 +143,7 @@ class ConsumerHeartbeat(GroupRequest):
         return tuple(dict.fromkeys((*assignment.topics, *matching))) or (_NOTHING,)
 
     def answer(self, found: Any, throttle_ms: int) -> Any:
-        """Say which partitions the member may read."""
+        """Build the response with the member's assignment."""
         if not isinstance(found, GroupHeartbeatResponse):
             return super().answer(found, throttle_ms)
         group, epoch = self._group, self.request.member_epoch
@@ -218,7 +218,7 @@ class DescribeConsumerGroups(GroupRequest):
         except RefusedError as error:
             return kind(group_code(error.code), error.detail, name)
         known = group.coordinator.shard.groups.get(name)
-        if known is None or not known.members:  # tools ask for one of the older protocol then
+        if known is None or not known.members:  # tools then fall back to DescribeGroups
             detail = f"group {name!r} has no members whose coordinator deals the partitions"
             return kind(KafkaErrorCode.GROUP_ID_NOT_FOUND, detail, name)
         if not self._may_see_topics(known):  # KAFKA-18813
@@ -261,7 +261,7 @@ class DescribeConsumerGroups(GroupRequest):
         )  # fmt: skip
 
     def failed(self, code: KafkaErrorCode) -> Any:
-        """Build a response with the same error for every group."""
+        """Build a response with the same error forevery group."""
         kind = consumer_group_describe.DescribedGroup
         groups = tuple(kind(code, group_id=name) for name in self.request.group_ids)
         return consumer_group_describe.ConsumerGroupDescribeResponse(groups=groups)

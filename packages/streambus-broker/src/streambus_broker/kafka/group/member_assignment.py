@@ -2,9 +2,9 @@
 
 Pure.
 
-Such a member speaks of partitions, and StreamBus's own groups of claims: each ownership has its own
-epoch. The broker keeps a member's claims for it, so that both kinds of client are members of the
-same groups. A successor of the coordinator takes them from its log.
+KIP-848 messages refer to partitions, while native groups refer to claims: each ownership has its
+own epoch. The broker keeps a member's claims for it, so that both kinds of client are members of
+the same groups. A new coordinator restores the claims from its log.
 """
 
 from __future__ import annotations
@@ -32,14 +32,14 @@ class Epochs(NamedTuple):
 
 
 class MemberAssignment:
-    """One member.
+    """The subscription and the claims of one KIP-848 member.
 
     Attributes:
-        topics: The names that it reads.
-        pattern: The regular expression for further ones; empty for none.
-        name: Its fixed name, or None.
-        rack: Where it is, or None.
-        rebalance_s: How long it may take to give a partition back.
+        topics: The subscribed topic names.
+        pattern: The subscribed regular expression; empty for none.
+        name: A static member's instance id, or None.
+        rack: The member's rack, or None.
+        rebalance_s: How long the member may take to release a revoked partition.
         is_partial: Whether it comes from the log, which lacks pattern, assignor and timeout.
     """
 
@@ -70,8 +70,8 @@ class MemberAssignment:
     def epochs(self, owned: Collection[Partition] | None) -> Epochs:
         """Translate the member's partitions into claim epochs; None means unchanged.
 
-        It gives a claim back when it was asked to, and does not name the partition any more. A
-        claim of which it was never told goes back at once.
+        A revoked claim is released once the member stops reporting its partition. A revoked claim
+        that was never sent to the member is released immediately.
         """
         if owned is not None:
             self._may_read = {*owned, *(self._told or {}).values()}
@@ -84,7 +84,7 @@ class MemberAssignment:
     def learn(
         self, answer: GroupHeartbeatResponse, *, wants_all: bool
     ) -> frozenset[Partition] | None:
-        """Apply the coordinator's answer; return the partitions that the member may now read.
+        """Apply the coordinator's response; return the partitions that the member may now read.
 
         Returns None if the assignment is unchanged, unless the member ``wants_all``.
         """
@@ -94,7 +94,7 @@ class MemberAssignment:
         for epoch in answer.taken:
             self._claims.pop(epoch, None)
             self._asked.discard(epoch)
-        # Claims are compared, not names: a topic that was made again has another id.
+        # Claims are compared, not names: a recreated topic has another id.
         now = {epoch: each for epoch, each in self._claims.items() if epoch not in self._asked}
         if now == self._told and not wants_all:
             return None

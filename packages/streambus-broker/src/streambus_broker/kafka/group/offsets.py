@@ -1,4 +1,4 @@
-"""OffsetCommit, OffsetFetch, and FindCoordinator: how far groups are, and which broker knows."""
+"""Handlers for OffsetCommit, OffsetFetch and FindCoordinator."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ claim has no offset, and keeps this value as its leader epoch."""
 
 
 class FindCoordinator(Translation):
-    """Which broker coordinates groups and transactions: it leads a partition of one log."""
+    """Finds a coordinator: the leader of the key's partition of the coordination log."""
 
     api = ApiKey.METADATA
 
@@ -54,7 +54,7 @@ class FindCoordinator(Translation):
         self.native = MetadataRequest((COORDINATION_TOPIC,))
 
     def answer(self, found: Any, throttle_ms: int) -> find_coordinator.FindCoordinatorResponse:
-        """Name the brokers."""
+        """Return the coordinator of each key."""
         is_batch = self.version >= _BATCH_FROM
         keys = self.request.coordinator_keys if is_batch else (self.request.key,)
         answers = tuple(self._one(key, found) for key in keys)
@@ -83,16 +83,16 @@ class FindCoordinator(Translation):
         )
 
     def refused(self, code: ErrorCode, detail: str) -> Any:
-        """Name nobody."""
+        """Return empty metadata, so that no coordinator is available."""
         del code, detail
         return MetadataResponse("", -1, (), ())
 
 
 class OffsetCommit(GroupRequest):
-    """A member says how far it is, or a client without a group does."""
+    """Commits the offsets of a group member or a standalone consumer."""
 
     def serve(self, call: Any) -> Any:
-        """Store the offsets; answer when they are committed."""
+        """Store the offsets; respond when they are committed."""
         request = self.request
         group = self.groups.of(request.group_id)
         known = group.coordinator.shard.groups.get(group.name)
@@ -155,7 +155,7 @@ class OffsetCommit(GroupRequest):
         return claim.owner != member_id or epoch < min(claim.epoch, EPOCH_MAX)
 
     def _problem(self, classic: Any, native: Group | None) -> int:
-        """Say why offsets are not taken from this client."""
+        """Check whether this client may commit offsets; return an error code, or 0."""
         request = self.request
         generation = request.generation_id_or_member_epoch
         if generation == _NO_GENERATION and not request.member_id:
@@ -195,7 +195,7 @@ class OffsetCommit(GroupRequest):
         )
 
     def failed(self, code: KafkaErrorCode) -> Any:
-        """Build the response that says an error of every partition."""
+        """Build a response with the same error for every partition."""
         count = sum(len(topic.partitions) for topic in self.request.topics)
         return self._response([code] * count)
 
@@ -203,7 +203,7 @@ class OffsetCommit(GroupRequest):
 def _kept_epoch(offset: int, leader_epoch: int) -> int:
     """The leader epoch to store with a committed offset.
 
-    No partition has the epoch 0: Sarama and kafka-go send it where they know none. A consumer that
+    No partition has the epoch 0: Sarama and kafka-go send it if they know no epoch. A consumer that
     validated its position with it (KIP-320) would return to the start of the log.
     """
     if offset == _EARLIEST:
@@ -212,7 +212,7 @@ def _kept_epoch(offset: int, leader_epoch: int) -> int:
 
 
 class OffsetFetch(GroupRequest):
-    """Asks how far groups are. Every partition that is asked for is in the answer."""
+    """Fetches committed offsets. The response includes every requested partition."""
 
     operation = Operation.DESCRIBE
 
@@ -224,7 +224,7 @@ class OffsetFetch(GroupRequest):
         self._coordinators: dict[str, Coordinator] = {}
 
     def serve(self, call: Any) -> Any:
-        """Read the offsets now, and answer once they are committed.
+        """Read the offsets now, and respond once they are committed.
 
         After the wait, the state may hold newer offsets, or the lease may have lapsed.
         """
@@ -285,7 +285,7 @@ class OffsetFetch(GroupRequest):
     ) -> list[tuple[str, bytes, list[tuple[int, int, int, str, int]]]]:
         """Name, id and partitions of each topic: offset, leader epoch, metadata and error.
 
-        Offsets of a deleted topic are not those of a new one with its name.
+        A recreated topic does not inherit the offsets of the deleted topic.
         """
         shard = self._coordinators[name].shard
         group = shard.groups.get(name)
@@ -333,7 +333,7 @@ class OffsetFetch(GroupRequest):
         return found
 
     def failed(self, code: KafkaErrorCode) -> Any:
-        """Build the response that says an error of every group."""
+        """Build a response with the same error for every group."""
         if self.version < _GROUPS_FROM:
             topics = tuple(  # version 1 has no other place for an error
                 offset_fetch.OffsetFetchResponseTopic(

@@ -1,7 +1,7 @@
-"""The groups of Kafka's clients on this broker: their members here, their offsets in the log.
+"""Kafka clients' groups on this broker: membership in memory, offsets in the coordination log.
 
-Offsets are those of StreamBus's own groups: clients of the other kind can take a group over and
-continue at its offsets. While a group has members of one kind, the other kind is refused.
+Kafka and native clients share the stored offsets, so either kind can take over a group and resume
+from them. While a group has members of one kind, the other kind is refused.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 SESSION_S = 45.0
 """Kafka's default session timeout: its programs pause for longer than StreamBus's."""
 BROKEN_S = 6.0
-"""Time to connect again: the next heartbeat does so, and waits longer after each failure."""
+"""The time allowed to reconnect; clients do so at the next heartbeat, with backoff."""
 _PATTERNS_MAX = 1_000
 _CODES = {
     ErrorCode.OFFSET_NOT_AVAILABLE: KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
@@ -87,7 +87,7 @@ class KafkaGroups:
         self._assignments: WeakKeyDictionary[
             Coordinator, dict[tuple[str, str], MemberAssignment]
         ] = WeakKeyDictionary()
-        self._kept: WeakKeyDictionary[Coordinator, int] = WeakKeyDictionary()  # by the last drop
+        self._kept: WeakKeyDictionary[Coordinator, int] = WeakKeyDictionary()  # size after pruning
         self._patterns: dict[str, tuple[Catalogue, list[str]]] = {}
         coordinators.on_read = self._meet
         self.producer_ids = ProducerIds(
@@ -98,11 +98,11 @@ class KafkaGroups:
 
     @property
     def now_s(self) -> float:
-        """The clock of memberships."""
+        """The clock that times members' sessions."""
         return self._node.loop.time()
 
     def new_member_id(self, client_id: str) -> str:
-        """Draw an id."""
+        """Generate a random member id."""
         return f"{client_id or 'member'}-{self._node.random.getrandbits(96):024x}"
 
     def of(self, name: str) -> KafkaGroup:
@@ -117,7 +117,7 @@ class KafkaGroups:
         return KafkaGroup(coordinator, name, classic)
 
     def _meet(self, coordinator: Coordinator) -> dict[str, ClassicGroup]:
-        """Continue with the groups that a new coordinator has found in its log."""
+        """Return a coordinator's classic groups, restoring them from its log on first use."""
         known = self._known.get(coordinator)
         if known is None:
             known = self._known[coordinator] = {}
@@ -135,7 +135,7 @@ class KafkaGroups:
                 yield from list(groups.items())
 
     def answer_later(self, answer: Callable[[str | None], None]) -> None:
-        """Call back once the next change is stored: with None, or with why that is unknown."""
+        """Call back once the next change is stored: with None, or with an error message."""
         self._responses.append(answer)
 
     def changed(self, group: KafkaGroup) -> None:
@@ -145,7 +145,7 @@ class KafkaGroups:
         answers, self._responses = self._responses, []
         try:
             self._store_generation(group)
-        except RefusedError as error:  # tried again by the next look
+        except RefusedError as error:  # `_look` retries
             for answer in answers:
                 answer(error.detail)
         else:
@@ -162,7 +162,7 @@ class KafkaGroups:
         if timer is not None:
             timer.cancel()
         if name in known:
-            look_s = min(due_s, self.now_s + 1.0)  # a coordinator may end without a word
+            look_s = min(due_s, self.now_s + 1.0)  # poll for a loss of leadership
             self._timers[coordinator, name] = self._node.loop.call_at(look_s, self._look, group)
 
     # --- members of KIP-848 --------------------------------------------------------------------
@@ -184,7 +184,7 @@ class KafkaGroups:
         return assignment
 
     def _drop_departed(self, coordinator: Coordinator) -> None:
-        """Forget expelled and refused members, each time the holdings have doubled."""
+        """Prune expired and refused members whenever the number of assignments has doubled."""
         known, groups = self._assignments[coordinator], coordinator.shard.groups
         if len(known) > 2 * self._kept.get(coordinator, 0):
             for name, member_id in list(known):
@@ -193,7 +193,7 @@ class KafkaGroups:
             self._kept[coordinator] = len(known)
 
     def give_time(self, group: KafkaGroup, member_id: str, rebalance_s: float) -> None:
-        """Give a Kafka member the timeouts that its program expects."""
+        """Apply the timeouts that Kafka applications expect to a member's session."""
         session = group.coordinator.sessions(group.name).present.get(member_id)
         if session is not None:
             session.timeouts = MemberTimeouts(SESSION_S, BROKEN_S, rebalance_s)
@@ -205,11 +205,11 @@ class KafkaGroups:
             sessions.by_range, sessions.settled = by_range, False
 
     def forget(self, group: KafkaGroup, member_id: str) -> None:
-        """A member has left."""
+        """Drop the assignment of a member that has left."""
         self._assignments.setdefault(group.coordinator, {}).pop((group.name, member_id), None)
 
     def expect_back(self, group: KafkaGroup, member_id: str) -> None:
-        """A member with a fixed name ends, and will come back under another id (KIP-345)."""
+        """Record that a static member has stopped and will rejoin with a new id (KIP-345)."""
         session = group.coordinator.sessions(group.name).present.get(member_id)
         if session is not None:
             session.broken_s = self.now_s
@@ -258,7 +258,7 @@ class KafkaGroups:
     def commit(
         self, group: KafkaGroup, offsets: Sequence[Kept], done: Callable[[str | None], None]
     ) -> None:
-        """Store offsets; ``done`` is called when they are committed, or with why that is unknown.
+        """Store offsets; call ``done`` with None once committed, or with an error message.
 
         Raises:
             RefusedError: They could not be stored; nothing changed.
@@ -271,7 +271,7 @@ class KafkaGroups:
         """The id of a partition.
 
         Raises:
-            RefusedError: There is none.
+            RefusedError: The partition does not exist.
         """
         placed = self.coordinators.catalogue().topics.get(topic, ())
         if not 0 <= partition < len(placed):
