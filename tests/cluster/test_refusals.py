@@ -173,7 +173,7 @@ def test_an_unreachable_voter_list_is_named_until_they_come(tmp_path: Path) -> N
         assert isinstance(told, dict)
         (reason,) = told["reasons"]
         for number, address in enumerate(cluster.addresses[1:], 2):
-            problem = f"broker {number}: {address} cannot be reached: nobody listens there"
+            problem = f"broker {number}: {address} cannot be reached: connection refused"
             assert problem in reason
             assert f"{address} cannot be reached" in log.getvalue()
         cluster.start(2)

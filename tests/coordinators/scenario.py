@@ -49,8 +49,8 @@ _AGREEMENT_S = 5.0
 _LOOK_S = 0.02
 _BLACKOUTS = 0.2
 _COUNTED = {
-    "members were silent for too long": "exclusions of members",
-    "a transaction was open for too long": "transactions that timed out",
+    "member sessions expired": "exclusions of members",
+    "a transaction timed out": "transactions that timed out",
     "replica truncated to match its leader": "truncated replicas",
 }
 """Events in the brokers' logs that show what the troubles brought about, and their names here."""

@@ -116,7 +116,7 @@ def test_a_commit_beyond_the_end_of_the_log_is_refused_where_that_is_known() -> 
 def test_strangers_cannot_commit() -> None:
     coordinator = group_of(1)
     joined(coordinator, "me")
-    with pytest.raises(RefusedError, match="join again") as refused:
+    with pytest.raises(RefusedError, match="must rejoin") as refused:
         commit(coordinator, "you", at(1, 1))
     assert refused.value.code is ErrorCode.UNKNOWN_MEMBER
 

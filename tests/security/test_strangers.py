@@ -50,7 +50,7 @@ def test_a_broker_checks_its_peers_certificate_before_it_speaks(target: Target) 
     host, _, port = target.address.rpartition(":")
     own = Credentials(target.certificates.broker(2), 2)
     reach = partial(connect, host, int(port), cluster_id=None, timeout_s=60, credentials=own)
-    with pytest.raises(PeerError, match="its certificate is that of broker 1, not of broker 3"):
+    with pytest.raises(PeerError, match="its certificate belongs to broker 1, not to broker 3"):
         anyio.run(partial(reach, expect=3))
 
 

@@ -65,7 +65,9 @@ def test_an_id_is_used_for_one_transaction_after_the_other(log: Log) -> None:
         log.enlist(OLD)
         assert log.known.by_id[OLD].state is State.OPEN
         log.write(state.end(log.known, OLD, 0, commit=commit, wrote=True))
-        with pytest.raises(RefusedError, match="on its way"):  # a marker is not there yet
+        with pytest.raises(
+            RefusedError, match="markers are still being written"
+        ):  # a marker is not there yet
             log.enlist(OLD)
         log.write(state.told(log.known, OLD, {1}))
 

@@ -364,4 +364,4 @@ def test_a_preview_promises_no_record_in_the_topic_of_the_brokers(
         admin.create_topic("t")
         admin.reset_group("g", {TopicPartition("t", 0): 0})
     preview = browser.send("write", name="__coordination", key="k", value="x")
-    assert "belongs to the brokers" in preview.text
+    assert "is an internal topic" in preview.text

@@ -80,7 +80,7 @@ def test_a_visitor_has_the_callers_rights_and_leaves_its_traces(
             await admin.ask(grant, AlterGrantsResponse)
             assert (await alice.ask(FETCH, FetchResponse)).partitions[0].error == 0
             nobody = LocalConnection(broker, None, "127.0.0.3")
-            with pytest.raises(RefusedError, match="does not know who calls"):
+            with pytest.raises(RefusedError, match="the client is not authenticated"):
                 await nobody.ask(FETCH, FetchResponse)
 
     asyncio.run(visit())

@@ -175,7 +175,7 @@ def test_group_can_change_between_both_kinds_of_client(
             producer.send("t", b"%d" % number, partition=1)
     member = join(client)
     assert commit(client, 2, member) == 0
-    with Admin(running.address) as admin, pytest.raises(ClientError, match="clients of Kafka"):
+    with Admin(running.address) as admin, pytest.raises(ClientError, match="are Kafka clients"):
         admin.delete_group("g")
     leaving = leave_group.LeaveGroupRequest(
         "g", members=(leave_group.MemberIdentity(member.member_id),)

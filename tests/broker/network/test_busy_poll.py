@@ -1,4 +1,4 @@
-"""A busy_poll ends in time, goes on while requests come, and rests after one in vain."""
+"""Busy polling is bounded, continues while requests arrive, and backs off when idle."""
 
 from __future__ import annotations
 

@@ -108,4 +108,4 @@ def test_no_handshake_begins_for_a_client_that_has_left() -> None:
             client.sendall(b"\x16\x03\x01")
             # Closing returns once the other side has acknowledged it.
             client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 60))
-        assert "the client left" in asyncio.run(serve(listener))
+        assert "the client disconnected" in asyncio.run(serve(listener))

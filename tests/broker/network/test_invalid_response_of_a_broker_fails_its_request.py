@@ -15,7 +15,7 @@ def test_the_request_fails_with_the_reason() -> None:
     async def ask(address: str) -> None:
         host, _, port = address.rpartition(":")
         link = await connect(host, int(port), cluster_id=None, expect=1, timeout_s=10)
-        with pytest.raises(PeerError, match="it sent an invalid answer"):
+        with pytest.raises(PeerError, match="the peer sent an invalid response"):
             await link.request(HealthRequest(), DescribeGroupsResponse, 10)
 
     with EmbeddedBroker() as broker:

@@ -279,7 +279,7 @@ def test_an_old_session_may_do_nothing_until_it_is_renewed(tmp_path: Path) -> No
         for request, _ in TABLE.values():
             answer = client.call(request)
             assert answer.error == ErrorCode.NOT_AUTHENTICATED
-            assert answer.detail == "the session has ended; log in again"
+            assert answer.detail == "the session has expired; log in again"
         world.admin.add_user("bob", PASSWORD)
         assert client.log_in(world.security("bob")).error == ErrorCode.NOT_AUTHENTICATED
         assert client.log_in(world.security()).session_ms == 1000

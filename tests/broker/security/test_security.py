@@ -459,7 +459,7 @@ def test_a_greeting_in_tls_to_a_broker_without_it_is_named_in_its_log(tmp_path: 
         with socket.create_connection((host, int(port)), 20.0) as client:
             client.sendall(b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03\x00")
             assert client.recv(1) == b""
-    assert "a client speaks TLS, and this broker has no certificates" in log.getvalue()
+    assert "a client connected with TLS, but this broker has no certificates" in log.getvalue()
 
 
 def test_optional_certificates_do_not_open_an_address_to_others() -> None:

@@ -293,7 +293,7 @@ def test_what_a_group_cannot_do_is_said(
             with pytest.raises(InvalidArgumentError, match="assigned by the group"):
                 one.assign([(topic, 0)])
             async with clients.consumer(address, topic, group=group, member_name="left") as two:
-                with pytest.raises(MemberExistsError, match="lives already"):
+                with pytest.raises(MemberExistsError, match="is already active"):
                     await ready(two.poll(timeout=PATIENCE_S))
         for missing in ("missing", "miss*"):
             async with clients.consumer(address, missing, group=group_name()) as consumer:
@@ -392,7 +392,7 @@ def test_clients_cannot_change_what_coordinators_write(
                 lambda: admin.alter_topic(COORDINATION_TOPIC, partitions=64),
                 lambda: producer.send(COORDINATION_TOPIC, b"forged"),
             ):
-                with pytest.raises(ClientError, match="belongs to the brokers"):
+                with pytest.raises(ClientError, match="is an internal topic"):
                     change()
 
 

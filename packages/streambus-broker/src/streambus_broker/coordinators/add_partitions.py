@@ -76,7 +76,7 @@ class AddPartitionsManager:
         except RefusedError as error:
             return [PartitionAnswer(error.code, error.detail)] * len(asked)
         except PeerError as error:
-            detail = f"the transaction's coordinator has not answered: {error}"
+            detail = f"the transaction's coordinator did not respond: {error}"
             return [PartitionAnswer(ErrorCode.LEADER_NOT_AVAILABLE, detail)] * len(asked)
 
     async def decide(

@@ -323,7 +323,7 @@ class Coordinator:
         if name in self.foreign:
             raise RefusedError(
                 ErrorCode.GROUP_NOT_EMPTY,
-                f"group {name!r} has members that are clients of Kafka: stop them first",
+                f"group {name!r} has members that are Kafka clients: stop them first",
             )
 
     def sessions(self, name: str) -> GroupSessions:
@@ -451,7 +451,7 @@ class Coordinator:
             for pending in filter(None, (self._heartbeats.find(name, each) for each in silent)):
                 self._heartbeats.forget(pending)
             self._node.cluster_logger.info(
-                "group", "members were silent for too long", group=name, members=silent
+                "group", "member sessions expired", group=name, members=silent
             )
         self._write(membership.emptied(group, self._node.own_time_ms()))
         unstable = self.shard.transactions.unstable(name)
@@ -516,7 +516,9 @@ class Coordinator:
         except StorageError as error:
             raise RefusedError(*self._node.storage.failed("coordinate", error)) from error
         except BatchTooLargeError as error:
-            raise RefusedError(error.code, f"a decision is too large to store: {error}") from error
+            raise RefusedError(
+                error.code, f"the coordinator's update is too large to store: {error}"
+            ) from error
         for place, entry in enumerate(entries):
             size_bytes = len(keys[place]) + len(values[place] or b"")
             self.shard.apply(appended.base_offset + place, entry, size_bytes)

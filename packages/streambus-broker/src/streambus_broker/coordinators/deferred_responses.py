@@ -53,7 +53,7 @@ class DeferredResponses:
             if problem is None:
                 later.answer(message)
             else:
-                detail = f"whether it is stored is not known here: {problem}"
+                detail = f"the change may or may not have been committed: {problem}"
                 later.refuse(ErrorCode.NOT_LEADER, detail)
         if waiting:
             when_committed(self._node, self._replica, waiting[0][0], self._heard)

@@ -323,7 +323,7 @@ def decode_entry(key: bytes, value: bytes | None) -> Entry | None:
             found = found._replace(state=State(found.state), partitions=partitions)
         return Entry(named, found)
     except (TypeError, ValueError, msgpack.UnpackException) as error:
-        raise ValueError(f"not an entry of a coordinator: {key!r}: {error}") from error
+        raise ValueError(f"not an entry of the coordination log: {key!r}: {error}") from error
 
 
 def _tuples(value: Any) -> Any:

@@ -89,7 +89,7 @@ class Coordinators:
             raise RefusedError(*self._node.why_not(COORDINATION_TOPIC, number))
         if not coordinator.loaded:
             raise RefusedError(
-                ErrorCode.OFFSET_NOT_AVAILABLE, "the coordinator is reading its log; ask again"
+                ErrorCode.OFFSET_NOT_AVAILABLE, "the coordinator is loading its log; try again"
             )
         coordinator.handle_truncations()
         return coordinator
@@ -156,8 +156,8 @@ class Coordinators:
             if each.state is not State.OPEN and now_ms - each.ended_ms >= UNTOLD_MS:
                 _, topic, partition = each.partitions[0]
                 return (
-                    f"{topic}[{partition}] has not taken the end of a transaction for"
-                    f" {(now_ms - each.ended_ms) // 1000} s: its readers wait"
+                    f"{topic}[{partition}] has been missing a transaction marker for"
+                    f" {(now_ms - each.ended_ms) // 1000} s: read-committed consumers are blocked"
                 )
         return None
 

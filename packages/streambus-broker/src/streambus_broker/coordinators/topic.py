@@ -31,8 +31,8 @@ def refuse_clients(topic: str) -> None:
     if topic == COORDINATION_TOPIC:
         raise RefusedError(
             ErrorCode.INVALID_REQUEST,
-            f"{topic} belongs to the brokers, which keep what they know of groups there: it can be"
-            " read, and not changed",
+            f"{topic} is an internal topic that stores the state of consumer groups: it can be"
+            " read, but not changed",
         )
 
 

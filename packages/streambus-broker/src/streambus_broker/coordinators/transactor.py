@@ -106,7 +106,7 @@ class Transactor:
             elif each in known.by_id:
                 needed |= {("topic", one.topic) for one in known.by_id[each].partitions}
         if not all(is_allowed(state, caller, "write", kind, name) for kind, name in needed):
-            detail = f"{user} lacks the grant `write` for this transaction's name, or its topics"
+            detail = f"{user} lacks the grant `write` for this transactional ID or its topics"
             raise RefusedError(ErrorCode.NOT_ALLOWED, detail)
 
     def enlist(self, asked: Sequence[Enlistment]) -> list[PartitionAnswer]:
@@ -280,7 +280,7 @@ class Transactor:
         ends_s = self._node.loop.time() + _TELL_S
         while ending in known.unsettled and known.by_id[ending].state is not State.OPEN:
             if self._node.loop.time() > ends_s or not self._coordinator.is_leader:
-                detail = "the end of the transaction is on its way to partitions; ask again"
+                detail = "the transaction's markers are still being written; try again"
                 raise RefusedError(ErrorCode.TOO_BUSY, detail)
             await asyncio.sleep(_TURN_S)
         return producer.transaction_id, producer.epoch
@@ -308,7 +308,7 @@ class Transactor:
         if not accepted:
             raise RefusedError(ErrorCode(answer.error), answer.detail or "")
         if not in_time or not self._coordinator.is_leader:
-            raise RefusedError(ErrorCode.TOO_BUSY, "a marker or an election came first; ask again")
+            raise RefusedError(ErrorCode.TOO_BUSY, "a marker or leader change intervened; retry")
 
     def hold(self, group: str, transaction_id: int, epoch: int, offsets: Sequence[Kept]) -> None:
         """Store pending offsets until their transaction ends. Call directly after `take_part`.
@@ -388,7 +388,7 @@ class Transactor:
             self.abort(transaction_id)
             self._markers.timed_out += 1
             self._node.cluster_logger.info(
-                "transaction", "a transaction was open for too long", transaction=transaction_id
+                "transaction", "a transaction timed out", transaction=transaction_id
             )
 
     def forget(self) -> None:

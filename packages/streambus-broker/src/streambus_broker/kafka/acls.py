@@ -204,24 +204,24 @@ def wanted(acls: Iterable[Acl]) -> Wanted:
     for place, acl in enumerate(acls):
         user = acl.principal.removeprefix(a.USER_PREFIX)
         if acl.permission_type != a.ALLOW:
-            refused[place] = "grants do not deny: take the grant back that allows it"
+            refused[place] = "grants cannot deny access: revoke the grant that allows it"
         elif acl.host != "*":
-            refused[place] = "grants do not look at hosts"
+            refused[place] = "grants cannot be restricted to hosts"
         elif (
             not acl.principal.startswith(a.USER_PREFIX)
             or not is_holder(user)
             or user.startswith(ROLE)
         ):
             refused[place] = (
-                f"{acl.principal:.100} is no user; grant it to a role, and that to users"
+                f"{acl.principal:.100} is not a user; grant access to a role, and the role to users"
             )
         elif acl.resource_type == a.CLUSTER:
             if acl.operation not in _FREE:
                 refused[place] = "see `streambus grant` for monitor, operate and admin"
         elif acl.resource_type not in _TYPES or acl.pattern_type not in (a.LITERAL, a.PREFIXED):
-            refused[place] = "rules are for topics, groups and transactions, literal or prefixed"
+            refused[place] = "only literal or prefixed topic, group and transaction ACLs convert"
         elif "*" in acl.resource_name and (acl.resource_name, acl.pattern_type) != ("*", a.LITERAL):
-            refused[place] = "Kafka takes a * within a name literally: use a prefixed rule"
+            refused[place] = "Kafka treats a * within a name literally: use a prefixed ACL"
         else:
             name = acl.resource_name + "*" * (acl.pattern_type == a.PREFIXED)
             alike.setdefault((user, acl.resource_type, name), {})[place] = acl.operation
@@ -237,8 +237,8 @@ def wanted(acls: Iterable[Acl]) -> Wanted:
         for place, operation in operations.items():
             if operation not in covered:
                 refused[place] = (
-                    "no grant allows only this: create, delete and alter are one, and to describe"
-                    " comes with each of them"
+                    "no grant allows only this operation: `manage` combines create, delete and"
+                    " alter, and every grant implies describe"
                 )
         grants.setdefault(user, []).extend(Grant(right, _TYPES[kind], name) for right in rights)
     return Wanted({user: each for user, each in grants.items() if each}, refused)

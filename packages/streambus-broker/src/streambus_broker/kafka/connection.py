@@ -130,7 +130,7 @@ class KafkaCall(Call):
                 return kafka.encode_response(renamed(response), self.version, self.correlation_id)
             return frame
         if has_failed(response):
-            detail = "a batch without acknowledgement was refused"
+            detail = "a batch sent with acks=0 was refused"
             self.connection.server.close_for(self.connection, "unacknowledged", detail)
         return b""
 
@@ -286,7 +286,7 @@ class KafkaConnection(Connection):
             if header.api_key == SASL_HANDSHAKE:
                 return self._choose_mechanism(frame, header)
             if not (self.ready or is_login(header.api_key)) and self.server.wants_login(self):
-                detail = "a client of Kafka has to log in: security.protocol=SASL_SSL"
+                detail = "Kafka clients must authenticate: set security.protocol=SASL_SSL"
                 self.server.close_for(self, "no_login", detail)
                 return None
             return self._translate(frame, header)

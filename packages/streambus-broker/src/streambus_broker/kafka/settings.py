@@ -138,7 +138,7 @@ def _problem(name: str, value: str | None) -> str | None:
         return None
     fixed = FIXED.get(name)
     if fixed is None or value is None:
-        return f"setting {name!r} is not supported; these are: {', '.join(SHARED)}"
+        return f"setting {name!r} is not supported; supported settings: {', '.join(SHARED)}"
     if value.strip().lower() == fixed.value:
         return None
     return (

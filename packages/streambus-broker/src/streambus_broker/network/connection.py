@@ -59,7 +59,7 @@ _TRACED = int(FrameFlags.TRACED)
 _HANDSHAKE = int(ApiKey.HANDSHAKE)
 NEVER_TICK = 1 << 62
 _TLS_HANDSHAKE = 0x16  # the first byte of a client that speaks TLS
-_NO_TLS = "a client speaks TLS, and this broker has no certificates"
+_NO_TLS = "a client connected with TLS, but this broker has no certificates"
 
 
 class ApiStats:
@@ -521,7 +521,7 @@ class Connection(asyncio.Protocol):
         elif isinstance(error, RefusedError):
             code, detail = error.code, error.detail
         else:
-            code, detail = ErrorCode.INTERNAL, "the broker met an error of its own; see its log"
+            code, detail = ErrorCode.INTERNAL, "internal broker error; see the broker's log"
             self.server.unexpected(frame.api, error)
         if route is not None:
             route.stats.errors += 1

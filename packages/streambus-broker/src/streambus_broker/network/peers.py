@@ -122,7 +122,7 @@ class PeerConnection(asyncio.Protocol):
             for frame in self._decoder.receive(data):
                 self._take(frame)
         except ProtocolError as exc:
-            self._fail_all(PeerError(f"it sent an invalid answer: {exc}", exc.code))
+            self._fail_all(PeerError(f"the peer sent an invalid response: {exc}", exc.code))
             self.close()
 
     def _take(self, frame: Frame) -> None:
@@ -213,7 +213,7 @@ class PeerConnection(asyncio.Protocol):
             async with asyncio.timeout(timeout_s):
                 return await answer
         except TimeoutError:
-            raise PeerError(f"no answer within {timeout_s:g} s") from None
+            raise PeerError(f"no response within {timeout_s:g} s") from None
 
     def post(self, request: tuple[Any, ...]) -> bool:
         """Send a request that has no response; return False if it was dropped."""
@@ -247,9 +247,9 @@ class PeerConnection(asyncio.Protocol):
         """
         found = principal_of(self._transport.get_extra_info("peercert"))
         if found is None or (found.domain, found.kind) != (domain, BROKER):
-            raise PeerError(f"its certificate is that of {found}, not of a broker of this cluster")
+            raise PeerError(f"its certificate belongs to {found}, not to a broker of this cluster")
         if expect is not None and found.name != str(expect):
-            raise PeerError(f"its certificate is that of {found}, not of broker {expect}")
+            raise PeerError(f"its certificate belongs to {found}, not to broker {expect}")
 
     @property
     def certificate(self) -> Mapping[str, Any] | None:
@@ -295,7 +295,7 @@ def _check_versions(answer: HandshakeResponse, versions: dict[int, int]) -> None
     missing = [key.name for key in _BETWEEN_BROKERS if key not in versions]
     if missing:
         raise PeerError(
-            f"it is StreamBus {answer.broker_version}, this broker is {__version__}: they share no"
+            f"it runs StreamBus {answer.broker_version}, this broker is {__version__}: they share no"
             f" version of {', '.join(missing)}; upgrade the older one",
             ErrorCode.UNSUPPORTED_VERSION,
         )
@@ -331,8 +331,8 @@ async def _reach(
         except ConnectionRefusedError:
             continue
         except OSError as exc:
-            why = str(exc) or f"no answer in {timeout_s:g} s"
-    problem = f"{host}:{port} cannot be reached: {why or 'nobody listens there'}"
+            why = str(exc) or f"no response in {timeout_s:g} s"
+    problem = f"{host}:{port} cannot be reached: {why or 'connection refused'}"
     raise PeerError(problem, refused=not why)
 
 

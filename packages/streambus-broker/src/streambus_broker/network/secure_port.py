@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from streambus_broker.security.credentials import Credentials
 
 _BUFFER_BYTES = 256 * 1024
-_PLAIN = "this port speaks TLS: name a profile or certificates in the client's security settings"
+_PLAIN = "this port speaks TLS: set a profile or certificates in the client's security settings"
 
 
 class Buffered(asyncio.BufferedProtocol):

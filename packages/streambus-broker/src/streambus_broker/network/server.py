@@ -271,7 +271,7 @@ class DataServer:
         inside, credentials = connection.transport.get_extra_info, self.credentials
         if not credentials or not inside("peercert") or credentials.trusts(inside("sslcontext")):
             return False
-        self.close_for(connection, "revoked", "an authority was dropped; connect again")
+        self.close_for(connection, "revoked", "a CA is no longer trusted; reconnect")
         return True
 
     def came_plain(self, address: str) -> None:
@@ -428,14 +428,14 @@ class DataServer:
             began = connection.frame_began_tick
             if connection.ready and tick >= connection.ends_tick:
                 if connection.keys is None:
-                    self.close_for(connection, "certificate", "its certificate has ended")
+                    self.close_for(connection, "certificate", "the client certificate has expired")
                 else:
                     connection.end_session()
             if not connection.ready and tick - connection.opened_tick > handshake:
-                detail = "no login in time" if connection.is_greeted else "no handshake in time"
+                detail = "login timed out" if connection.is_greeted else "handshake timed out"
                 self.close_for(connection, "handshake_timeout", detail)
             elif began >= 0 and tick - began > frame:
-                self.close_for(connection, "frame_timeout", "a frame was not finished in time")
+                self.close_for(connection, "frame_timeout", "timed out on an incomplete frame")
             elif tick - connection.heard_tick > idle and not connection.pending:
-                self.close_for(connection, "idle_timeout", "nothing was heard for too long")
+                self.close_for(connection, "idle_timeout", "the connection was idle for too long")
         self.admission.forget_idle(self._loop.time())

@@ -22,8 +22,8 @@ if TYPE_CHECKING:
 _TLS_HANDSHAKE = 0x16
 _SHUTDOWN_S = 1.0
 _PAUSE_S = 0.1
-_LATE = "the handshake was not finished in time"
-_LEFT = "the client left before the end of the handshake"
+_LATE = "the TLS handshake timed out"
+_LEFT = "the client disconnected during the TLS handshake"
 
 
 class TlsPort:
@@ -105,7 +105,7 @@ class TlsPort:
                 if first and first[0] != _TLS_HANDSHAKE:
                     plain = self.protocol_without_tls(accepted, arrival)
                     if plain is None:
-                        raise ConnectionError("a client came without TLS")
+                        raise ConnectionError("a client connected without TLS")
                     await self._loop.connect_accepted_socket(lambda: plain, accepted)
                 else:
                     await self._encrypt(accepted, arrival)

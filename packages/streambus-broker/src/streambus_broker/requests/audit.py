@@ -53,7 +53,7 @@ class AuditApi:
         node = self._node
         audit, broker_id = node.server.audit, node.config.node_id
         if audit is None:
-            detail = "a broker without certificates does not know who does what"
+            detail = "a broker without certificates has no audit log"
             return ReadAuditResponse(ErrorCode.INVALID_REQUEST, detail, broker_id, b"", 0, ())
         try:
             lines, after = await audit.read(request.start, min(request.bytes_max, _BYTES_MAX))

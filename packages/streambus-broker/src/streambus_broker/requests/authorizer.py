@@ -128,12 +128,12 @@ class GrantRules:
         if callers is Callers.ANYBODY:
             return
         if connection.server.tick >= connection.ends_tick:
-            raise RefusedError(ErrorCode.NOT_AUTHENTICATED, "the session has ended; log in again")
+            raise RefusedError(ErrorCode.NOT_AUTHENTICATED, "the session has expired; log in again")
         if self._optional and connection.principal is None:
             return
         caller = self._caller(connection)
         if callers is Callers.BROKER and caller.kind != BROKER:
-            raise RefusedError(ErrorCode.NOT_ALLOWED, f"{caller} is no broker of this cluster")
+            raise RefusedError(ErrorCode.NOT_ALLOWED, f"{caller} is not a broker of this cluster")
 
     def authorise(self, connection: Connection, operation: Operation, resource: Resource) -> None:
         """See `Rules`; the refusal says which grant is missing.
@@ -170,7 +170,7 @@ class GrantRules:
             return
         caller = self._caller(connection)
         if resource.kind == BROKER and caller.name != resource.name:
-            detail = f"{caller} may not speak for broker {resource.name}"
+            detail = f"{caller} may not act as broker {resource.name}"
             raise RefusedError(ErrorCode.NOT_ALLOWED, detail)
         if not self._may(caller, operation, resource):
             if acl := denying_acl(self._state, caller.name, operation.value, *resource):
@@ -205,7 +205,7 @@ class GrantRules:
         caller = connection.principal
         if caller is None or caller.domain != self._domain:
             detail = (
-                "the broker does not know who calls: log in with a user's password, or show a"
+                "the client is not authenticated: log in with a user's password, or present a"
                 " certificate of this cluster"
             )
             raise RefusedError(ErrorCode.NOT_AUTHENTICATED, detail)

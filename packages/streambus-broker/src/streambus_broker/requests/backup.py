@@ -49,7 +49,7 @@ class BackupApi:
         del call
         try:
             if not self._quorum.is_controller:
-                detail = f"broker {self._quorum.controller} is the controller; ask there"
+                detail = f"broker {self._quorum.controller} is the controller; retry there"
                 raise RefusedError(ErrorCode.NOT_CONTROLLER, detail)
             if request.action == "start":
                 await self._start(request)
@@ -70,7 +70,7 @@ class BackupApi:
                 now.
         """
         if request.keep_ms != -1 and request.keep_ms < _KEEP_MS_MIN:
-            detail = f"a backup keeps {_KEEP_MS_MIN // 1000} s at least, or -1 for everything"
+            detail = f"backup retention must be at least {_KEEP_MS_MIN // 1000} s, or -1 (forever)"
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
         try:
             url = check_url(request.url)
@@ -154,11 +154,11 @@ def _check_numbers(state: ClusterState) -> None:
     limits = [each for quota in state.quotas.values() for each in quota.values()]
     for each in (*ids, *counters, *limits, *state.revoked.values()):
         if not isinstance(each, int):
-            raise ValueError(f"{each!r:.60} stands where a number belongs")
+            raise ValueError(f"{each!r:.60} is not an integer")
     ClusterSettings(**state.settings)  # type: ignore[arg-type]  # it checks the types
     check_defaults(state.topic_defaults.decided)
     if len(set(ids)) < len(ids) or not max(ids, default=0) < counters[0] < _PARTITION_ID_MAX:
-        raise ValueError("its partitions do not have one id each, below the next free id")
+        raise ValueError("partition ids must be unique and below the next free id")
 
 
 def _opened(metadata: bytes) -> tuple[str, ...]:

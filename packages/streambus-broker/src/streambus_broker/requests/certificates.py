@@ -77,7 +77,7 @@ class CertificatesApi:
         del call
         owner = parse_uri(Principal("x", request.kind, request.name).uri)
         if owner is None:
-            detail = f"{request.kind!r:.40} {request.name!r:.200} can have no certificate"
+            detail = f"{request.kind!r:.40} {request.name!r:.200} is not a valid certificate owner"
             return RevokeCertificatesResponse(ErrorCode.INVALID_REQUEST, detail)
         try:
             now_s = self._node.clock_ms() // 1000
@@ -132,7 +132,7 @@ class Renewal:
 
     async def _ask(self, request: bytes) -> RenewCertificateResponse | None:
         """Get a signature from any broker; None if no broker has the CA private key."""
-        credentials, problem = self._credentials, "no broker that lives has the authority's key"
+        credentials, problem = self._credentials, "no running broker has the CA private key"
         if credentials.has_authority:
             own, hosts = credentials.own, credentials.hosts
             signed, trusted = await sign(credentials, request, own, hosts)
@@ -151,7 +151,7 @@ class Renewal:
             if not answer.error:
                 return answer
         if request:
-            self._logger.warning("renew_certificate", f"the certificate stays: {problem}")
+            self._logger.warning("renew_certificate", f"certificate not renewed: {problem}")
         return None
 
 
@@ -165,7 +165,7 @@ async def sign(
         AuthorityError: The request is not a valid certificate signing request.
     """
     if not credentials.has_authority:
-        detail = "this broker has no authority's key; ask another one"
+        detail = "this broker does not have the CA private key; try another broker"
         raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
     signed, trusted = await _in_thread(_sign_now, credentials.folder, request, owner, hosts)
     return signed, trusted

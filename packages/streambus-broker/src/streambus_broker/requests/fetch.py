@@ -282,7 +282,7 @@ def _out_of_range(log: PartitionLog, offset: int) -> FetchResult:
 def _wrong_epoch(log: PartitionLog, leader_epoch: int, lost_offset: int) -> FetchResult:
     old = leader_epoch < log.leader_epoch
     code = ErrorCode.FENCED_LEADER_EPOCH if old else ErrorCode.UNKNOWN_LEADER_EPOCH
-    detail = f"leader epoch {leader_epoch}, {log.leader_epoch} is in force; refresh the metadata"
+    detail = f"the leader epoch is {log.leader_epoch}, not {leader_epoch}; refresh the metadata"
     return (code, detail, -1, -1, b"", NO_REPLICA, lost_offset)
 
 

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 _LASTS_MS_MAX = 7 * 86_400_000
 _SIGN_S = 10.0
-_NO_TOKEN = "the token is wrong, or has ended; make a new one: `streambus security token`"  # noqa: S105 - it says so
+_NO_TOKEN = "the token is invalid or has expired; create a new one: `streambus security token`"  # noqa: S105 - it says so
 
 
 class JoiningApi:
@@ -57,7 +57,9 @@ class JoiningApi:
         try:
             authorities = self._credentials().trusted()
             if not 0 < request.lasts_ms <= _LASTS_MS_MAX:
-                raise RefusedError(ErrorCode.INVALID_REQUEST, "a token lasts up to seven days")
+                raise RefusedError(
+                    ErrorCode.INVALID_REQUEST, "a token is valid for at most seven days"
+                )
             text = TokenText.make(authorities, node.random)
             now_ms = node.clock_ms()
             ends_ms = now_ms + request.lasts_ms
@@ -97,7 +99,7 @@ class JoiningApi:
     def _credentials(self) -> Credentials:
         credentials = self._node.server.credentials
         if credentials is None:
-            detail = "the cluster has no certificates, and needs no token to be joined"
+            detail = "the cluster has no certificates, so joining needs no token"
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
         return credentials
 
@@ -113,7 +115,7 @@ class JoiningApi:
     async def _pass_on(self, call: Call, request: EnrolRequest) -> EnrolResponse:
         """Forward the request to a broker that has the CA private key; one hop at most."""
         caller = call.connection.principal
-        problem = "no broker that lives has the authority's key (ca.key)"
+        problem = "no running broker has the CA private key (ca.key)"
         if caller is None or caller.kind != BROKER:
             for broker_id in self._node.state.living - {self._node.config.node_id}:
                 link = self._quorum.transport.link(broker_id)

@@ -93,12 +93,12 @@ class Logins:
         """
         server = self._server
         if server.credentials is None:
-            detail = "this broker has no certificates, and lets everybody in without a login"
+            detail = "this broker has no certificates, and accepts all clients without a login"
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
         if connection.is_judged:
-            raise RefusedError(ErrorCode.INVALID_REQUEST, "the login before is not answered yet")
+            raise RefusedError(ErrorCode.INVALID_REQUEST, "the previous login is still in progress")
         if not self.attempts.may_try(connection.address, server.loop.time()):
-            detail = "too many wrong logins from this address; try again in a moment"
+            detail = "too many failed logins from this address; try again in a moment"
             raise RefusedError(ErrorCode.TOO_BUSY, detail)
         under_way, connection.login = connection.login, None
         connection.is_judged = True
@@ -143,7 +143,7 @@ class Logins:
         except RefusedError:  # too many logins are being checked
             return None
         except (ValueError, SaslError) as error:
-            problem = str(error) if isinstance(error, SaslError) else "the header is no login"
+            problem = str(error) if isinstance(error, SaslError) else "invalid Authorization header"
             await self.refuse(address, problem)
             return None
         return Principal(server.credentials.own.domain, USER, passed.user)
@@ -187,10 +187,10 @@ class Logins:
         assert server.credentials is not None
         principal = Principal(server.credentials.own.domain, USER, passed.user)
         if connection.principal not in (None, principal):
-            raise SaslError(f"the connection is that of {connection.principal}, and stays it")
+            raise SaslError(f"the connection is already authenticated as {connection.principal}")
         keys = under_way.users.session_keys(under_way.mechanism, passed.user)
         if keys is not None and not node.state.users.still_has(passed.user, keys):
-            raise SaslError("the password has changed meanwhile")
+            raise SaslError("the password was changed during the login")
         lasts_ms = node.config.session_ms_max
         if passed.ends_ms is not None:
             left_ms = passed.ends_ms - node.clock_ms()
@@ -216,5 +216,5 @@ class Logins:
             if connection.keys is None or caller is None:
                 continue  # there was no password
             if not users.still_has(caller.name, connection.keys):
-                detail = f"{caller.name} was removed, or has another password"
+                detail = f"{caller.name} was removed, or the password was changed"
                 self._server.close_for(connection, "session_over", detail)

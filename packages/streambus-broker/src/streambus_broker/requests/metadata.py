@@ -67,8 +67,8 @@ class MetadataApi:
         revoked = node.server.revoked(call.connection)
         if revoked is not None:
             why = (
-                f"the certificate of {revoked} was revoked; `streambus security issue`, where"
-                " ca.key is, issues a valid one"
+                f"the certificate of {revoked} was revoked; run `streambus security issue` on the"
+                " machine with ca.key to get a new one"
             )
             if revoked.kind == BROKER and revoked.name in map(str, node.state.removed):
                 raise RefusedError(ErrorCode.UNKNOWN_BROKER, f"{revoked} was removed, so {why}")

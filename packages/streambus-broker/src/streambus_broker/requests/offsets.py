@@ -66,7 +66,7 @@ class OffsetsApi:
         for query in request.partitions[len(found) :]:
             await turn.wait_if_over()
             if call.connection.transport.is_closing():
-                raise RefusedError(ErrorCode.REQUEST_TIMED_OUT, "the client has left")
+                raise RefusedError(ErrorCode.REQUEST_TIMED_OUT, "the client has disconnected")
             found.append(self._find(query, committed=request.committed))
         return ListOffsetsResponse(tuple(found))
 

@@ -112,7 +112,8 @@ class OperationsApi:
             raise RefusedError(ErrorCode.INVALID_REQUEST, f"action {action[:40]!r} is unknown")
         if not quorum.is_controller:
             raise RefusedError(
-                ErrorCode.NOT_CONTROLLER, f"broker {quorum.controller} is the controller; ask there"
+                ErrorCode.NOT_CONTROLLER,
+                f"broker {quorum.controller} is the controller; retry there",
             )
         if action == "restart":
             await self._have_restarted(request)
@@ -134,7 +135,7 @@ class OperationsApi:
             answer = await link.request(request, AlterMemberResponse, _RESTART_S)
         except PeerError as error:
             raise RefusedError(
-                ErrorCode.REQUEST_TIMED_OUT, f"broker {broker_id} has not answered: {error}"
+                ErrorCode.REQUEST_TIMED_OUT, f"broker {broker_id} did not respond: {error}"
             ) from error
         if answer.error:
             raise RefusedError(ErrorCode(answer.error), f"broker {broker_id}: {answer.detail}")
@@ -197,10 +198,10 @@ class OperationsApi:
         """Propose a move of replicas; return the error code, 0 for none, and the detail."""
         try:
             keepers = sorted(self._keepers(command))
-            answers = await asyncio.gather(*map(self._responses, keepers))
+            answers = await asyncio.gather(*map(self._is_responsive, keepers))
             if not all(answers):
                 silent = keepers[answers.index(False)]
-                detail = f"broker {silent} would keep a replica, and does not answer; try again"
+                detail = f"broker {silent} would keep a replica, but does not respond; try again"
                 raise RefusedError(ErrorCode.NOT_ENOUGH_REPLICAS, detail)
             await self._quorum.propose(command)
         except RefusedError as error:
@@ -225,7 +226,7 @@ class OperationsApi:
                     keepers.update(after.in_sync)
         return (keepers & state.living) - {self._node.config.node_id}
 
-    async def _responses(self, broker_id: int) -> bool:
+    async def _is_responsive(self, broker_id: int) -> bool:
         """Whether another broker responds to a probe."""
         link = self._quorum.transport.link(broker_id)
         if link is None:

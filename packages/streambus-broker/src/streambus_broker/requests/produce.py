@@ -138,7 +138,7 @@ class _Commit:
         """Time out a request; its written batches may still be committed."""
         for place in self._missing:
             code = ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND
-            detail = "written, and not yet on enough replicas when the time ran out"
+            detail = "the batch was written, but timed out before reaching enough replicas"
             self._results[place] = (code, detail, -1, -1, -1)
         self._missing.clear()
         for replica, waiting in self._waits:
@@ -382,7 +382,9 @@ class ProduceApi:
         for end in pending.ends:
             leading = end.leading
             if leading is None or end.replica.leading is not leading:  # since it was appended
-                detail = "written; the leader has changed since, look whether it is there"
+                detail = (
+                    "the leader changed after the append; the batch may or may not be committed"
+                )
                 results[end.place] = (ErrorCode.NOT_LEADER, detail, -1, -1, -1)
             elif acks == ACKS_ALL and not _is_committed(end.replica, end.offset):
                 waiting.append(end)
@@ -404,7 +406,7 @@ class InvalidAcksError(ProtocolError):
     code = ErrorCode.INVALID_REQUEST
 
     def __init__(self, acks: int) -> None:
-        super().__init__(f"acks {acks} is none of 0, 1 and -1 (all)")
+        super().__init__(f"acks {acks} is invalid; use 0, 1 or -1 (all)")
 
 
 def encode_produced(results: Any, call: Call) -> bytes:

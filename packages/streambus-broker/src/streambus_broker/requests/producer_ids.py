@@ -94,7 +94,7 @@ class ProducerIds:
             )
         if producer_id >> RANDOM_BITS >= self._taken():
             raise RefusedError(
-                ErrorCode.UNKNOWN_PRODUCER_ID, f"producer id {producer_id} was never given out"
+                ErrorCode.UNKNOWN_PRODUCER_ID, f"producer id {producer_id} was never allocated"
             )
         if epoch == PRODUCER_EPOCH_MAX:
             return await self.take()

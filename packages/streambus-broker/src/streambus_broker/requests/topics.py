@@ -146,7 +146,7 @@ class TopicsApi:
         known = self._node.state.topics.values()
         taken = any(each.topic_id == wanted and each.name != topic.name for each in known)
         if len(wanted) != 16 or taken:
-            problem = "is another topic's" if taken else f"has {len(wanted)} bytes, not 16"
+            problem = "belongs to another topic" if taken else f"has {len(wanted)} bytes, not 16"
             raise RefusedError(ErrorCode.INVALID_REQUEST, f"the id for {topic.name!r} {problem}")
         return wanted
 
@@ -225,7 +225,7 @@ class TopicsApi:
         self, change: Coroutine[Any, Any, None], ends_s: float = math.inf
     ) -> TopicResult:
         if self._node.loop.time() > ends_s:
-            detail = "its time was over before its turn came; nothing was changed"
+            detail = "the request timed out before reaching this topic; nothing was changed"
             return TopicResult(ErrorCode.REQUEST_TIMED_OUT, detail)
         try:
             await change

@@ -74,5 +74,5 @@ class UsersApi:
                 raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
             await self._quorum.propose(RemoveUser(request.user))
         elif request.action != "list":
-            detail = f"{request.action!r:.60} is none of add, password, remove and list"
+            detail = f"{request.action!r:.60} is not an action; use add, password, remove or list"
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)

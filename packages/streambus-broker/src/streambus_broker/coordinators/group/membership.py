@@ -138,12 +138,12 @@ def _refuse_twin(group: Group, sessions: GroupSessions, beat: GroupHeartbeatRequ
         if session is None or not session.greeted:
             raise RefusedError(
                 ErrorCode.OFFSET_NOT_AVAILABLE,
-                f"whether member {beat.member_name!r} of group {group.name!r} lives is not known"
-                " to its new coordinator yet; try again",
+                f"member {beat.member_name!r} of group {group.name!r} may still be active: it has"
+                " not contacted the new coordinator yet; try again",
             )
         raise RefusedError(
             ErrorCode.DUPLICATE_MEMBER,
-            f"member {beat.member_name!r} of group {group.name!r} lives already, as"
+            f"member {beat.member_name!r} of group {group.name!r} is already active, as"
             f" {member.client_id} at {member.host}: stop it, or use another name",
         )
     return None
@@ -152,15 +152,15 @@ def _refuse_twin(group: Group, sessions: GroupSessions, beat: GroupHeartbeatRequ
 def _check(group: Group, beat: GroupHeartbeatRequest) -> None:
     problem = None
     if beat.kind not in KINDS:
-        problem = f"groups of kind {beat.kind!r} are not known here; use {', '.join(KINDS)}"
+        problem = f"groups of kind {beat.kind!r} are not supported; use {', '.join(KINDS)}"
     elif group.value is not None and group.value.kind != beat.kind:
         problem = f"group {group.name!r} is of kind {group.value.kind!r}, not {beat.kind!r}"
     elif not 1 <= len(beat.topics) <= TOPICS_MAX:
-        problem = f"{len(beat.topics)} topics; name 1 to {TOPICS_MAX}"
+        problem = f"{len(beat.topics)} topics; subscribe to between 1 and {TOPICS_MAX}"
     elif len(group.members) >= MEMBERS_MAX and beat.member_id not in group.members:
         problem = f"group {group.name!r} has {MEMBERS_MAX} members already"
     elif not beat.member_id or len(beat.member_id) > NAME_CHARACTERS_MAX:
-        problem = f"a member's id has 1 to {NAME_CHARACTERS_MAX} characters"
+        problem = f"a member id must have 1 to {NAME_CHARACTERS_MAX} characters"
     if problem is not None:
         raise RefusedError(ErrorCode.INVALID_REQUEST, problem)
 
@@ -174,7 +174,7 @@ def check_name(name: str) -> None:
     if not 1 <= len(name) <= NAME_CHARACTERS_MAX or not name.isprintable():
         raise RefusedError(
             ErrorCode.INVALID_REQUEST,
-            f"a group's name has 1 to {NAME_CHARACTERS_MAX} printable characters, not {name!r}",
+            f"a group name needs 1 to {NAME_CHARACTERS_MAX} printable characters, not {name!r}",
         )
 
 

@@ -77,7 +77,7 @@ def commit(
     for offset in offsets:
         owned = group.claim_of(member_id, offset.epoch)
         if owned is None:
-            lost = "another member reads this partition by now; its offset stays as it is"
+            lost = "the partition was reassigned to another member; the offset was not committed"
             results.append(ClaimResult(ErrorCode.CLAIM_LOST, lost))
             continue
         partition_id, claim = owned
@@ -111,11 +111,11 @@ def _problem(offset: ClaimOffset, end: int | None) -> str | None:
     if end is not None and last > end:
         return f"offset {last} is beyond the end of the log, which is at {end}"
     if len(offset.finished) > FINISHED_RANGES_MAX:
-        return f"{len(offset.finished)} finished ranges; name {FINISHED_RANGES_MAX} at most"
+        return f"{len(offset.finished)} finished ranges; the maximum is {FINISHED_RANGES_MAX}"
     behind = offset.offset
     for start, stop in offset.finished:
         if not behind < start < stop:
-            return f"finished range {start} to {stop} does not lie behind offset {behind}"
+            return f"finished range {start} to {stop} is empty, or not after offset {behind}"
         behind = stop
     return None
 
@@ -244,14 +244,14 @@ def unknown_member(group: str, member_id: str) -> RefusedError:
     """The error for a sender that is not, or is no longer, a member."""
     return RefusedError(
         ErrorCode.UNKNOWN_MEMBER,
-        f"{member_id} is no member of group {group!r}: it was silent for too long, or has left;"
-        " it has to join again",
+        f"{member_id} is not a member of group {group!r}: its session expired, or it left;"
+        " it must rejoin",
     )
 
 
 def _not_empty(group: Group) -> RefusedError:
     named = sorted(each.name for each in group.members.values() if each.name is not None)
-    kept = f"; the place of {named[0]!r} is kept for 10 seconds after it ends" if named else ""
+    kept = f"; static member {named[0]!r} is kept for 10 seconds after it stops" if named else ""
     hosts = sorted({f"{each.client_id} at {each.host}" for each in group.members.values()})
     some = ", ".join(hosts[:3]) + ", …" * (len(hosts) > 3)
     return RefusedError(

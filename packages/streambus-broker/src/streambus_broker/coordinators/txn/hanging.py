@@ -50,7 +50,9 @@ async def decide(coordinators: Coordinators, asked: Sequence[OpenTransaction]) -
         return ()
     numbers = {transaction_coordinator(each.transaction_id) for each in asked}
     if len(numbers) != 1:
-        raise RefusedError(ErrorCode.INVALID_REQUEST, "name the transactions of one coordinator")
+        raise RefusedError(
+            ErrorCode.INVALID_REQUEST, "the transactions have different coordinators"
+        )
     coordinator = await coordinators.loaded(numbers.pop())
     states = tuple(coordinator.transactor.recover(each).value for each in asked)
     await coordinator.committed()
@@ -138,7 +140,7 @@ class HangingTransactions:
         if self._open_in(node.replicas.get(asked.partition_id)).get(asked) != self._seen[asked]:
             return
         node.cluster_logger.warning(
-            "transaction", "a hanging transaction is ended; its marker or its outcome was lost",
+            "transaction", "ending a hanging transaction; its marker or its outcome was lost",
             transaction=asked.transaction_id, topic=asked.topic, partition=asked.partition,
             outcome="committed" if commit else "aborted",
         )  # fmt: skip

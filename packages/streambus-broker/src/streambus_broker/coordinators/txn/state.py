@@ -222,7 +222,7 @@ def enlist(
         check_producer(known, transaction_id, epoch)
         if value is not None and value.state is not State.OPEN:
             if value.partitions:
-                detail = "the end of the last transaction is on its way to partitions; try again"
+                detail = "the previous transaction's markers are still being written; try again"
                 raise RefusedError(ErrorCode.TOO_BUSY, detail)
             value = None
     elif transaction_id < latest or (value is not None and value.state is not State.OPEN):
@@ -231,7 +231,7 @@ def enlist(
     if value is None:
         value = TransactionValue(State.OPEN, epoch, now_ms, -1, client, (), reused)
     if value.epoch != epoch:
-        detail = f"transaction {transaction_id} has epoch {value.epoch}, this is {epoch}"
+        detail = f"transaction {transaction_id} has epoch {value.epoch}, not {epoch}"
         raise RefusedError(ErrorCode.INVALID_PRODUCER_EPOCH, detail)
     there = {each.partition_id for each in value.partitions}
     new = tuple(each for each in partitions if each.partition_id not in there)
@@ -387,8 +387,8 @@ def check_producer(known: Transactions, transaction_id: int, epoch: int, name: s
     if held is None or (name and name != held) or known.producers[held].epoch != epoch:
         raise RefusedError(
             ErrorCode.INVALID_PRODUCER_EPOCH,
-            f"producer {transaction_id} of epoch {epoch} counts no more: another one has its"
-            " transactional.id, or its transaction was open for too long",
+            f"producer {transaction_id} of epoch {epoch} is fenced: another producer has its"
+            " transactional.id, or its transaction timed out",
         )
 
 
@@ -484,7 +484,7 @@ def key_of(transaction_id: int) -> Key:
 
 
 def _ended(transaction_id: int, value: TransactionValue | None) -> RefusedError:
-    how = "aborted: it was open for too long, or its program was taken for dead"
+    how = "aborted: the transaction timed out, or the client's session expired"
     if value is not None and value.state is State.COMMITTED:
         how = "committed"
     return RefusedError(

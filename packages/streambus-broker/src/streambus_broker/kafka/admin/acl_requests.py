@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 _UPGRADE = "every ACL is supported after `streambus cluster upgrade --finalize`"
 _DISABLED = (
     KafkaErrorCode.SECURITY_DISABLED,
-    "this broker asks for no certificate and no login: see `streambus security`",
+    "authentication is disabled on this broker: see `streambus security`",
 )
 
 

@@ -140,7 +140,7 @@ class ChangeConfigsTranslation(Translation):
         changes = []
         for place, one in enumerate(request.resources):
             if one.resource_type != TOPIC:
-                detail = "only the settings of topics can be changed in this way"
+                detail = "this API can only change topic settings"
                 self._refused[place] = (KafkaErrorCode.INVALID_REQUEST, detail)
                 continue
             try:

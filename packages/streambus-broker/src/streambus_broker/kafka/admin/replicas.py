@@ -72,12 +72,12 @@ class AlterReassignments(Translation):
             return None if under_way else (KafkaErrorCode.NO_REASSIGNMENT_IN_PROGRESS, None)
         replicas, brokers = wanted.replicas, self.node.state.brokers
         if not replicas or len(set(replicas)) != len(replicas) or not set(replicas) <= set(brokers):
-            detail = f"replicas {list(replicas)}: name brokers of {sorted(brokers)}, each once"
+            detail = f"replicas {list(replicas)} must be distinct brokers from {sorted(brokers)}"
             return KafkaErrorCode.INVALID_REPLICA_ASSIGNMENT, detail
         if len(replicas) != len(record.replicas) - len(record.adding) and (
             not self.request.allow_replication_factor_change
         ):
-            detail = "the number of replicas may not change by this request"
+            detail = "this request does not allow changing the replication factor"
             return KafkaErrorCode.INVALID_REPLICATION_FACTOR, detail
         return None
 
@@ -209,14 +209,14 @@ class ElectLeaders(Translation):
         if _record(self.node, topic, partition) is None:
             return KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION, "there is no such partition"
         if (topic, partition) in self._needless:
-            return KafkaErrorCode.ELECTION_NOT_NEEDED, "it has that leader already"
+            return KafkaErrorCode.ELECTION_NOT_NEEDED, "the partition already has that leader"
         if found.error:
             return kafka_code(found.error), found.detail
         if not self._is_needed(topic, partition):
             return KafkaErrorCode.NONE, None
         if self._unclean:
-            return KafkaErrorCode.ELIGIBLE_LEADERS_NOT_AVAILABLE, "none of its replicas lives"
-        detail = "its preferred leader is not in sync, or may not lead"
+            return KafkaErrorCode.ELIGIBLE_LEADERS_NOT_AVAILABLE, "no replica is online"
+        detail = "the preferred leader is not in sync, or is not eligible"
         return KafkaErrorCode.PREFERRED_LEADER_NOT_AVAILABLE, detail
 
     def refused(self, code: ErrorCode, detail: str) -> ElectLeadersResponse:

@@ -118,10 +118,10 @@ class AlterScramUsers(GroupRequest):
         """
         given, deleted = self._given[name], self._deleted[name]
         if not {*deleted, *(each.mechanism for each in given)} <= set(_MECHANISMS):
-            detail = "a password is kept for SCRAM-SHA-256 or SCRAM-SHA-512"
+            detail = "the mechanism must be SCRAM-SHA-256 or SCRAM-SHA-512"
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
         if deleted.intersection(each.mechanism for each in given):
-            detail = f"{name:.300} cannot get and lose a password for the same mechanism at once"
+            detail = f"{name:.300} cannot have the same credential set and deleted in one request"
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
         credentials = {
             _MECHANISMS[each.mechanism]: keys_of_salted(

@@ -44,7 +44,7 @@ class CreateTopicsTranslation(Translation):
         counts = Counter(topic.name for topic in request.topics)
         for place, topic in enumerate(request.topics):
             if counts[topic.name] > 1:
-                self._refused[place] = (KafkaErrorCode.INVALID_REQUEST, "it is named twice")
+                self._refused[place] = (KafkaErrorCode.INVALID_REQUEST, "duplicate topic name")
             elif topic.assignments and not self._is_natural(topic.assignments):
                 detail = "replicas are placed by the cluster: create the topic, then reassign it"
                 self._refused[place] = (KafkaErrorCode.INVALID_REPLICA_ASSIGNMENT, detail)

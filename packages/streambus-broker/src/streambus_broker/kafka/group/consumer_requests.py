@@ -219,7 +219,7 @@ class DescribeConsumerGroups(GroupRequest):
             return kind(group_code(error.code), error.detail, name)
         known = group.coordinator.shard.groups.get(name)
         if known is None or not known.members:  # tools then fall back to DescribeGroups
-            detail = f"group {name!r} has no members whose coordinator deals the partitions"
+            detail = f"group {name!r} has no members that use server-side assignment"
             return kind(KafkaErrorCode.GROUP_ID_NOT_FOUND, detail, name)
         if not self._may_see_topics(known):  # KAFKA-18813
             detail = f"group {name!r} reads a topic that you may not see"
