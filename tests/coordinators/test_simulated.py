@@ -17,7 +17,7 @@ MUTANTS = [
     Mutant(
         "answers-before-commit",
         "coordinators.deferred_responses",
-        "Answers.give",
+        "DeferredResponses.give",
         "if self.is_committed(end):",
         "if True:",
         "a commit is answered when it is written, not when it is committed",

@@ -53,12 +53,12 @@ class AddPartitionsManager:
         found = await asyncio.gather(
             *(self._ask(number, several) for number, several in by_coordinator.items())
         )
-        answers = {
-            each: answer
+        responses = {
+            each: response
             for several, given in zip(by_coordinator.values(), found, strict=True)
-            for each, answer in zip(several, given, strict=True)
+            for each, response in zip(several, given, strict=True)
         }
-        return [answers[each] for each in asked]
+        return [responses[each] for each in asked]
 
     async def _ask(self, number: int, asked: Sequence[Enlistment]) -> Sequence[PartitionAnswer]:
         node = self._node
@@ -90,6 +90,6 @@ class AddPartitionsManager:
         """
         coordinator = await self._coordinators.loaded(number)
         check_leader(self._node.state, broker_id, asked)
-        answers = coordinator.transactor.enlist(asked)
+        responses = coordinator.transactor.enlist(asked)
         await coordinator.committed()
-        return answers
+        return responses

@@ -111,7 +111,7 @@ class Coordinator:
             0, None, int(INTERVAL_S * 1000), int(SESSION_S * 1000), *NO_NEWS, ()
         )
         self._responses = DeferredResponses(node, replica)
-        self._heartbeats = PendingHeartbeats(node.loop, self._over, self._ready_answer)
+        self._heartbeats = PendingHeartbeats(node.loop, self._over, self._ready_response)
         self._wakes: dict[str, tuple[float, asyncio.TimerHandle]] = {}
         self._looked_s = node.loop.time()
 
@@ -347,7 +347,7 @@ class Coordinator:
         Raises:
             RefusedError: A decision could not be stored; the next call retries.
         """
-        self._notice_sleep(now_s)
+        self._detect_pause(now_s)
         self._looked_s = now_s
         self.handle_truncations()
         catalogue = self._catalogue()
@@ -370,11 +370,11 @@ class Coordinator:
                 session.broken_s = now_s
                 self._wake(pending.group, now_s + BROKEN_S)
 
-    def _notice_sleep(self, now_s: float) -> None:
+    def _detect_pause(self, now_s: float) -> None:
         """Extend members' sessions if this process was paused."""
         if now_s - self._looked_s > SLEPT_S:
             for sessions in self._sessions.values():
-                sessions.forgive(now_s - self._looked_s)
+                sessions.extend_sessions(now_s - self._looked_s)
             self._looked_s = now_s
 
     def _wake(self, name: str, at_s: float) -> None:
@@ -384,16 +384,16 @@ class Coordinator:
             if timer is not None:
                 timer.cancel()
             loop = self._node.loop  # an early check finds nothing due, and schedules the next one
-            timer = loop.call_at(shared_end(loop.time(), at_s), self._see_to, name)
+            timer = loop.call_at(shared_end(loop.time(), at_s), self._on_timer, name)
             self._wakes[name] = at_s, timer
 
-    def _see_to(self, name: str) -> None:
+    def _on_timer(self, name: str) -> None:
         """Handle a group's timer: rebalance if a deadline has passed."""
         del self._wakes[name]
         now_s, sessions = self._node.loop.time(), self._sessions.get(name)
         if sessions is None or not self.is_leader:
             return
-        self._notice_sleep(now_s)
+        self._detect_pause(now_s)
         due_s = sessions.next_due(self._group(name))
         if due_s > now_s:
             self._wake(name, due_s)
@@ -441,7 +441,7 @@ class Coordinator:
 
     def _settle(self, name: str, now_s: float) -> None:
         """Rebalance: expire silent members, assign free partitions, answer held heartbeats."""
-        self._notice_sleep(now_s)
+        self._detect_pause(now_s)
         group, sessions = self._group(name), self._sessions_of(name)
         sessions.meet(group, now_s)
         sessions.settled = False  # until every change is stored
@@ -494,7 +494,7 @@ class Coordinator:
         """Respond to a held heartbeat that timed out without an assignment change."""
         self._answer(later, self._told(pending.topics, NO_NEWS))
 
-    def _ready_answer(self, topics: tuple[str, ...]) -> GroupHeartbeatResponse | None:
+    def _ready_response(self, topics: tuple[str, ...]) -> GroupHeartbeatResponse | None:
         """The response that `_over` would send; None while the state is uncommitted."""
         is_ready = self._responses.is_committed(self.shard.next_offset)
         return self._told(topics, NO_NEWS) if is_ready else None

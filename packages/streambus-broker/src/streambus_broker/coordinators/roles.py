@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from streambus_broker.controller.state import ClusterState
     from streambus_protocol import Enlistment, TransactionMarker
 
-_UNTOLD = -1
+_NO_EPOCH = -1
 
 
 def check_leader(state: ClusterState, broker_id: int, asked: Iterable[Enlistment]) -> None:
@@ -69,5 +69,5 @@ def _led_by(
     if topic is None or not 0 <= number < len(topic.partitions):
         return None
     record = topic.partitions[number]
-    fits = record.leader == broker_id and leader_epoch in (_UNTOLD, record.leader_epoch)
+    fits = record.leader == broker_id and leader_epoch in (_NO_EPOCH, record.leader_epoch)
     return record if fits else None

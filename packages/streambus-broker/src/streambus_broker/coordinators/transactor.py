@@ -114,7 +114,7 @@ class Transactor:
         by_transaction: dict[tuple[int, int], list[Enlistment]] = {}
         for each in asked:
             by_transaction.setdefault((each.transaction_id, each.epoch), []).append(each)
-        answers: dict[tuple[int, int], PartitionAnswer] = {}
+        responses: dict[tuple[int, int], PartitionAnswer] = {}
         now_ms = self._node.own_time_ms()
         for (transaction_id, epoch), several in by_transaction.items():
             partitions = [Participant(*each[2:5]) for each in several]
@@ -129,14 +129,14 @@ class Transactor:
                 )  # fmt: skip
                 self._store(entries, owner_of(first.user, first.client))
             except RefusedError as error:
-                answers[transaction_id, epoch] = PartitionAnswer(error.code, error.detail)
+                responses[transaction_id, epoch] = PartitionAnswer(error.code, error.detail)
             else:
-                answers[transaction_id, epoch] = PartitionAnswer(0, None)
+                responses[transaction_id, epoch] = PartitionAnswer(0, None)
                 if transaction_id in self._reservations.unused:  # the timeout starts now
                     self._expires_s.pop(transaction_id, None)
                 self._reservations.enlisted(transaction_id, partitions)
                 self._expires_s.setdefault(transaction_id, self._expiry_s(transaction_id))
-        return [answers[each.transaction_id, each.epoch] for each in asked]
+        return [responses[each.transaction_id, each.epoch] for each in asked]
 
     def end(self, request: EndTransactionRequest, owner: str = "") -> None:
         """Commit or abort a transaction, together with its group's offsets.
@@ -300,13 +300,13 @@ class Transactor:
         number = leading.announced.begin(transaction_id)
         where = (replica.partition_id, replica.topic, replica.partition)
         leader_epoch = replica.record.leader_epoch
-        [answer] = await self._node.enlist(
+        [response] = await self._node.enlist(
             [Enlistment(transaction_id, epoch, *where, "", True, user, leader_epoch)]
         )
-        accepted = not answer.error
+        accepted = not response.error
         in_time = leading.announced.answered(transaction_id, number, epoch, accepted=accepted)
         if not accepted:
-            raise RefusedError(ErrorCode(answer.error), answer.detail or "")
+            raise RefusedError(ErrorCode(response.error), response.detail or "")
         if not in_time or not self._coordinator.is_leader:
             raise RefusedError(ErrorCode.TOO_BUSY, "a marker or leader change intervened; retry")
 
@@ -371,7 +371,7 @@ class Transactor:
         Raises:
             RefusedError: A decision could not be stored; the next call retries.
         """
-        self._note_told()
+        self._store_written_markers()
         self._coordinator.store(self._reservations.withdraw(self.known, now_s))
         if not self.known.unsettled:
             self._expires_s.clear()
@@ -461,10 +461,10 @@ class Transactor:
             self._telling.add(transaction_id)
             self._markers.send(
                 transaction_id, value, self._coordinator.replica.record.leader_epoch, missing,
-                partial(self._has_told, transaction_id), lambda: self._coordinator.is_leader,
+                partial(self._marker_written, transaction_id), lambda: self._coordinator.is_leader,
             )  # fmt: skip
 
-    def _has_told(self, transaction_id: int, partition_id: int) -> None:
+    def _marker_written(self, transaction_id: int, partition_id: int) -> None:
         told = self._told.setdefault(transaction_id, set())
         told.add(partition_id)
         value = self.known.by_id.get(transaction_id)
@@ -472,9 +472,9 @@ class Transactor:
             self._telling.discard(transaction_id)
             if value is not None and value.reused:  # the producer is waiting
                 with contextlib.suppress(RefusedError):  # the next `look` retries
-                    self._note_told()
+                    self._store_written_markers()
 
-    def _note_told(self) -> None:
+    def _store_written_markers(self) -> None:
         """Store which partitions have their markers; batched, since this is rarely urgent."""
         entries = [
             entry

@@ -29,7 +29,7 @@ _TEXT_CHARACTERS_MAX = 1_000
 _KINDS = {"topic": a.TOPIC, "group": a.GROUP, "transaction": a.TRANSACTION, "user": a.USER}
 _TYPES = {number: kind for kind, number in _KINDS.items() if kind != "user"}
 _OPERATIONS = {"read": {a.READ}, "write": {a.WRITE}, "manage": {a.CREATE, a.DELETE, a.ALTER}}
-_RIGHTS = {
+_PERMISSIONS = {
     a.TOPIC: ("read", "write", "manage"),
     a.GROUP: ("read", "manage"),
     a.TRANSACTION: ("write",),
@@ -189,9 +189,9 @@ def deletion(state: ClusterState, filters: Sequence[Filter]) -> Deletion:
 def _origins(grant: Grant, held: Sequence[Grant], parts: set[Acl]) -> Iterator[Acl]:
     """The unlisted ACLs that `wanted` may have translated into this grant."""
     acl = min(parts, default=None)
-    if acl is None or acl.resource_type not in _RIGHTS:
+    if acl is None or acl.resource_type not in _PERMISSIONS:
         return
-    if all(grant._replace(right=right) in held for right in _RIGHTS[acl.resource_type]):
+    if all(grant._replace(right=right) in held for right in _PERMISSIONS[acl.resource_type]):
         yield acl._replace(operation=a.ALL)
     if grant.right == "manage":
         yield acl._replace(operation=a.ALTER_CONFIGS)
@@ -228,7 +228,9 @@ def wanted(acls: Iterable[Acl]) -> Wanted:
     grants: dict[str, list[Grant]] = {}
     for (user, kind, name), operations in alike.items():
         asked = set(operations.values())
-        rights = [right for right in _RIGHTS[kind] if a.ALL in asked or _OPERATIONS[right] <= asked]
+        rights = [
+            right for right in _PERMISSIONS[kind] if a.ALL in asked or _OPERATIONS[right] <= asked
+        ]
         covered = {a.ALL, *(each for right in rights for each in _OPERATIONS[right])}
         if rights:
             covered |= _IMPLIED

@@ -51,7 +51,7 @@ _PRODUCE_HEADS = frozenset(
     version.to_bytes(4) for version in range(SERVED[0].version_min, SERVED[0].version_max + 1)
 )
 """API key 0 and a version: the first bytes of a frame that may be large."""
-_ANSWERS_MAX = 100
+_IN_FLIGHT_MAX = 100
 """The limit on in-flight requests per connection; reading pauses at this limit."""
 _ENTRIES_MAX = 100_000
 """The limit on topics, partitions and groups per request; most handlers do not yield."""
@@ -219,7 +219,7 @@ class KafkaConnection(Connection):
         order = self._order
         return self._write_paused or (
             len(order) > 1
-            and sum(len(each.frame or b"") for each in order) > self.server.answer_bytes_max
+            and sum(len(each.frame or b"") for each in order) > self.server.response_bytes_max
         )
 
     def flush(self) -> None:
@@ -230,7 +230,7 @@ class KafkaConnection(Connection):
             if frame:
                 out.append(frame)
         super().flush()
-        if self._crowded and len(order) < _ANSWERS_MAX:
+        if self._crowded and len(order) < _IN_FLIGHT_MAX:
             self._crowded = False
             self.server.loop.call_soon(self.release_requests)
 
@@ -247,7 +247,7 @@ class KafkaConnection(Connection):
         # response to a client that has closed ends the connection before its last records.
         if order and order[-1].frame == b"":
             order.pop()
-        elif len(order) >= _ANSWERS_MAX and not self._crowded:
+        elif len(order) >= _IN_FLIGHT_MAX and not self._crowded:
             self._crowded = True
             self.hold_requests()
         took_ns = perf_counter_ns() - started_ns
@@ -330,7 +330,10 @@ class KafkaConnection(Connection):
         refused: Refused | RefusedError | None = None
         if self._pipeline.has_rules:
             judge = partial(
-                self._pipeline.judge_one, self, served.translation.api, served.translation.operation
+                self._pipeline.authorise_one,
+                self,
+                served.translation.api,
+                served.translation.operation,
             )
             try:
                 request, refused = split(key, request, self._node, judge)

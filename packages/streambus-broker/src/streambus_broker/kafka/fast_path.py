@@ -147,11 +147,11 @@ class ProduceFastPath(FastPath):
         [(error, _, *numbers)] = found
         if error:
             return None
-        before, behind = self._stencil
+        before, behind = self._template
         return _frame(correlation_id, before, _NUMBERS.pack(*numbers), behind)
 
     @cached_property
-    def _stencil(self) -> tuple[bytes, bytes]:
+    def _template(self) -> tuple[bytes, bytes]:
         return self._cut([(0, None, *_MARKS)])
 
     def _records(self, frame: bytes) -> memoryview | None:
@@ -216,12 +216,12 @@ class FetchFastPath(FastPath):
             records, _ = kafka_records(batches)
         except BatchError:
             return None
-        before, between = self._stencil
+        before, between = self._template
         numbers, length = _NUMBERS.pack(watermark, watermark, log_start), self._length(len(records))
         return _frame(correlation_id, before, numbers, between, length, records, self._tags)
 
     @cached_property
-    def _stencil(self) -> tuple[bytes, bytes]:
+    def _template(self) -> tuple[bytes, bytes]:
         before, behind = self._cut([(0, None, *_MARKS[1:], b"", NO_REPLICA, -1)])
         return before, behind.removesuffix(self._length(0) + self._tags)
 

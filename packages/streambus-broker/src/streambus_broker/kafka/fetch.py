@@ -79,9 +79,9 @@ class FetchTranslation(Translation):
         # Aborted batches are already filtered out. Null means that they were not searched for.
         aborted = () if self.native.committed else None
         topics, room_bytes = [], TRANSLATED_BYTES_MAX
-        successors = LeaderHints(self.node)
+        hints = LeaderHints(self.node)
         for topic in self.request.topics:
-            answers = []
+            responses = []
             offsets = OffsetRecords(self.node.state) if topic.topic == COORDINATION_TOPIC else None
             for one in topic.partitions:
                 error, _, watermark, log_start, batches, replica, next_offset = next(outcomes)
@@ -99,7 +99,7 @@ class FetchTranslation(Translation):
                 stable_offset, code, leader = watermark, _NO_ERROR, None
                 if error:
                     code = kafka_code(error) if topic.topic else KafkaErrorCode.UNKNOWN_TOPIC_ID
-                    leader = successors.of(topic.topic, one.partition, code)
+                    leader = hints.of(topic.topic, one.partition, code)
                     code = _CODES.get(code, code)
                     if code == KafkaErrorCode.OFFSET_OUT_OF_RANGE and is_restoring(self.node.state):
                         code = KafkaErrorCode.NOT_LEADER_OR_FOLLOWER  # retry, and do not reset
@@ -119,11 +119,11 @@ class FetchTranslation(Translation):
                 )
                 if leader is not None and self.version >= _LEADERS_FROM:
                     answer = answer._replace(current_leader=LeaderIdAndEpoch(*leader))
-                answers.append(answer)
-            topics.append(FetchableTopicResponse(topic.topic, topic.topic_id, tuple(answers)))
+                responses.append(answer)
+            topics.append(FetchableTopicResponse(topic.topic, topic.topic_id, tuple(responses)))
         response = FetchResponse(throttle_ms, responses=tuple(topics))
-        if successors.endpoints and self.version >= _LEADERS_FROM:
-            nodes = tuple(NodeEndpoint(*one) for one in successors.endpoints.values())
+        if hints.endpoints and self.version >= _LEADERS_FROM:
+            nodes = tuple(NodeEndpoint(*one) for one in hints.endpoints.values())
             response = response._replace(node_endpoints=nodes)
         return response
 

@@ -61,9 +61,9 @@ class MetadataTranslation(Translation):
         brokers = {one.broker_id: one for one in _reachable(self.node)}
         topics = {one.name: one for one in found.topics}
         if self.native.topics is None:
-            answers = [self._topic(one, set(brokers)) for one in found.topics]
+            responses = [self._topic(one, set(brokers)) for one in found.topics]
         else:
-            answers = [
+            responses = [
                 self._topic(topics[name], set(brokers))
                 if name in topics
                 else _missing(name, topic_id)
@@ -79,7 +79,7 @@ class MetadataTranslation(Translation):
             ),
             found.cluster_id,
             self.node.config.node_id,  # every broker serves the requests meant for a controller
-            tuple(answers),
+            tuple(responses),
             self.operations("cluster", asked=self.request.include_cluster_authorized_operations),
         )
 

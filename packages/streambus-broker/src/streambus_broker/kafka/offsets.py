@@ -58,12 +58,12 @@ class ListOffsetsTranslation(Translation):
         with_epoch = self.version >= _EPOCHS_FROM
         topics = []
         for topic in self.request.topics:
-            answers = []
+            responses = []
             for one in topic.partitions:
                 error, _, offset, timestamp_ms, epoch = next(outcomes)
                 if error == ErrorCode.INVALID_REQUEST and one.timestamp in _ELSEWHERE:
                     error = 0  # there is no remote storage
-                answers.append(
+                responses.append(
                     list_offsets.ListOffsetsPartitionResponse(
                         one.partition_index,
                         kafka_code(error),
@@ -72,7 +72,7 @@ class ListOffsetsTranslation(Translation):
                         epoch if with_epoch else -1,
                     )
                 )
-            topics.append(list_offsets.ListOffsetsTopicResponse(topic.name, tuple(answers)))
+            topics.append(list_offsets.ListOffsetsTopicResponse(topic.name, tuple(responses)))
         return list_offsets.ListOffsetsResponse(throttle_ms, tuple(topics))
 
     def refused(self, code: ErrorCode, detail: str) -> Any:
@@ -103,20 +103,20 @@ class EpochEndsTranslation(Translation):
         outcomes = iter(found.partitions)
         topics = []
         for topic in self.request.topics:
-            answers = []
+            responses = []
             for one in topic.partitions:
                 error, _, epoch, end_offset = next(outcomes)
                 if not error and is_restoring(self.node.state):
                     error, epoch, end_offset = ErrorCode.NOT_LEADER, -1, -1
                 if not error and epoch < 0 <= one.leader_epoch:
                     epoch, end_offset = one.leader_epoch, self._start(topic.topic, one.partition)
-                answers.append(
+                responses.append(
                     offset_for_leader_epoch.EpochEndOffset(
                         kafka_code(error), one.partition, epoch, end_offset
                     )
                 )
             topics.append(
-                offset_for_leader_epoch.OffsetForLeaderTopicResult(topic.topic, tuple(answers))
+                offset_for_leader_epoch.OffsetForLeaderTopicResult(topic.topic, tuple(responses))
             )
         return offset_for_leader_epoch.OffsetForLeaderEpochResponse(throttle_ms, tuple(topics))
 

@@ -147,14 +147,14 @@ class ProduceTranslation(Translation):
         """Put the outcomes into the request's order."""
         outcomes = iter(found)
         topics = []
-        successors = LeaderHints(self.node)
+        hints = LeaderHints(self.node)
         for place, topic in enumerate(self.request.topic_data):
-            answers = []
+            responses = []
             for number, data in enumerate(topic.partition_data):
                 refused = self._refused.get((place, number))
                 if refused is not None:
                     code, detail = refused
-                    answers.append(_failed(data.partition_index, code, detail))
+                    responses.append(_failed(data.partition_index, code, detail))
                     continue
                 error, detail, base_offset, append_time_ms, log_start = next(outcomes)
                 if error:
@@ -162,23 +162,23 @@ class ProduceTranslation(Translation):
                     failed = _failed(data.partition_index, code, detail)
                     if error == ErrorCode.MISSING_KEY and data.records:
                         failed = failed._replace(record_errors=_without_key(data.records))
-                    leader = successors.of(topic.name, data.partition_index, code)
+                    leader = hints.of(topic.name, data.partition_index, code)
                     if leader is not None and self.version >= _LEADERS_FROM:
                         failed = failed._replace(current_leader=LeaderIdAndEpoch(*leader))
-                    answers.append(failed)
+                    responses.append(failed)
                 else:
                     first = self._firsts.get((topic.name, data.partition_index))
                     if first is not None:
                         _FIRST_BATCHES[self.node].stored(first)
-                    answers.append(
+                    responses.append(
                         PartitionProduceResponse(
                             data.partition_index, 0, base_offset, append_time_ms, log_start
                         )
                     )
-            topics.append(TopicProduceResponse(topic.name, topic.topic_id, tuple(answers)))
+            topics.append(TopicProduceResponse(topic.name, topic.topic_id, tuple(responses)))
         response = ProduceResponse(tuple(topics), throttle_ms)
-        if successors.endpoints and self.version >= _LEADERS_FROM:
-            nodes = tuple(NodeEndpoint(*one) for one in successors.endpoints.values())
+        if hints.endpoints and self.version >= _LEADERS_FROM:
+            nodes = tuple(NodeEndpoint(*one) for one in hints.endpoints.values())
             response = response._replace(node_endpoints=nodes)
         return response
 

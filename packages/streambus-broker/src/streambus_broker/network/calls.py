@@ -150,7 +150,7 @@ class Call:
 
     def deliver(self, frame: bytes) -> None:
         """Send a deferred response."""
-        self.connection.answer_later(frame)
+        self.connection.respond_later(frame)
 
     def note_refusal(self, resource: str) -> None:
         """Write to the audit log that the handler itself has refused the caller a resource."""

@@ -184,7 +184,7 @@ class Connection(asyncio.Protocol):
         self._partial = False  # the decoder holds a part of a frame
         self._coalesced = b""  # whole requests that wait: see `network.coalescing`
         self._out: list[bytes] = []
-        self._later_bytes = 0  # of the responses in `_out` that came through `answer_later`
+        self._later_bytes = 0  # of the responses in `_out` that came through `respond_later`
         self._serving = False
         self._write_paused = False
         self._held = 0
@@ -322,7 +322,7 @@ class Connection(asyncio.Protocol):
     @property
     def is_backed_up(self) -> bool:
         """Whether the queued responses exceed the per-connection limit."""
-        return self._write_paused or self._later_bytes > self.server.answer_bytes_max
+        return self._write_paused or self._later_bytes > self.server.response_bytes_max
 
     @property
     def is_held(self) -> bool:
@@ -380,7 +380,7 @@ class Connection(asyncio.Protocol):
             self.server.bytes_out += len(frame)
             self.transport.write(frame)
 
-    def answer_later(self, frame: bytes) -> None:
+    def respond_later(self, frame: bytes) -> None:
         """Send the response to a request that was counted as pending; flushed by the server."""
         self.pending -= 1
         if not self._out and not self._serving:
@@ -423,18 +423,18 @@ class Connection(asyncio.Protocol):
         server, out = self.server, self._out
         self._serving = True
         try:
-            answer = route.handler(self, route.version, correlation_id, body)
+            response = route.handler(self, route.version, correlation_id, body)
         except Exception as error:  # noqa: BLE001 - one bad request must not affect others
             frame = Frame(route.api, route.version, 0, correlation_id, body)
-            answer = self._failed(frame, route, error)
+            response = self._failed(frame, route, error)
         self._serving = False
         if out:
-            if answer is not None:
-                out.append(answer)
+            if response is not None:
+                out.append(response)
             self.flush()
-        elif answer is not None:
-            server.bytes_out += len(answer)
-            self.transport.write(answer)
+        elif response is not None:
+            server.bytes_out += len(response)
+            self.transport.write(response)
         if server.due:
             server.answer_due()
         now_ns = perf_counter_ns()
@@ -461,10 +461,10 @@ class Connection(asyncio.Protocol):
                 if self._write_paused or self._held or closing:
                     self._backlog.extend(frames[index:])
                     break
-                answer = self._serve(frame)
-                if answer is not None:
-                    out.append(answer)
-                    if len(answer) > self.server.flush_bytes:
+                response = self._serve(frame)
+                if response is not None:
+                    out.append(response)
+                    if len(response) > self.server.flush_bytes:
                         self._serving = False
                         self.flush()
                         self._serving = True
@@ -490,19 +490,19 @@ class Connection(asyncio.Protocol):
                         tracing = server.tracer.request(context, api)
             if tracing is not None:
                 with tracing:
-                    answer = self._handle(route, frame, body)
+                    response = self._handle(route, frame, body)
             elif route is None or not self.ready:
-                answer = self._handle(route, frame, body)
+                response = self._handle(route, frame, body)
             else:
-                answer = route.handler(self, version, correlation_id, body)
+                response = route.handler(self, version, correlation_id, body)
         except Exception as error:  # noqa: BLE001 - one bad request must not affect others
-            answer = self._failed(frame, route, error)
+            response = self._failed(frame, route, error)
         if route is not None:
             stats = route.stats
             took_ns = perf_counter_ns() - started_ns
             stats.ns_total += took_ns
             stats.buckets[took_ns.bit_length()] += 1
-        return answer
+        return response
 
     def _handle(self, route: Route | None, frame: Frame, body: bytes) -> bytes | None:
         """Serve an unusual request: early (before the handshake), unknown, or traced."""

@@ -59,7 +59,7 @@ class ServerContext(Protocol[ConnectionT, RouteT]):
 
     frame_bytes_max: int
     handshake_bytes_max: int
-    answer_bytes_max: int
+    response_bytes_max: int
     flush_bytes: int
 
     bytes_in: int
@@ -118,5 +118,5 @@ class PortContext(Protocol):
     def tls_failed(self, address: str, problem: str) -> None:
         """Count and log a failed TLS handshake."""
 
-    def came_plain(self, address: str) -> None:
+    def accepted_plaintext(self, address: str) -> None:
         """Log an accepted plaintext connection."""

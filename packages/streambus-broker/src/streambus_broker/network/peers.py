@@ -263,17 +263,17 @@ class PeerConnection(asyncio.Protocol):
         Raises:
             PeerError: The peer refuses the handshake, or runs an incompatible release.
         """
-        answer = await self.request(_hello(cluster_id), HandshakeResponse, timeout_s)
-        if cluster_id and succeeds(answer.cluster_id, cluster_id):
-            problem = f"broker {answer.broker_id} runs cluster {answer.cluster_id}"
+        response = await self.request(_hello(cluster_id), HandshakeResponse, timeout_s)
+        if cluster_id and succeeds(response.cluster_id, cluster_id):
+            problem = f"broker {response.broker_id} runs cluster {response.cluster_id}"
             raise SupersededError(problem, ErrorCode.WRONG_CLUSTER)
-        if answer.error:
-            raise PeerError(answer.detail or "the handshake was refused", answer.error)
-        self.cluster_id = answer.cluster_id
-        self.broker_id = answer.broker_id
-        self._versions = negotiate(answer.apis)
-        _check_versions(answer, self._versions)
-        self._decoder.frame_bytes_max = max(answer.frame_bytes_max, self._decoder.frame_bytes_max)
+        if response.error:
+            raise PeerError(response.detail or "the handshake was refused", response.error)
+        self.cluster_id = response.cluster_id
+        self.broker_id = response.broker_id
+        self._versions = negotiate(response.apis)
+        _check_versions(response, self._versions)
+        self._decoder.frame_bytes_max = max(response.frame_bytes_max, self._decoder.frame_bytes_max)
 
 
 def _hello(cluster_id: str | None) -> HandshakeRequest:
@@ -295,8 +295,8 @@ def _check_versions(answer: HandshakeResponse, versions: dict[int, int]) -> None
     missing = [key.name for key in _BETWEEN_BROKERS if key not in versions]
     if missing:
         raise PeerError(
-            f"it runs StreamBus {answer.broker_version}, this broker is {__version__}: they share no"
-            f" version of {', '.join(missing)}; upgrade the older one",
+            f"it runs StreamBus {answer.broker_version}, this broker is {__version__}: they share"
+            f" no version of {', '.join(missing)}; upgrade the older one",
             ErrorCode.UNSUPPORTED_VERSION,
         )
 

@@ -131,7 +131,7 @@ class SecurePort(TlsPort):
     ) -> asyncio.BaseProtocol | None:
         """Serve a plaintext client while certificates are optional; else refuse it."""
         if self._credentials.optional:
-            self._server.came_plain(arrival.address)
+            self._server.accepted_plaintext(arrival.address)
             return self._connection(arrival)
         if self._is_native:  # as the response to its first request
             accepted.recv(_BUFFER_BYTES)  # unread bytes would turn the response into a reset

@@ -77,12 +77,12 @@ class DataServer:
         self.turn_queue = asyncio.Lock()
         self.audit: AuditLog | None = None
         self.fast_path_generation = 0
-        self.answer_waits: Callable[[list[Any]], None] = list.clear
+        self.complete_fetches: Callable[[list[Any]], None] = list.clear
         self.when_closed: Callable[[Connection], None] = lambda _: None
         self.frame_bytes_max = config.request_bytes_max
         self.handshake_bytes_max = config.handshake_request_bytes_max
         self.flush_bytes = _FLUSH_BYTES
-        self.answer_bytes_max = config.queued_bytes_per_connection_max
+        self.response_bytes_max = config.queued_bytes_per_connection_max
         self.accepted = self.bytes_in = self.bytes_out = 0
         self.bad_requests = self.reading_paused = self.quota_pauses = 0
         self.refused: dict[str, int] = {}
@@ -186,7 +186,7 @@ class DataServer:
             self._recognise(connection, inside("peercert"), self.credentials)
         self.accepted += 1
         self.connections[connection] = None
-        connection.transport.set_write_buffer_limits(high=self.answer_bytes_max)
+        connection.transport.set_write_buffer_limits(high=self.response_bytes_max)
 
     def _recognise(
         self, connection: Connection, certificate: Any, credentials: Credentials
@@ -251,7 +251,7 @@ class DataServer:
         arrival.exceeds = reason
         return True
 
-    def turn_away(self, connection: Connection) -> None:
+    def refuse_reserved(self, connection: Connection) -> None:
         """Refuse a client that occupies a slot reserved for brokers."""
         self._count_refusal(connection.exceeds, connection.address)
         connection.abort()
@@ -274,7 +274,7 @@ class DataServer:
         self.close_for(connection, "revoked", "a CA is no longer trusted; reconnect")
         return True
 
-    def came_plain(self, address: str) -> None:
+    def accepted_plaintext(self, address: str) -> None:
         """Log a client that connects without a certificate while that is allowed."""
         self._logger.info("accept", "served without a certificate", address=address, sparse=True)
 
@@ -384,7 +384,7 @@ class DataServer:
         """Complete the delayed fetches that are ready, after the triggering responses."""
         due, self.due = self.due, []
         asked, self._flush_asked = self._flush_asked, True  # the responses are written below
-        self.answer_waits(due)
+        self.complete_fetches(due)
         self._flush_asked = asked
         self.flush_dirty()
 

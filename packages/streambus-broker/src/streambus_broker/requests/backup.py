@@ -42,7 +42,7 @@ class BackupApi:
     def __init__(self, node: Node, quorum: MetadataQuorum, conductor: BackupCoordinator) -> None:
         self._node = node
         self._quorum = quorum
-        self._conductor = conductor
+        self._backup_coordinator = conductor
 
     async def backup(self, call: Call, request: BackupRequest) -> BackupResponse:
         """BACKUP."""
@@ -74,15 +74,17 @@ class BackupApi:
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
         try:
             url = check_url(request.url)
-            await self._conductor.open_place(url).claim(self._node.state.cluster.cluster_id)
+            await self._backup_coordinator.open_place(url).claim(
+                self._node.state.cluster.cluster_id
+            )
         except BackupError as error:
             raise RefusedError(ErrorCode.INVALID_REQUEST, str(error)) from error
         throttle = max(-1, request.throttle_bytes_per_s)
         await self._quorum.propose(SetBackup(url, request.keep_ms, throttle))
-        self._conductor.started()
+        self._backup_coordinator.started()
 
     def _status(self) -> BackupResponse:
-        state, conductor = self._node.state, self._conductor
+        state, conductor = self._node.state, self._backup_coordinator
         if state.backup is None:
             return BackupResponse(0, None, "", -1, -1, -1, -1, None, ())
         ledger = conductor.ledger
@@ -112,7 +114,7 @@ class BackupApi:
         try:
             if request.action == "begin":
                 command = Restore(request.metadata)
-                _rehearse(self._node.state, command)
+                _dry_run(self._node.state, command)
                 await self._quorum.propose(command)
             elif request.action == "end":
                 await self._quorum.propose(Restore(b"", _opened(request.metadata)))
@@ -124,7 +126,7 @@ class BackupApi:
         return RestoreResponse(0, None)
 
 
-def _rehearse(state: ClusterState, command: Restore) -> None:
+def _dry_run(state: ClusterState, command: Restore) -> None:
     """Try a restore on a copy of the metadata: a failure in the log would crash every broker.
 
     Raises:

@@ -116,17 +116,17 @@ class Renewal:
         """Renew the certificate if a third of its lifetime is left, or the CA has changed."""
         credentials = self._credentials
         is_due = credentials.is_due(self._node.clock_ms())
-        answer = await self._ask(b"")
-        if answer is None:  # the files are renewed externally
+        response = await self._ask(b"")
+        if response is None:  # the files are renewed externally
             return
         trusted = credentials.trusted()
-        if not is_due and answer.authorities == trusted:
+        if not is_due and response.authorities == trusted:
             return
         pair = await _in_thread(_make_request)
-        answer = await self._ask(pair.certificate)
-        if answer is None:
+        response = await self._ask(pair.certificate)
+        if response is None:
             return
-        files = {"ca.crt": answer.authorities, "broker.crt": answer.certificate}
+        files = {"ca.crt": response.authorities, "broker.crt": response.certificate}
         await _in_thread(_write, credentials.folder, files | {"broker.key": pair.key})
         credentials.look(self._node.clock_ms(), self._logger)
 
@@ -142,14 +142,14 @@ class Renewal:
             if link is None:
                 continue
             try:
-                answer = await link.request(
+                response = await link.request(
                     RenewCertificateRequest(request), RenewCertificateResponse, _SIGN_S
                 )
             except PeerError as error:
                 problem = str(error)
                 continue
-            if not answer.error:
-                return answer
+            if not response.error:
+                return response
         if request:
             self._logger.warning("renew_certificate", f"certificate not renewed: {problem}")
         return None

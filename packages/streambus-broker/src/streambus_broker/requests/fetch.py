@@ -70,7 +70,7 @@ class FetchApi:
         self.follower_reads = self.follower_read_bytes = self.follower_refusals = 0
         self._node = node
         self._bytes_max = min(node.config.fetch_bytes_max, FRAME_BYTES_MAX - _ROOM_BYTES)
-        node.server.answer_waits = self.answer_waits
+        node.server.complete_fetches = self.complete_fetches
 
     def handle(self, call: Call, request: FetchRequest) -> list[FetchResult] | None:
         """Serve one request.
@@ -108,14 +108,14 @@ class FetchApi:
                 and version == fast_path.version
                 and fast_path.generation == server.fast_path_generation
             ):
-                answer = self._answer_again(fast_path, correlation_id, body)
-                if answer is not None:
-                    return answer
+                response = self._serve_fast_path(fast_path, correlation_id, body)
+                if response is not None:
+                    return response
             return serve(connection, version, correlation_id, body)
 
         return quick
 
-    def answer_waits(self, due: list[Wait]) -> None:
+    def complete_fetches(self, due: list[Wait]) -> None:
         """Complete delayed fetches that are ready or have timed out."""
         for wait in due:
             if wait.timer is not None:
@@ -131,7 +131,7 @@ class FetchApi:
             self.record_bytes += size_bytes
             later.answer(results)
 
-    def _answer_again(
+    def _serve_fast_path(
         self, fast_path: FetchFastPath, correlation_id: int, body: bytes
     ) -> bytes | None:
         """Serve a fetch that differs from the last only in its offset; None to fall back."""
@@ -176,7 +176,7 @@ class FetchApi:
     def _expired(self, wait: Wait) -> None:
         if not wait.over:
             self._node.waits.remove(wait)
-            self.answer_waits([wait])
+            self.complete_fetches([wait])
 
     # --- replica selection ---------------------------------------------------------------------
 

@@ -122,10 +122,10 @@ class JoiningApi:
                 if link is None:
                     continue
                 try:
-                    answer = await link.request(request, EnrolResponse, _SIGN_S)
+                    response = await link.request(request, EnrolResponse, _SIGN_S)
                 except PeerError as error:
                     problem = str(error)
                     continue
-                if answer.error != ErrorCode.LEADER_NOT_AVAILABLE:
-                    return answer
+                if response.error != ErrorCode.LEADER_NOT_AVAILABLE:
+                    return response
         raise RefusedError(ErrorCode.LEADER_NOT_AVAILABLE, problem)

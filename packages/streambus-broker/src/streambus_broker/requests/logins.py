@@ -47,7 +47,7 @@ class _UnderWay(NamedTuple):
     mechanism: str
 
 
-class LoginAnswer(NamedTuple):
+class LoginResponse(NamedTuple):
     """The response to one step of a login.
 
     Attributes:
@@ -80,7 +80,7 @@ class Logins:
         self._for_tokens = asyncio.Semaphore(_TOKENS_AT_ONCE)
         self._waiting = self._held = 0
 
-    async def step(self, connection: Connection, mechanism: str, message: bytes) -> LoginAnswer:
+    async def step(self, connection: Connection, mechanism: str, message: bytes) -> LoginResponse:
         """Handle a client's next message.
 
         Args:
@@ -110,9 +110,9 @@ class Logins:
                 found = await self._judge(found)
             if isinstance(found, bytes):
                 connection.login = under_way
-                return LoginAnswer(found)
+                return LoginResponse(found)
             lasts_ms = self._begin_session(connection, found, under_way)
-            return LoginAnswer(found.reply, lasts_ms)
+            return LoginResponse(found.reply, lasts_ms)
         except SaslError as error:
             await self.refuse(connection.address, str(error))
             raise RefusedError(ErrorCode.NOT_AUTHENTICATED, str(error)) from None

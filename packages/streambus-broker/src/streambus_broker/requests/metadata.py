@@ -86,7 +86,7 @@ class MetadataApi:
                 connection
             )
             if connection.exceeds and not connection.is_peer:
-                node.server.turn_away(connection)
+                node.server.refuse_reserved(connection)
             else:
                 connection.greet()
         return HandshakeResponse(

@@ -116,11 +116,11 @@ class OperationsApi:
                 f"broker {quorum.controller} is the controller; retry there",
             )
         if action == "restart":
-            await self._have_restarted(request)
+            await self._forward_restart(request)
             return
         await quorum.change_member(action, broker_id, (request.host, request.port))
 
-    async def _have_restarted(self, request: AlterMemberRequest) -> None:
+    async def _forward_restart(self, request: AlterMemberRequest) -> None:
         """Forward a restart request to another broker.
 
         Raises:
@@ -132,13 +132,13 @@ class OperationsApi:
         if link is None:
             raise RefusedError(ErrorCode.INVALID_REQUEST, f"broker {broker_id} is not connected")
         try:
-            answer = await link.request(request, AlterMemberResponse, _RESTART_S)
+            response = await link.request(request, AlterMemberResponse, _RESTART_S)
         except PeerError as error:
             raise RefusedError(
                 ErrorCode.REQUEST_TIMED_OUT, f"broker {broker_id} did not respond: {error}"
             ) from error
-        if answer.error:
-            raise RefusedError(ErrorCode(answer.error), f"broker {broker_id}: {answer.detail}")
+        if response.error:
+            raise RefusedError(ErrorCode(response.error), f"broker {broker_id}: {response.detail}")
 
     async def replace(self, call: Call, request: ReplaceBrokerRequest) -> ReplaceBrokerResponse:
         """REPLACE_BROKER."""
@@ -198,9 +198,9 @@ class OperationsApi:
         """Propose a move of replicas; return the error code, 0 for none, and the detail."""
         try:
             keepers = sorted(self._keepers(command))
-            answers = await asyncio.gather(*map(self._is_responsive, keepers))
-            if not all(answers):
-                silent = keepers[answers.index(False)]
+            responses = await asyncio.gather(*map(self._is_responsive, keepers))
+            if not all(responses):
+                silent = keepers[responses.index(False)]
                 detail = f"broker {silent} would keep a replica, but does not respond; try again"
                 raise RefusedError(ErrorCode.NOT_ENOUGH_REPLICAS, detail)
             await self._quorum.propose(command)

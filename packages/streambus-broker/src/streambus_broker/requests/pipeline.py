@@ -192,17 +192,17 @@ class Pipeline:
         if server.audit is not None and row.changes and row.changes(message) is not None:
             self.check_current(call, message)
             work = partial(self._handle, row, call, message)
-            answer: Any = self._change(server.audit, call, partial(row.changes, message), work)
+            response: Any = self._change(server.audit, call, partial(row.changes, message), work)
         else:
-            answer = self._handle(row, call, message)
-        if answer is None:
+            response = self._handle(row, call, message)
+        if response is None:
             return None
         if self._rules is not None and row.shown is not None:
-            answer = self._show(self._rules, row.shown, call, answer)
-        if type(answer) is CoroutineType:
-            self.find(call, answer)
+            response = self._show(self._rules, row.shown, call, response)
+        if type(response) is CoroutineType:
+            self.find(call, response)
             return None
-        return call.finish(answer)
+        return call.finish(response)
 
     def _handle(self, row: Row, call: Call, message: Any) -> Any:
         """Call the handler, within a span if there is a tracer."""
@@ -211,10 +211,10 @@ class Pipeline:
             return row.handle(call, message)
         began_s = perf_counter()
         with nullcontext() if tracer is None else tracer.handling(row.api):
-            answer = row.handle(call, message)
+            response = row.handle(call, message)
         if meter is not None:
             meter.spend(HANDLER, perf_counter() - began_s, self._server.loop.time())
-        return answer
+        return response
 
     @staticmethod
     async def _change(audit: AuditLog, call: Call, tell: Tell, work: Callable[[], Any]) -> Any:
@@ -229,16 +229,16 @@ class Pipeline:
         await audit.sync()
         result = "it has failed"
         try:
-            answer = work()
-            if type(answer) is CoroutineType:
-                answer = await answer
-            result = _result(answer)
+            response = work()
+            if type(response) is CoroutineType:
+                response = await response
+            result = _result(response)
         except (RefusedError, UncertainError) as error:
             result = str(error)
             raise
         finally:
             audit.end_change(number, result, tell() or {})
-        return answer
+        return response
 
     @staticmethod
     def _show(rules: Rules, shown: Callable[..., Any], call: Call, answer: Any) -> Any:
@@ -288,7 +288,7 @@ class Pipeline:
                 return await self._change(audit, call, tell, work)
         return await work()
 
-    def judge_one(
+    def authorise_one(
         self, connection: Connection, api: ApiKey, operation: Operation | None, resource: Resource
     ) -> RefusedError | None:
         """Authorize an API on one resource; return the error, or None if allowed.

@@ -191,7 +191,7 @@ class ProduceApi:
         if not self._append_all(pending):
             pending.later = Later(call)
             call.connection.hold_requests()
-            self._go_on_later(pending)
+            self._resume_later(pending)
             return None
         if len(pending.results) == len(pending.ends) == 1:
             remember_produce(call, request, pending.ends[0].replica)
@@ -272,15 +272,15 @@ class ProduceApi:
                     client, batch[_MAGIC_AT] == KAFKA_MAGIC, user, replica.record.leader_epoch,
                 )
             )  # fmt: skip
-        answers = await self._node.enlist(asked)
-        for one, number, answer in zip(several, numbers, answers, strict=True):
+        responses = await self._node.enlist(asked)
+        for one, number, response in zip(several, numbers, responses, strict=True):
             if one.replica.lingering is not None:
                 one.replica.lingering.write()
-            accepted = not answer.error
+            accepted = not response.error
             one.leading.announced.answered(one.transaction_id, number, one.epoch, accepted=accepted)
             if not accepted:
-                pending.refused[one.place] = answer
-            if answer.error == ErrorCode.NOT_ALLOWED:
+                pending.refused[one.place] = response
+            if response.error == ErrorCode.NOT_ALLOWED:
                 pending.call.note_refusal(f"transaction {one.transaction_id}")
         self._try_again(pending)
 
@@ -341,7 +341,7 @@ class ProduceApi:
         self.rejected[code] = self.rejected.get(code, 0) + 1
         return (code, detail, -1, -1, -1)
 
-    def _go_on_later(self, pending: _Pending) -> None:
+    def _resume_later(self, pending: _Pending) -> None:
         """Resume in the next loop iteration, or after a short delay during a write stall.
 
         The delay slows down a producer that is faster than the disk, without returning an error.
@@ -360,12 +360,12 @@ class ProduceApi:
         connection = pending.call.connection
         closing = connection.transport.is_closing()
         if not (closing and pending.has_stalled) and not self._append_all(pending):
-            self._go_on_later(pending)
+            self._resume_later(pending)
             return
-        answer = self._acknowledge(pending)
+        response = self._acknowledge(pending)
         assert pending.later is not None
-        if answer is not None:
-            pending.later.answer(answer)
+        if response is not None:
+            pending.later.answer(response)
         elif pending.request.acks == ACKS_NONE:
             pending.later.drop()
         connection.release_requests()

@@ -107,9 +107,9 @@ def make_table(
     produce, fetch = handlers
     topics = TopicsApi(node, quorum)
     metadata = MetadataApi(node, quorum, topics)
-    health, report = _answering(lambda _: status.health()), _answering(status.report)
+    health, report = _as_handler(lambda _: status.health()), _as_handler(status.report)
     offsets = OffsetsApi(node)
-    markers = _answering(partial(count_markers, node))
+    markers = _as_handler(partial(count_markers, node))
     operations = OperationsApi(node, quorum)
     certificates = CertificatesApi(node, quorum)
     groups = GroupsApi(node, coordinators)
@@ -185,10 +185,10 @@ def make_table(
         Row(key.ENLIST, transactions.enlist, broker, operate, _broker),
         Row(key.WRITE_MARKERS, transactions.markers, broker, operate, _broker),
         Row(key.CHECK_TRANSACTIONS, transactions.check, broker, operate, _broker),
-        Row(key.BACKUP_ENDS, _answering(saving.ends), broker, operate, _broker),
-        Row(key.BACKUP_PAUSE, _answering(saving.pause), broker, operate, _broker),
-        Row(key.BACKUP_SAVE, _answering(saving.save), broker, operate, _broker),
-        Row(key.BACKUP_CHECK, _answering(saving.check), broker, operate, _broker),
+        Row(key.BACKUP_ENDS, _as_handler(saving.ends), broker, operate, _broker),
+        Row(key.BACKUP_PAUSE, _as_handler(saving.pause), broker, operate, _broker),
+        Row(key.BACKUP_SAVE, _as_handler(saving.save), broker, operate, _broker),
+        Row(key.BACKUP_CHECK, _as_handler(saving.check), broker, operate, _broker),
     )
     return tuple(
         row._replace(changes=tell_changes(row.api, node.state), narrow=_NARROW.get(row.api))
@@ -199,7 +199,7 @@ def make_table(
 def _cluster_rows(node: Node, quorum: MetadataQuorum, control: Control) -> Iterable[Row]:
     """Return the rows by which brokers replicate records and metadata."""
     broker, operate, key = Callers.BROKER, Operation.OPERATE, ApiKey
-    ends = _answering(partial(tell_ends, node, quorum))
+    ends = _as_handler(partial(tell_ends, node, quorum))
     return (
         Row(key.REPLICA_FETCH, node.fetch_sessions.fetch, broker, operate, _broker),
         Row(key.REPLICA_PROGRESS, node.fetch_sessions.progress, broker, operate, _cluster),
@@ -225,7 +225,7 @@ def link_rows(links: LinksApi, node: Node) -> Iterable[Row]:
     )
 
 
-def _answering(handle: Callable[[Any], Any]) -> Callable[[Any, Any], Any]:
+def _as_handler(handle: Callable[[Any], Any]) -> Callable[[Any, Any], Any]:
     """Adapt a function that takes only the request to the handler signature."""
     return lambda _call, request: handle(request)
 

@@ -107,10 +107,10 @@ class TransactionsApi:
         if len(numbers) > 1:
             detail = "the transactions have different coordinators"
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
-        answers = await self._add_partitions.decide(
+        responses = await self._add_partitions.decide(
             numbers.pop(), request.partitions, request.broker_id
         )
-        return EnlistResponse(tuple(answers))
+        return EnlistResponse(tuple(responses))
 
     async def check(
         self, call: Call, request: CheckTransactionsRequest

@@ -41,8 +41,8 @@ class UsersApi:
 
     async def authenticate(self, call: Call, request: AuthenticateRequest) -> AuthenticateResponse:
         """AUTHENTICATE."""
-        answer = await self._logins.step(call.connection, request.mechanism, request.data)
-        return AuthenticateResponse(0, None, answer.data, answer.session_ms)
+        response = await self._logins.step(call.connection, request.mechanism, request.data)
+        return AuthenticateResponse(0, None, response.data, response.session_ms)
 
     async def alter(self, call: Call, request: AlterUserRequest) -> AlterUserResponse:
         """ALTER_USER."""

@@ -110,8 +110,8 @@ class _Plan:
         if not self.readers:
             return {}
         share = -(-len(self.partitions) // len(self.readers))
-        self._give_out(self._keep(self._quotas(share)), share)
-        self._even_out()
+        self._assign_free(self._keep(self._quotas(share)), share)
+        self._balance()
         return {
             placed.partition_id: member
             for member, by_topic in self.held.items()
@@ -147,7 +147,7 @@ class _Plan:
                 free.append(placed)
         return free
 
-    def _give_out(self, free: Iterable[Placed], share: int) -> None:
+    def _assign_free(self, free: Iterable[Placed], share: int) -> None:
         """Assign each partition to the least loaded member; prefer a replica's rack if fair."""
         heaps: dict[tuple[str, str | None], list[tuple[int, str]]] = {}
         for topic, members in self.takers.items():
@@ -182,7 +182,7 @@ class _Plan:
             heapq.heapreplace(heap, (self.loads[member], member))
         return None
 
-    def _even_out(self) -> None:
+    def _balance(self) -> None:
         """Move partitions from the most to the least loaded members, via others if needed."""
         for _ in range(CHAINS_MAX):
             lightest = min(self.loads.values())

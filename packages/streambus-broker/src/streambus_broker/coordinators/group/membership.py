@@ -68,7 +68,7 @@ def heartbeat(
     """
     known = group.members.get(beat.member_id)
     if known is None and not beat.joining:
-        _refuse_twin(group, sessions, beat)
+        _refuse_duplicate(group, sessions, beat)
         raise unknown_member(group.name, beat.member_id)
     if beat.leaving:
         return [] if known is None else leave(group, [beat.member_id])
@@ -77,10 +77,10 @@ def heartbeat(
     value = group.value or GroupValue(beat.kind, 0, LIVING)
     epoch = value.epoch
     if known is None:
-        twin = _refuse_twin(group, sessions, beat)
-        if twin is not None:  # a static member rejoins, and regains its partitions at once
-            entries.append(Entry(Key(Kind.MEMBER, group.name, twin), None))
-            for partition_id in group.owned.get(twin, ()):
+        duplicate = _refuse_duplicate(group, sessions, beat)
+        if duplicate is not None:  # a static member rejoins, and regains its partitions at once
+            entries.append(Entry(Key(Kind.MEMBER, group.name, duplicate), None))
+            for partition_id in group.owned.get(duplicate, ()):
                 epoch += 1
                 claim = group.claims[partition_id]._replace(owner=beat.member_id, epoch=epoch)
                 entries.append(Entry(Key(Kind.CLAIM, group.name, partition_id), claim))
@@ -125,7 +125,9 @@ def dead(group: Group, sessions: GroupSessions, now_s: float) -> list[str]:
     ]
 
 
-def _refuse_twin(group: Group, sessions: GroupSessions, beat: GroupHeartbeatRequest) -> str | None:
+def _refuse_duplicate(
+    group: Group, sessions: GroupSessions, beat: GroupHeartbeatRequest
+) -> str | None:
     """Find another static member with the same name; refuse if it is still active."""
     if beat.member_name is None:
         return None

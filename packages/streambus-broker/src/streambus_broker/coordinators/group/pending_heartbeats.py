@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from streambus_protocol import ErrorCode, GroupHeartbeatRequest, GroupHeartbeatResponse
 
 _HEARTBEAT = ApiKey.GROUP_HEARTBEAT
-_ANSWERED_BY = attrgetter("version", "topics")
+_RESPONSE_KEY = attrgetter("version", "topics")
 _STEP_S, _SHORT_STEP_S = 0.1, 0.005
 
 
@@ -117,7 +117,7 @@ class PendingHeartbeats:
     Args:
         loop: The event loop.
         over: Called with each heartbeat that times out, and its deferred response.
-        ready_answer: Gives the message that ``over`` would send at once for a subscription, or
+        ready_response: Gives the message that ``over`` would send at once for a subscription, or
             None. Repetitions get that message without a call of ``over``.
     """
 
@@ -125,19 +125,19 @@ class PendingHeartbeats:
         self,
         loop: asyncio.AbstractEventLoop,
         over: Callable[[PendingHeartbeat, Later], None],
-        ready_answer: Callable[[tuple[str, ...]], GroupHeartbeatResponse | None],
+        ready_response: Callable[[tuple[str, ...]], GroupHeartbeatResponse | None],
     ) -> None:
         self._loop = loop
         self._over = over
-        self._ready_answer = ready_answer
+        self._ready_response = ready_response
         self._by_group: dict[str, dict[str, PendingHeartbeat]] = {}
         self._by_connection: dict[Connection, dict[PendingHeartbeat, None]] = {}
         self._ending: dict[float, tuple[dict[PendingHeartbeat, None], asyncio.TimerHandle]] = {}
 
     def find(self, group: str, member_id: str) -> PendingHeartbeat | None:
         """A member's entry; None while the member has no connection."""
-        lines = self._by_group.get(group)
-        return None if lines is None else lines.get(member_id)
+        heartbeats = self._by_group.get(group)
+        return None if heartbeats is None else heartbeats.get(member_id)
 
     def heard(
         self, group: str, beat: GroupHeartbeatRequest, connection: Connection
@@ -171,9 +171,9 @@ class PendingHeartbeats:
         """Stop holding a heartbeat; return its deferred response, or None if none is held."""
         later = pending.take()
         if later is not None:
-            lines, timer = self._ending[pending.ends_s]
-            del lines[pending]
-            if not lines:
+            heartbeats, timer = self._ending[pending.ends_s]
+            del heartbeats[pending]
+            if not heartbeats:
                 timer.cancel()
                 del self._ending[pending.ends_s]
         return later
@@ -193,14 +193,16 @@ class PendingHeartbeats:
 
     def closed(self, connection: Connection) -> list[PendingHeartbeat]:
         """Remove and return the entries of a closed connection."""
-        lines = list(self._by_connection.get(connection, ()))
-        for pending in lines:
+        heartbeats = list(self._by_connection.get(connection, ()))
+        for pending in heartbeats:
             self.forget(pending)
-        return lines
+        return heartbeats
 
     def refuse_all(self, code: ErrorCode, detail: str) -> None:
         """Refuse every waiting heartbeat."""
-        for pending in [pending for lines, _ in self._ending.values() for pending in lines]:
+        for pending in [
+            pending for heartbeats, _ in self._ending.values() for pending in heartbeats
+        ]:
             later = self.take(pending)
             if later is not None:
                 later.refuse(code, detail)
@@ -212,15 +214,15 @@ class PendingHeartbeats:
 
     def _end(self, ends_s: float) -> None:
         """Respond to the heartbeats whose deadline has passed."""
-        lines, _ = self._ending.pop(ends_s)
-        for (version, topics), alike in groupby(lines, _ANSWERED_BY):
-            answer = self._ready_answer(topics)
-            body = None if answer is None else encode_message(answer, version)
+        heartbeats, _ = self._ending.pop(ends_s)
+        for (version, topics), alike in groupby(heartbeats, _RESPONSE_KEY):
+            response = self._ready_response(topics)
+            body = None if response is None else encode_message(response, version)
             for pending in alike:
                 waiting, connection = pending.waiting, pending.connection
                 if body is not None and isinstance(waiting, int):
                     pending.waiting = None
-                    connection.answer_later(response_frame(_HEARTBEAT, version, waiting, body))
+                    connection.respond_later(response_frame(_HEARTBEAT, version, waiting, body))
                 elif (later := pending.take()) is not None:
                     self._over(pending, later)
             connection.server.flush_soon()

@@ -139,7 +139,7 @@ class GroupSessions:
             session.takes_more = beat.takes_more
             self.settled = False
 
-    def forgive(self, seconds: float) -> None:
+    def extend_sessions(self, seconds: float) -> None:
         """Extend all sessions by the time for which this broker was paused."""
         for session in self.present.values():
             session.heard_s += seconds

@@ -132,9 +132,9 @@ class Markers:
                 some, rest = queue[:_MARKERS_MAX], queue[_MARKERS_MAX:]
                 if rest:
                     self._queues[leader] = rest
-                answers = await self._write(leader, [due.marker for due in some])
-                for due, answer in zip(some, answers, strict=True):
-                    if answer.error:
+                responses = await self._write(leader, [due.marker for due in some])
+                for due, response in zip(some, responses, strict=True):
+                    if response.error:
                         self._node.loop.call_later(_PAUSE_S, self._put, due)
                     else:
                         due.told(due.participant.partition_id)
@@ -155,9 +155,9 @@ class Markers:
         if link is None:
             return [PartitionAnswer(ErrorCode.LEADER_NOT_AVAILABLE, None)] * len(markers)
         try:
-            answer = await link.request(
+            response = await link.request(
                 WriteMarkersRequest(mine, tuple(markers)), WriteMarkersResponse, _TIMEOUT_S
             )
         except PeerError as error:
             return [PartitionAnswer(error.code or ErrorCode.INTERNAL, str(error))] * len(markers)
-        return answer.partitions
+        return response.partitions

@@ -185,19 +185,19 @@ class ChangeConfigsTranslation(Translation):
     def answer(self, found: Any, throttle_ms: int) -> Any:
         """Report the outcome for each resource."""
         outcomes = iter(found.topics)
-        answers = []
+        responses = []
         for place, one in enumerate(self.request.resources):
             if place in self._refused:
                 code, detail = self._refused[place]
             else:
                 error, detail = next(outcomes)
                 code = kafka_code(error)
-            answers.append(
+            responses.append(
                 self._messages.AlterConfigsResourceResponse(
                     code, detail, one.resource_type, one.resource_name
                 )
             )
-        return self._response(throttle_ms, tuple(answers))
+        return self._response(throttle_ms, tuple(responses))
 
     def refused(self, code: ErrorCode, detail: str) -> Any:
         """Refuse every topic. An unauthorised caller learns nothing of other problems."""

@@ -178,15 +178,15 @@ class DeleteTopicsTranslation(Translation):
     def answer(self, found: Any, throttle_ms: int) -> delete_topics.DeleteTopicsResponse:
         """Report the outcome for each topic."""
         outcomes = iter(found.topics)
-        answers = []
+        responses = []
         for name, topic_id in self._topics:
             if name is None:
                 code, detail = KafkaErrorCode.UNKNOWN_TOPIC_ID, "no topic has this id"
             else:
                 error, detail = next(outcomes)
                 code = kafka_code(error)
-            answers.append(delete_topics.DeletableTopicResult(name, topic_id, code, detail))
-        return delete_topics.DeleteTopicsResponse(throttle_ms, tuple(answers))
+            responses.append(delete_topics.DeletableTopicResult(name, topic_id, code, detail))
+        return delete_topics.DeleteTopicsResponse(throttle_ms, tuple(responses))
 
     def refused(self, code: ErrorCode, detail: str) -> Any:
         """Refuse every topic. An unauthorised caller does not learn a name from an id."""

@@ -6,8 +6,9 @@ So any protocol type works, including those of Connect and schema registries. Th
     EMPTY -> PREPARING (members join) -> COMPLETING (the leader assigns) -> STABLE -> PREPARING ...
 
 Everything here is pure: the caller passes the time, and responses are delivered through callbacks.
-Each completed generation is stored in the coordination log (`last_round`). So members of a stable
-group notice nothing when their coordinator changes: their heartbeats continue at the next one.
+Each completed generation is stored in the coordination log (`last_generation`). So members of a
+stable group notice nothing when their coordinator changes: their heartbeats continue at the next
+one.
 
 Source: KIP-62 (session and rebalance timeouts), KIP-345 (static members), KIP-394 (member ids).
 """
@@ -155,7 +156,7 @@ class ClassicGroup:
         self.leader = ""
         self.members: dict[str, Member] = {}
         self.has_news = False
-        self._invited: dict[str, float] = {}  # issued member ids and their expiry times
+        self._pending_ids: dict[str, float] = {}  # issued member ids and their expiry times
         self._deadline_s = 0.0
         self._waits_for_more = False
 
@@ -174,7 +175,7 @@ class ClassicGroup:
             group.members[member_id].assignment = part
         return group
 
-    def last_round(self) -> ClassicValue | None:
+    def last_generation(self) -> ClassicValue | None:
         """The state that the next coordinator needs; None if the group is empty."""
         members = tuple(
             ClassicMember(
@@ -221,20 +222,20 @@ class ClassicGroup:
         if problem:
             answer(Joined(problem, member_id))
             return
-        twin = self._named(said.name)
-        if twin is not None and twin != member_id:
+        duplicate = self._named(said.name)
+        if duplicate is not None and duplicate != member_id:
             if member_id:
                 answer(Joined(Code.FENCED_INSTANCE_ID, member_id))
                 return
-            self._replace(twin, said._replace(member_id=new_id), now_s, answer, can_skip)
+            self._replace(duplicate, said._replace(member_id=new_id), now_s, answer, can_skip)
             return
         if not member_id:
             if asks_twice and said.name is None:
-                self._invited[new_id] = now_s + said.session_s
+                self._pending_ids[new_id] = now_s + said.session_s
                 answer(Joined(Code.MEMBER_ID_REQUIRED, new_id))
                 return
             member_id = new_id
-        elif member_id not in self.members and self._invited.pop(member_id, None) is None:
+        elif member_id not in self.members and self._pending_ids.pop(member_id, None) is None:
             answer(Joined(Code.UNKNOWN_MEMBER_ID, member_id))
             return
         said = said._replace(member_id=member_id)
@@ -284,7 +285,7 @@ class ClassicGroup:
                 self.state, self.has_news = State.STABLE, True
                 for each_id, each in self.members.items():
                     each.assignment = assignments.get(each_id, b"")
-                self._answer_syncs(0, now_s)
+                self._complete_syncs(0, now_s)
 
     def heartbeat(self, member_id: str, generation: int, now_s: float) -> int:
         """Record a member's heartbeat; tell it whether it must rejoin."""
@@ -297,9 +298,9 @@ class ClassicGroup:
     def leave(self, member_id: str, name: str | None, now_s: float) -> int:
         """Remove a member; a static member may be identified by its instance id alone."""
         found = self._named(name) if name is not None and not member_id else member_id
-        if found is None or (found not in self.members and found not in self._invited):
+        if found is None or (found not in self.members and found not in self._pending_ids):
             return Code.UNKNOWN_MEMBER_ID
-        self._invited.pop(found, None)
+        self._pending_ids.pop(found, None)
         if found in self.members:
             self._remove([found], now_s)
         return 0
@@ -333,11 +334,13 @@ class ClassicGroup:
         times = [member.dies_at() for member in self.members.values()]
         if self.state in (State.PREPARING, State.COMPLETING):
             times.append(self._deadline_s)
-        return min([*times, *self._invited.values()], default=float("inf"))
+        return min([*times, *self._pending_ids.values()], default=float("inf"))
 
     def tick(self, now_s: float) -> None:
         """Remove members that are silent or do not rejoin or sync in time."""
-        self._invited = {each: until for each, until in self._invited.items() if until > now_s}
+        self._pending_ids = {
+            each: until for each, until in self._pending_ids.items() if until > now_s
+        }
         silent = [each for each, member in self.members.items() if member.dies_at() <= now_s]
         if self.state is State.COMPLETING and self._deadline_s <= now_s:  # KAFKA-12890: no sync
             silent = [each for each, member in self.members.items() if member.syncs is None]
@@ -416,7 +419,7 @@ class ClassicGroup:
         if self.state is State.PREPARING:
             return
         if self.state is State.COMPLETING:
-            self._answer_syncs(Code.REBALANCE_IN_PROGRESS, now_s)
+            self._complete_syncs(Code.REBALANCE_IN_PROGRESS, now_s)
         first = self.state is State.EMPTY
         longest_s = max((each.said.rebalance_s for each in self.members.values()), default=0.0)
         self._deadline_s = now_s + (FIRST_WAIT_S if first else longest_s)
@@ -469,7 +472,7 @@ class ClassicGroup:
             )
         return Joined(0, member_id, self.generation, self.protocol, self.leader, members)
 
-    def _answer_syncs(self, error: int, now_s: float) -> None:
+    def _complete_syncs(self, error: int, now_s: float) -> None:
         for member in self.members.values():
             syncs, member.syncs = member.syncs, None
             if syncs is not None:

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from streambus_protocol import ErrorCode
 
 _REBALANCE_FROM = 1
-_ASKS_TWICE_FROM = 4
+_REQUIRES_MEMBER_ID_FROM = 4
 _SKIPS_FROM = 9
 _MEMBERS_FROM = 3
 _PROTOCOL_TYPE_FROM = 7
@@ -116,7 +116,7 @@ class JoinGroup(GroupRequest):
             groups.now_s,
             partial(self._tell, later, group.classic),
             new_id=groups.new_member_id(client_id),
-            asks_twice=self.version >= _ASKS_TWICE_FROM,
+            asks_twice=self.version >= _REQUIRES_MEMBER_ID_FROM,
             can_skip=self.version >= _SKIPS_FROM,
         )
         groups.changed(group)
@@ -129,7 +129,7 @@ class JoinGroup(GroupRequest):
             return
         # A static member has a new id. A coordinator that does not know the id would fence it.
         unknown = self.failed(KafkaErrorCode.COORDINATOR_NOT_AVAILABLE)
-        self.groups.answer_later(
+        self.groups.respond_later(
             lambda problem: later.answer(response if problem is None else unknown)
         )
 
@@ -184,7 +184,7 @@ class SyncGroup(GroupRequest):
             later.answer(response)
             return
         unknown = self.failed(KafkaErrorCode.COORDINATOR_NOT_AVAILABLE)
-        self.groups.answer_later(
+        self.groups.respond_later(
             lambda problem: later.answer(response if problem is None else unknown)
         )
 
@@ -227,7 +227,7 @@ class LeaveGroup(GroupRequest):
             code = group.classic.leave(request.member_id, None, now_s)
             self.groups.changed(group)
             return leave_group.LeaveGroupResponse(error_code=code)
-        answers = tuple(
+        responses = tuple(
             leave_group.MemberResponse(
                 one.member_id,
                 one.group_instance_id,
@@ -236,7 +236,7 @@ class LeaveGroup(GroupRequest):
             for one in request.members
         )
         self.groups.changed(group)
-        return leave_group.LeaveGroupResponse(members=answers)
+        return leave_group.LeaveGroupResponse(members=responses)
 
     def failed(self, code: KafkaErrorCode) -> Any:
         """Build an error response."""

@@ -75,7 +75,7 @@ class ConsumerHeartbeat(GroupRequest):
         group = self._group = self.groups.of(request.group_id)
         member_id = self._member_id = request.member_id or self.groups.new_member_id(call.client_id)
         if epoch == _COMES_BACK:
-            self.groups.expect_back(group, member_id)
+            self.groups.expect_rejoin(group, member_id)
             return consumer_group_heartbeat.ConsumerGroupHeartbeatResponse(
                 member_id=member_id, member_epoch=epoch
             )
@@ -83,7 +83,7 @@ class ConsumerHeartbeat(GroupRequest):
         was_partial, assignment.is_partial = assignment.is_partial, False
         if was_partial and epoch > _JOINS and request.rebalance_timeout_ms < 0:
             # Clients omit unchanged fields, and send all of them again after this error.
-            self.groups.give_time(group, member_id, assignment.rebalance_s)
+            self.groups.set_timeouts(group, member_id, assignment.rebalance_s)
             return self.failed(KafkaErrorCode.NOT_COORDINATOR)
         if epoch == _JOINS:
             assignment.begin()
@@ -95,7 +95,7 @@ class ConsumerHeartbeat(GroupRequest):
             return self.failed(code)._replace(error_message=str(error))
         names = names_by_id(self.node)
         if request.server_assignor is not None:
-            self.groups.deal_by(group, by_range=request.server_assignor == _RANGE)
+            self.groups.set_assignor(group, by_range=request.server_assignor == _RANGE)
         owned = request.topic_partitions
         owned = None if owned is None else {
             (names.get(bytes(topic.topic_id), ""), number)
@@ -109,7 +109,7 @@ class ConsumerHeartbeat(GroupRequest):
                 topics, *assignment.epochs(owned), takes_more=True, busy_ms=0, wait_max_ms=0,
             ),
         )  # fmt: skip
-        self.groups.give_time(group, member_id, assignment.rebalance_s)
+        self.groups.set_timeouts(group, member_id, assignment.rebalance_s)
         return None
 
     def _note(self, assignment: MemberAssignment) -> None:

@@ -57,10 +57,10 @@ class FindCoordinator(Translation):
         """Return the coordinator of each key."""
         is_batch = self.version >= _BATCH_FROM
         keys = self.request.coordinator_keys if is_batch else (self.request.key,)
-        answers = tuple(self._one(key, found) for key in keys)
+        responses = tuple(self._one(key, found) for key in keys)
         if is_batch:
-            return find_coordinator.FindCoordinatorResponse(throttle_ms, coordinators=answers)
-        _, node_id, host, port, code, detail = answers[0]
+            return find_coordinator.FindCoordinatorResponse(throttle_ms, coordinators=responses)
+        _, node_id, host, port, code, detail = responses[0]
         return find_coordinator.FindCoordinatorResponse(
             throttle_ms, code, detail, node_id, host, port
         )

@@ -134,7 +134,7 @@ class KafkaGroups:
             if coordinator.is_leader:
                 yield from list(groups.items())
 
-    def answer_later(self, answer: Callable[[str | None], None]) -> None:
+    def respond_later(self, answer: Callable[[str | None], None]) -> None:
         """Call back once the next change is stored: with None, or with an error message."""
         self._responses.append(answer)
 
@@ -192,13 +192,13 @@ class KafkaGroups:
                     del known[name, member_id]
             self._kept[coordinator] = len(known)
 
-    def give_time(self, group: KafkaGroup, member_id: str, rebalance_s: float) -> None:
+    def set_timeouts(self, group: KafkaGroup, member_id: str, rebalance_s: float) -> None:
         """Apply the timeouts that Kafka applications expect to a member's session."""
         session = group.coordinator.sessions(group.name).present.get(member_id)
         if session is not None:
             session.timeouts = MemberTimeouts(SESSION_S, BROKEN_S, rebalance_s)
 
-    def deal_by(self, group: KafkaGroup, *, by_range: bool) -> None:
+    def set_assignor(self, group: KafkaGroup, *, by_range: bool) -> None:
         """Choose a group's assignor; the last member to ask decides."""
         sessions = group.coordinator.sessions(group.name)
         if sessions.by_range is not by_range:
@@ -208,7 +208,7 @@ class KafkaGroups:
         """Drop the assignment of a member that has left."""
         self._assignments.setdefault(group.coordinator, {}).pop((group.name, member_id), None)
 
-    def expect_back(self, group: KafkaGroup, member_id: str) -> None:
+    def expect_rejoin(self, group: KafkaGroup, member_id: str) -> None:
         """Record that a static member has stopped and will rejoin with a new id (KIP-345)."""
         session = group.coordinator.sessions(group.name).present.get(member_id)
         if session is not None:
@@ -252,7 +252,9 @@ class KafkaGroups:
         if not classic.has_news:
             return
         known, now_ms = coordinator.shard.groups.get(name), self._node.own_time_ms()
-        coordinator.store(keep_generation(known, name, classic.kind, classic.last_round(), now_ms))
+        coordinator.store(
+            keep_generation(known, name, classic.kind, classic.last_generation(), now_ms)
+        )
         classic.has_news = False
 
     def commit(
