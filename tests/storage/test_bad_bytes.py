@@ -60,9 +60,9 @@ def test_log_record_of_a_wrong_shape(kind: int, payload: bytes, reason: str) -> 
 def test_log_header_of_another_segment_or_cut_short() -> None:
     header = encode_wal_header(3, 9)
     assert check_wal_header(header, 3, "3.wal") == int.from_bytes(header[-8:], "little")
-    with pytest.raises(CorruptionError, match="that of segment 3"):
+    with pytest.raises(CorruptionError, match="belongs to segment 3"):
         check_wal_header(header, 4, "4.wal")
-    with pytest.raises(CorruptionError, match="cut short"):
+    with pytest.raises(CorruptionError, match="truncated"):
         check_wal_header(header[: WAL_HEADER_BYTES - 1], 3, "3.wal")
     with pytest.raises(CorruptionError, match="damaged"):
         check_wal_header(b"X" + header[1:], 3, "3.wal")
@@ -83,7 +83,7 @@ def test_block_read_from_the_wrong_place_or_cut_short() -> None:
     assert bytes(unseal(sealed, "1.sst", 100)) == b"payload"
     with pytest.raises(CorruptionError, match="checksum"):
         unseal(sealed, "1.sst", 101)
-    with pytest.raises(CorruptionError, match="cut short"):
+    with pytest.raises(CorruptionError, match="truncated"):
         unseal(b"1234", "1.sst", 0)
 
 
@@ -95,7 +95,7 @@ def footer_with(version: int = 1, magic: bytes = b"SBUSSST\n", index_offset: int
 
 def test_footer_that_is_none() -> None:
     assert decode_footer(footer_with(), "1.sst", 20).entries == 1
-    with pytest.raises(CorruptionError, match="cut short"):
+    with pytest.raises(CorruptionError, match="truncated"):
         decode_footer(footer_with()[:-1], "1.sst", 20)
     with pytest.raises(CorruptionError, match="damaged"):
         decode_footer(b"\x00" + footer_with()[1:], "1.sst", 20)
@@ -143,15 +143,15 @@ GOOD = {
 )
 def test_manifest_edit_that_makes_no_sense(change: dict[str, Any]) -> None:
     decode_manifest(manifest_of(GOOD, GOOD), 1, "MANIFEST-000001")
-    with pytest.raises(CorruptionError, match="makes no sense"):
+    with pytest.raises(CorruptionError, match="edit is invalid"):
         decode_manifest(manifest_of(GOOD, {**GOOD, **change}), 1, "MANIFEST-000001")
-    with pytest.raises(CorruptionError, match="makes no sense"):
+    with pytest.raises(CorruptionError, match="edit is invalid"):
         decode_manifest(manifest_of([1, 2]), 1, "MANIFEST-000001")
 
 
 def test_manifest_whose_flush_mark_goes_back() -> None:
     edits = [{**GOOD, "sequence": 9}, {**GOOD, "sequence": 8}]
-    with pytest.raises(CorruptionError, match="go back"):
+    with pytest.raises(CorruptionError, match="would decrease"):
         decode_manifest(manifest_of(*edits), 1, "MANIFEST-000001")
 
 
@@ -173,7 +173,7 @@ def test_manifest_cut_short_anywhere_is_its_beginning_or_an_error() -> None:
         broken = bytearray(data)
         broken[len(data) // 2] ^= 1
         decode_manifest(bytes(broken), 1, "MANIFEST-000001")
-    with pytest.raises(CorruptionError, match="that of manifest 1"):
+    with pytest.raises(CorruptionError, match="belongs to manifest 1"):
         decode_manifest(data, 2, "MANIFEST-000002")
 
 

@@ -1,4 +1,4 @@
-"""Stored shapes that are wrong with a right checksum, and files of the real disk's edges."""
+"""Malformed blocks and manifests with valid checksums, and edge cases of real files."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def test_footer_of_a_wrong_shape_is_refused() -> None:
     assert decode_footer(good, "x", 30) == Footer(10, 20, 0, 10, 5, 1)
     with pytest.raises(CorruptionError, match="outside"):
         decode_footer(good, "x", 20)
-    with pytest.raises(CorruptionError, match="short"):
+    with pytest.raises(CorruptionError, match="truncated"):
         decode_footer(good[1:], "x", 30)
     with pytest.raises(CorruptionError, match="damaged"):
         decode_footer(good[:-1] + b"!", "x", 30)

@@ -31,7 +31,7 @@ def directory(tmp_path: Path) -> str:
 
 def test_verify_counts_and_finds_damage(directory: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["verify", directory]) == 0
-    assert "all is well" in capsys.readouterr().out
+    assert "no problems found" in capsys.readouterr().out
     assert main(["verify", directory, "-o", "json"]) == 0
     report = json.loads(capsys.readouterr().out)
     assert (report["entries"], report["log_records"], report["problems"]) == (10, 1, [])
@@ -198,7 +198,7 @@ def test_interrupted_command_ends_without_a_traceback(
 
 def test_repair_says_what_is_lost(directory: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["repair", directory]) == 0
-    assert "nothing is lost" in capsys.readouterr().out
+    assert "no data was lost" in capsys.readouterr().out
     table = next(path for path in Path(directory).glob("*.sst") if b"k5" in path.read_bytes())
     data = bytearray(table.read_bytes())
     data[5] ^= 1
@@ -206,7 +206,7 @@ def test_repair_says_what_is_lost(directory: str, capsys: pytest.CaptureFixture[
     assert main(["repair", directory]) == 8
     shown = capsys.readouterr().out
     assert f"lost: 10 entries from k0 to k9: {table} at byte 0" in shown
-    assert f"kept for you to look at: {table.name}.damaged" in shown
+    assert f"kept for inspection: {table.name}.damaged" in shown
     assert main(["verify", directory]) == 0
     for manifest in Path(directory).glob("MANIFEST-*"):
         manifest.unlink()

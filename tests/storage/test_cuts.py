@@ -1,4 +1,4 @@
-"""Proof that the power-cut runs would notice: the engine is sabotaged, and every time they do."""
+"""The power-cut simulation detects deliberately injected durability bugs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Errors: one root, facts as attributes, and whole when they cross to another process."""
+"""Errors share one base class, expose details as attributes, and survive pickling."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ SAMPLES: list[StorageError] = [
     errors.BackgroundError("compaction failed"),
     errors.ClosedError("the tree is closed"),
     errors.ConflictError(b"key"),
-    errors.CorruptionError("/t/1.sst", 17, "a block is cut short"),
+    errors.CorruptionError("/t/1.sst", 17, "a block is truncated"),
     errors.DiskFullError("/t/1.wal", "append", OSError(28, "No space left on device")),
     errors.FormatVersionError("/t/1.sst", 2, 1),
     errors.InvalidArgumentError("inverted"),

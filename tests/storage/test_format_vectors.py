@@ -1,4 +1,4 @@
-"""The vectors under docs/formats/vectors: what other implementations are held to, holds here."""
+"""The engine conforms to the test vectors in docs/formats/vectors."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Values that stay in the log: written once, read there, and gone when nobody refers to them."""
+"""The value log: values are written once, and unreferenced segments are deleted."""
 
 from __future__ import annotations
 
@@ -193,7 +193,7 @@ def test_a_missing_or_damaged_segment_is_told_and_repaired(tmp_path: Path) -> No
         gone = tree.locate(b"b")
     assert gone is not None
     os.unlink(gone.path)
-    with pytest.raises(CorruptionError, match="segment of the log that holds values"):
+    with pytest.raises(CorruptionError, match="value log segment is missing"):
         LSMTree.open(tmp_path / "tree")
 
 

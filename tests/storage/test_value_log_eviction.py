@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from streambus_storage import RealFileSystem
 from streambus_storage._env.open_files import OpenFiles
-from streambus_storage._value_log import KeptSegment, LogPart
+from streambus_storage._value_log import LogPart, ValueLogSegment
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -21,11 +21,12 @@ def test_segment_that_is_evicted_at_once_can_be_read(tmp_path: Path) -> None:
     path.write_bytes(b"value")
     files = OpenFiles(1)
     wanted, other = (
-        KeptSegment(RealFileSystem(), str(path), LogPart(1, 5, 5), deque(), files) for _ in range(2)
+        ValueLogSegment(RealFileSystem(), str(path), LogPart(1, 5, 5), deque(), files)
+        for _ in range(2)
     )
 
     class Oldest:
-        def let_go(self) -> None:  # closing a file lets other threads run
+        def evict_handle(self) -> None:  # closing a file lets other threads run
             other.file()
 
     oldest = Oldest()

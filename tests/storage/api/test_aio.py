@@ -19,7 +19,7 @@ from streambus_storage import (
     WriteBatch,
     WriteStallError,
 )
-from streambus_storage._api.aio import Bell
+from streambus_storage._api.aio import ThreadSafeEvent
 from streambus_storage.testing import SimulatedWorld
 
 if TYPE_CHECKING:
@@ -151,10 +151,10 @@ def test_cancelled_task_leaves_the_tree_whole(tmp_path: Path) -> None:
 
 @loops
 def test_sync_that_ends_after_the_loop_disturbs_nobody(run: Callable[[Program], None]) -> None:
-    bells: list[Bell] = []
+    bells: list[ThreadSafeEvent] = []
 
     async def program() -> None:
-        bells.append(Bell())
+        bells.append(ThreadSafeEvent())
 
     run(program)
     bells[0].ring()

@@ -1,4 +1,4 @@
-"""The front door on a real disk: what the simulator does not reach, or reaches differently."""
+"""The public API on a real disk, for behaviour that the simulator does not cover."""
 
 from __future__ import annotations
 

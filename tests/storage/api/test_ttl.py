@@ -1,4 +1,4 @@
-"""Entries with a time to live: never seen when they have expired, and removed by and by."""
+"""TTL: expired entries are never visible, and are removed incrementally."""
 
 from __future__ import annotations
 

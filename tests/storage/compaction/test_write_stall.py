@@ -12,12 +12,12 @@ from streambus_storage import LSMTree, Options, Pressure, WriteBatch, WriteStall
 from streambus_storage._compaction.write_stall import (
     BYTES_PER_SECOND_MAX,
     HALVINGS,
-    LUMP_SECONDS,
-    STANDING,
+    SLEEP_SECONDS_MIN,
+    STOPPED,
     WAIT_SECONDS_MAX,
     WRITE_BYTES,
-    Dues,
     Pace,
+    WriteThrottle,
     measure,
 )
 from tests.storage.scenarios.disk import new_world, open_tree
@@ -74,17 +74,17 @@ def test_rate_halves_from_slow_to_stop() -> None:
 
 def test_dues_add_up_to_the_rate_and_are_waited_for_in_lumps() -> None:
     pace, now, waited = Pace(Pressure.SLOW, 1e6), 100.0, 0.0
-    dues = Dues()
+    throttle = WriteThrottle()
     for _ in range(1_000):
-        seconds = dues.seconds(now)
-        assert seconds == 0.0 or LUMP_SECONDS <= seconds <= WAIT_SECONDS_MAX
+        seconds = throttle.seconds(now)
+        assert seconds == 0.0 or SLEEP_SECONDS_MIN <= seconds <= WAIT_SECONDS_MAX
         now += seconds
         waited += seconds
-        dues.add(1_000 - WRITE_BYTES, pace, now)
+        throttle.add(1_000 - WRITE_BYTES, pace, now)
     assert math.isclose(waited, 1.0, abs_tol=0.01)  # a megabyte at a megabyte a second
-    dues.add(1 << 30, pace, now)
-    assert dues.seconds(now) == WAIT_SECONDS_MAX
-    assert dues.seconds(now + 2) == 0.0, "time that passed unused is no debt, and no credit"
+    throttle.add(1 << 30, pace, now)
+    assert throttle.seconds(now) == WAIT_SECONDS_MAX
+    assert throttle.seconds(now + 2) == 0.0, "time that passed unused is no debt, and no credit"
 
 
 def test_load_at_full_speed_is_slowed_down_and_never_refused() -> None:
@@ -154,7 +154,7 @@ def test_memtable_that_outgrew_itself_is_frozen_by_the_next_write() -> None:
 def test_writer_that_finds_less_pressure_than_was_remembered_goes_on_at_once() -> None:
     world = new_world()
     with behind(world, 5) as tree:
-        tree._store.pace = STANDING  # stale: from before another thread's merge ended
+        tree._store.pace = STOPPED  # stale: from before another thread's merge ended
         begin = world.clock.now()
         tree.put(b"k", b"v")
         assert world.clock.now() == begin

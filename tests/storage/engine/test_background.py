@@ -17,7 +17,7 @@ from streambus_storage import (
     TreeFailedError,
     WriteBatch,
 )
-from streambus_storage._compaction.write_stall import STANDING
+from streambus_storage._compaction.write_stall import STOPPED
 from streambus_storage.testing import SimulatedWorld
 from streambus_storage.testing._disk import SimulatedAppendFile
 from tests.storage.scenarios.disk import contents, new_world, open_tree, rebuilt, tables
@@ -119,11 +119,11 @@ def test_compaction_keeps_to_its_rate_unless_writers_wait() -> None:
         tree.compact()
         merged_bytes = 200 * (3 + 60)
         assert world.clock.now() - begin >= merged_bytes / rate
-        tree._store.pace = STANDING  # as if writers stood still
+        tree._store.pace = STOPPED  # as if writers stood still
         begin = world.clock.now()
         runs(tree, 1, keys=200)
         tree.delete(b"000")
-        tree._store.pace = STANDING
+        tree._store.pace = STOPPED
         tree.compact()
         assert dict(tree.scan()).keys() == {b"%03d" % number for number in range(1, 200)}
 

@@ -1,4 +1,4 @@
-"""Another thread closes, or the tree fails, in the middle of a write: the answer is certain."""
+"""A write has a definite outcome even if the tree is closed or fails concurrently."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Writers that are overtaken between the gate and the write lock, and waits that a close ends."""
+"""Races between write admission and the write lock, and waits interrupted by close."""
 
 from __future__ import annotations
 

@@ -78,7 +78,7 @@ def test_manifest_that_is_missing_or_current_that_is_too_long_is_damage() -> Non
 def test_log_that_the_manifest_never_heard_of_is_damage_if_it_holds_records() -> None:
     world = written(flush=False)
     store_file(world.disk, segment_path(PATH, 50), world.disk.content(written_log(world.disk)))
-    with pytest.raises(CorruptionError, match="does not know this log"):
+    with pytest.raises(CorruptionError, match="does not list this log"):
         open_tree(world)
     store_file(world.disk, segment_path(PATH, 50), encode_wal_header(50, 7))
     assert contents(world) == {b"a": b"1", b"b": b"2"}

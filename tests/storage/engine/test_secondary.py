@@ -1,4 +1,4 @@
-"""Readers beside a living writer: each sees whole moments, and catches up."""
+"""Secondary instances see consistent snapshots and catch up with a running writer."""
 
 from __future__ import annotations
 
@@ -167,6 +167,6 @@ def test_reader_gives_up_on_a_writer_that_is_always_faster(
         tree.flush()
         [table] = (tmp_path / "tree").glob("*.sst")
         table.rename(tmp_path / "away")  # as if the reader always came too late for a table
-        with pytest.raises(WaitTimeoutError, match="its writer changed it"):
+        with pytest.raises(WaitTimeoutError, match="the writer modified the tree"):
             LSMTree.open(tmp_path / "tree", Options(scheduler=Late()), read_only=True)
         (tmp_path / "away").rename(table)

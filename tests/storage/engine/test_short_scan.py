@@ -1,4 +1,4 @@
-"""Short scans take a shorter way: they must show what any scan shows."""
+"""The short scan fast path returns the same entries as the general scan."""
 
 from __future__ import annotations
 

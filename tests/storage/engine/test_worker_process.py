@@ -286,8 +286,8 @@ class ThreadInsteadOfProcess:
 
     def __init__(self, command: list[str], **settings: object) -> None:
         child_reads, requests = os.pipe()
-        answers, child_writes = os.pipe()
-        self.stdin, self.stdout = open(requests, "wb", 0), open(answers, "rb", 0)  # noqa: SIM115 - closed by its user
+        responses, child_writes = os.pipe()
+        self.stdin, self.stdout = open(requests, "wb", 0), open(responses, "rb", 0)  # noqa: SIM115 - closed by its user
 
         def run() -> None:
             worker_process_main.main(child_reads, child_writes)
@@ -404,11 +404,11 @@ def test_helper_ends_when_its_tree_goes_in_the_middle(tmp_path: Path, in_threads
             length = store.target[0].file.size
             job = jobs.FlushJob(path, worker_process.portable(store.options), 1, length, 1, COUNT)
             helper = worker_process.Helper(store)  # one of the test's own: no worker has it
-            requests, answers = helper._start()
+            requests, responses = helper._start()
             if after != "nothing":
                 worker_process_main.send(requests, pickle.dumps(job))
             if after == "number":
-                assert pickle.loads(worker_process_main.receive(answers)) == ("number", None)
+                assert pickle.loads(worker_process_main.receive(responses)) == ("number", None)
             process = helper._process
             assert process is not None
             process.kill()

@@ -1,4 +1,4 @@
-"""Disks that write short, cannot link, or refuse a step: checkpoints, loads and the real doors."""
+"""Short writes, failed links and I/O errors in checkpoints, bulk loads and the real file system."""
 
 from __future__ import annotations
 

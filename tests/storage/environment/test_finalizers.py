@@ -1,4 +1,4 @@
-"""Trees that nobody closes: at the end of a program, dropped, moved away from, forked."""
+"""Unclosed trees at exit, at garbage collection, after chdir and after fork."""
 
 from __future__ import annotations
 

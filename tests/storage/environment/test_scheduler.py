@@ -1,4 +1,4 @@
-"""Background workers miss no wake, and outlive what nobody expected of their steps."""
+"""Background workers miss no wake-up and survive unexpected exceptions."""
 
 from __future__ import annotations
 

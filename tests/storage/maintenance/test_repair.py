@@ -220,7 +220,7 @@ def test_destroy_and_repair_touch_nothing_else(tmp_path: Path) -> None:
             work(tmp_path / "tree")
     tree.put(b"a", b"1")
     tree.close()
-    with pytest.raises(TreeExistsError, match="there is a tree already"):
+    with pytest.raises(TreeExistsError, match="a tree already exists"):
         LSMTree.open(tmp_path / "tree", error_if_exists=True)
     (tmp_path / "tree" / "notes.txt").write_text("mine", "ascii")
     (tmp_path / "other").mkdir()

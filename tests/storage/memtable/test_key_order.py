@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from streambus_storage._memtable.key_order import RUN_KEYS, SPAN_KEYS, KeyOrder, Moment
+from streambus_storage._memtable.key_order import RUN_KEYS, SPAN_KEYS, KeyOrder, OrderSnapshot
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -22,7 +22,12 @@ def add(order: KeyOrder, key: bytes) -> None:
 
 
 def read(
-    order: KeyOrder, moment: Moment, low: bytes = b"", high: bytes = END, *, reverse: bool = False
+    order: KeyOrder,
+    moment: OrderSnapshot,
+    low: bytes = b"",
+    high: bytes = END,
+    *,
+    reverse: bool = False,
 ) -> list[bytes]:
     """All keys of a range, in the direction of reading."""
     found: list[bytes] = []
@@ -53,7 +58,7 @@ def test_readers_find_the_keys_of_their_moment_while_others_are_added(
     source = random.Random(seed)
     keys = make(source, 30_000)
     order, added = KeyOrder({}), set[bytes]()
-    held: list[tuple[Moment, set[bytes]]] = []
+    held: list[tuple[OrderSnapshot, set[bytes]]] = []
     while len(added) < len(keys):
         for key in keys[len(added) : len(added) + source.choice((1, 20, 3_000))]:
             add(order, key)

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from streambus_storage._memtable.memtable import MemTable
 
 if TYPE_CHECKING:
-    from streambus_storage._memtable.range_tombstones import Intervals
+    from streambus_storage._memtable.range_tombstones import RangeTombstones
 
 keys = st.integers(0, 30).map(lambda number: b"%02d" % number)
 operations = st.lists(
@@ -33,7 +33,7 @@ def test_memtable_shows_every_snapshot_its_own_moment(
 ) -> None:
     table = MemTable(1, 1)
     present: dict[bytes, bytes | None] = {}
-    moments: list[tuple[int, Intervals, dict[bytes, bytes | None]]] = []
+    moments: list[tuple[int, RangeTombstones, dict[bytes, bytes | None]]] = []
     sequence = 0
     for kind, first, second in steps:
         newest = moments[-1][0] if moments else -1

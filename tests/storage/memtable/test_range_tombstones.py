@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from streambus_storage._memtable.range_tombstones import (
-    Intervals,
+    RangeTombstones,
     covers,
     flatten,
     inside,
@@ -21,8 +21,8 @@ edges = st.integers(0, 19)
 ranges = st.tuples(edges, edges).map(lambda pair: (KEYS[min(pair)], KEYS[max(pair)]))
 
 
-def built(deletes: list[tuple[bytes, bytes]]) -> Intervals:
-    intervals = Intervals()
+def built(deletes: list[tuple[bytes, bytes]]) -> RangeTombstones:
+    intervals = RangeTombstones()
     for sequence, (start, stop) in enumerate(deletes, 1):
         intervals = intervals.add(start, stop, sequence)
     return intervals
@@ -35,7 +35,7 @@ def model(deletes: list[tuple[bytes, bytes]]) -> dict[bytes, int]:
     return newest
 
 
-def assert_sound(intervals: Intervals) -> None:
+def assert_sound(intervals: RangeTombstones) -> None:
     rows = list(intervals)
     assert all(start < stop for start, stop, _ in rows)
     assert all(left[1] <= right[0] for left, right in itertools.pairwise(rows))

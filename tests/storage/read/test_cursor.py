@@ -115,7 +115,7 @@ def test_cursor_at_no_entry_and_closed_cursors(tmp_path: Path) -> None:
         cursor = tree.cursor()
         assert not cursor.next()
         assert not cursor.prev()
-        with pytest.raises(NotFoundError, match="at no entry"):
+        with pytest.raises(NotFoundError, match="not on an entry"):
             _ = cursor.key
         with pytest.raises(KeyError):
             _ = cursor.value

@@ -1,4 +1,4 @@
-"""Tables with right checksums that say something wrong: found when read, or by a verification."""
+"""Reads and verification detect tables with valid checksums but invalid content."""
 
 from __future__ import annotations
 
@@ -72,12 +72,12 @@ def no_hashes(writer: TableWriter) -> None:
 @pytest.mark.parametrize(
     ("forge", "reason"),
     [
-        (fewer_keys, "not as many keys"),
-        (another_last_key, "does not end as the index says"),
-        (one_column_longer, "no four columns"),
-        (a_key_that_is_a_number, "no four columns"),
-        (an_offset_that_is_text, "none of a file"),
-        (no_hashes, "the filter does not know"),
+        (fewer_keys, "key count does not match"),
+        (another_last_key, "last key does not match the index"),
+        (one_column_longer, "must have four columns"),
+        (a_key_that_is_a_number, "must have four columns"),
+        (an_offset_that_is_text, "invalid offset, length or count"),
+        (no_hashes, "the Bloom filter is missing"),
     ],
 )
 def test_forged_table_is_found_by_a_verification(
@@ -95,7 +95,7 @@ def test_forged_table_is_found_by_a_verification(
     [
         ({"lower": b"0"}, "first key"),
         ({"tombstones": 3}, "number of entries"),
-        ({"entries": 41}, "not the table of the manifest"),
+        ({"entries": 41}, "table does not match the manifest"),
     ],
 )
 def test_table_that_is_not_what_the_manifest_says(
@@ -129,7 +129,7 @@ def test_table_cut_short_while_it_is_open_is_damage() -> None:
         assert tree.get(KEYS[-1]) is not None
         [path] = tables(world.disk)
         world.disk.shorten(path, 50)
-        with pytest.raises(CorruptionError, match="cut short"):
+        with pytest.raises(CorruptionError, match="truncated"):
             tree.get(KEYS[0])
 
 

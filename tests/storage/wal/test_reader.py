@@ -1,4 +1,4 @@
-"""Reading the log back: the fast way equals the slow one, and the verdict on bad places."""
+"""WAL replay: the fast path matches the general decoder; torn tails differ from corruption."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from streambus_storage._wal.format import (
     encode_wal_header,
     wal_seed,
 )
-from streambus_storage._wal.reader import judge, scan_segment
+from streambus_storage._wal.reader import classify_tail, scan_segment
 
 HEADER = encode_wal_header(3, 99)
 SEED = wal_seed(HEADER)
@@ -85,7 +85,7 @@ def test_scan_ends_where_the_first_bad_record_begins(
 
 
 def test_judge_takes_for_damage_only_what_had_been_durable() -> None:
-    assert judge("x", 50, "bad", last=5, durable=5, sealed=None) is None
-    assert judge("x", 50, "bad", last=5, durable=6, sealed=None) is not None
-    assert judge("x", 50, "bad", last=5, durable=0, sealed=51) is not None
-    assert judge("x", 51, "bad", last=5, durable=0, sealed=51) is None
+    assert classify_tail("x", 50, "bad", last=5, durable=5, sealed=None) is None
+    assert classify_tail("x", 50, "bad", last=5, durable=6, sealed=None) is not None
+    assert classify_tail("x", 50, "bad", last=5, durable=0, sealed=51) is not None
+    assert classify_tail("x", 51, "bad", last=5, durable=0, sealed=51) is None

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from streambus_storage._keys import UNCHECKED_BYTES_MAX, as_key, as_value
 from streambus_storage._options import KEY_BYTES_MAX, VALUE_BYTES_MAX
-from streambus_storage._read.prefixes import Divisible, prefixed_bounds, prefixed_key
+from streambus_storage._read.prefixes import Prefixable, prefixed_bounds, prefixed_key
 from streambus_storage.errors import InvalidArgumentError, InvalidTypeError
 
 if TYPE_CHECKING:
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from streambus_storage._wal.format import RangeOperation
 
 
-class WriteBatch(Divisible["WriteBatch"]):
+class WriteBatch(Prefixable["WriteBatch"]):
     """Collects puts, deletes and range deletes; hand it to `LSMTree.write`.
 
     Operations are applied in insertion order. Types and lengths are validated when an operation is

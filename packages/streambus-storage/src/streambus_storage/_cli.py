@@ -37,17 +37,15 @@ class _Parser(argparse.ArgumentParser):
 
 def build_parser(program: str = ALONE) -> argparse.ArgumentParser:
     """Build the argument parser; ``program`` is the command name shown in the help."""
-    parser = _Parser(
-        prog=program, description="Look into a tree, without changing it, or repair it."
-    )
+    parser = _Parser(prog=program, description="Inspect a tree without modifying it, or repair it.")
     actions = parser.add_subparsers(
         title="Commands", metavar="COMMAND", dest="action", required=True
     )
     for name, text in (
-        ("verify", "read and check every block; exit code 8 if one is damaged"),
-        ("dump", "print entries in order of their keys"),
+        ("verify", "verify every block; exit code 8 if any block is corrupt"),
+        ("dump", "print entries in key order"),
         ("stats", "print levels and sizes"),
-        ("repair", "make a damaged tree open again, and say what is lost; exit code 8 if anything"),
+        ("repair", "salvage a corrupt tree and report lost data; exit code 8 if data was lost"),
     ):
         action = actions.add_parser(name, help=text, description=text)
         action.add_argument("directory", type=_path, help="the tree's directory")
@@ -56,15 +54,15 @@ def build_parser(program: str = ALONE) -> argparse.ArgumentParser:
             "--output",
             choices=("table", "json", "jsonl"),
             default="table",
-            help="how to write it: for eyes, as one JSON value, or as one JSON object a line",
+            help="output format: a table, one JSON value, or one JSON object per line",
         )
         if name == "dump":
-            action.add_argument("--prefix", default="", help="only keys that begin with it")
+            action.add_argument("--prefix", default="", help="print only keys with this prefix")
             action.add_argument(
-                "-n", "--limit", type=_count, default=None, help="at most so many entries"
+                "-n", "--limit", type=_count, default=None, help="maximum number of entries"
             )
-            action.add_argument("--reverse", action="store_true", help="the greatest key first")
-            action.add_argument("--keys", action="store_true", help="without values")
+            action.add_argument("--reverse", action="store_true", help="use descending key order")
+            action.add_argument("--keys", action="store_true", help="print keys only")
     return parser
 
 
@@ -76,7 +74,7 @@ def _path(text: str) -> str:
 def _count(text: str) -> int:
     """Parse a number of entries."""
     if not text.isdecimal():
-        raise argparse.ArgumentTypeError(f"{text!r} is no number of entries")
+        raise argparse.ArgumentTypeError(f"{text!r} is not a non-negative integer")
     return int(text)
 
 
@@ -147,7 +145,7 @@ def _verify(tree: LSMTree, output: str) -> int:
             )
         for problem in report.problems:
             print(f"damaged: {problem.path} at byte {problem.offset}: {problem.reason}")
-        print("damage was found" if report.problems else "all is well")
+        print("damage was found" if report.problems else "no problems found")
     return CHECK_FAILED if report.problems else OK
 
 
@@ -197,7 +195,7 @@ def _stats(tree: LSMTree, output: str) -> int:
         print(
             f"{row.level:>5} {row.tables:>7} {row.bytes:>15} {row.entries:>12} {row.tombstones:>10}"
         )
-    print(f"last sequence {stats.last_sequence}, {stats.range_deletes} range deletes in force,")
+    print(f"last sequence {stats.last_sequence}, {stats.range_deletes} active range deletes,")
     print(f"{tree.recovery.records} records ({tree.recovery.bytes} bytes) in the log")
     return OK
 
@@ -212,19 +210,19 @@ def _repair(directory: str, output: str) -> int:
         print(json.dumps({**dataclasses.asdict(report), "lost": lost}))
         return OK if report else CHECK_FAILED
     print(
-        f"{report.tables} tables are sound, {report.rewritten} were rewritten, "
-        f"{report.log_entries} writes came from the log"
+        f"{report.tables} tables are intact, {report.rewritten} were rewritten, "
+        f"{report.log_entries} writes were recovered from the log"
     )
     if report.guessed:
-        print("the manifest was lost: the age of tables was guessed, deletes of ranges are gone")
+        print("the manifest was lost: table order was guessed, and range deletes were lost")
     for loss in report.lost:
         entries = "entries" if loss.entries is None else f"{loss.entries} entries"
         keys = f" from {_shown(loss.lower)}" if loss.lower is not None else ""
         keys += f" to {_shown(loss.upper)}" if loss.upper is not None else ""
         print(f"lost: {entries}{keys}: {loss.path} at byte {loss.offset}: {loss.reason}")
     for name in report.damaged:
-        print(f"kept for you to look at: {name}")
-    print("nothing is lost" if report else "something is lost")
+        print(f"kept for inspection: {name}")
+    print("no data was lost" if report else "some data was lost")
     return OK if report else CHECK_FAILED
 
 

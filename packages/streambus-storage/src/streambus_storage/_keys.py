@@ -33,7 +33,9 @@ def as_key(key: Buffer) -> bytes:
             raise InvalidTypeError(f"a key must be bytes-like, not {type(key).__name__}")
         key = bytes(key)
     if len(key) > KEY_BYTES_MAX:
-        raise InvalidArgumentError(f"key of {len(key)} bytes: the longest has {KEY_BYTES_MAX}")
+        raise InvalidArgumentError(
+            f"key of {len(key)} bytes exceeds the maximum of {KEY_BYTES_MAX}"
+        )
     return key
 
 
@@ -50,7 +52,7 @@ def as_value(value: Buffer) -> bytes:
         value = bytes(value)
     if len(value) > VALUE_BYTES_MAX:
         raise InvalidArgumentError(
-            f"value of {len(value)} bytes: the longest has {VALUE_BYTES_MAX}"
+            f"value of {len(value)} bytes exceeds the maximum of {VALUE_BYTES_MAX}"
         )
     return value
 

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from streambus_storage._env.filesystem import FileSystem, ReadFile
     from streambus_storage._env.open_files import OpenFiles
 
-MISSING_SEGMENT = "a segment of the log that holds values of tables is missing"
+MISSING_SEGMENT = "a value log segment is missing"
 
 
 class LogPart(NamedTuple):
@@ -63,7 +63,7 @@ class InLog:
         return len(self.data)
 
 
-class KeptSegment:
+class ValueLogSegment:
     """A log segment that tables refer to. Thread-safe: ``_lock`` guards the opening of the file."""
 
     def __init__(
@@ -82,22 +82,22 @@ class KeptSegment:
         self._lock = threading.Lock()
         self._file: ReadFile | None = None
         self._held = False  # True: keep the handle, because the file may be unlinked
-        self._given_up = False
+        self._is_obsolete = False
 
     def renew_in_child(self, open_files: OpenFiles) -> None:
         """Renew the lock in a forked child: the thread that held it does not exist there."""
         self._open_files = open_files
         self._lock = threading.Lock()
 
-    def give_up(self) -> None:
+    def mark_obsolete(self) -> None:
         """Mark the file for deletion once no table in use refers to it."""
-        self._given_up = True
+        self._is_obsolete = True
 
     def __del__(self) -> None:
         file = getattr(self, "_file", None)
         if file is not None:
             file.close()
-        if getattr(self, "_given_up", False):
+        if getattr(self, "_is_obsolete", False):
             self._unwanted.append(self.path)
 
     def hold(self) -> None:
@@ -110,7 +110,7 @@ class KeptSegment:
         if not self._held and not self._file_system.exists(self.path):
             raise CorruptionError(self.path, 0, MISSING_SEGMENT)
 
-    def let_go(self) -> None:
+    def evict_handle(self) -> None:
         """Drop the handle, unless it is held; a read in progress still completes."""
         if not self._held:
             self._file = None
@@ -126,7 +126,7 @@ class KeptSegment:
         if file is not None:
             return file
         with self._lock:
-            file = self._file  # another thread may call `let_go` at any moment
+            file = self._file  # another thread may call `evict_handle` at any moment
             if file is None:
                 file = self._file = self._open()
                 self._open_files.add(self)

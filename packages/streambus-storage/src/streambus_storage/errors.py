@@ -70,7 +70,7 @@ class TreeExistsError(StorageError):
     """
 
     def __init__(self, path: str) -> None:
-        super().__init__(f"{path}: there is a tree already")
+        super().__init__(f"{path}: a tree already exists")
         self.path = path
 
 
@@ -100,8 +100,8 @@ class ConflictError(StorageError):
     """
 
     def __init__(self, key: bytes | None) -> None:
-        what = "too much" if key is None else repr(key)
-        super().__init__(f"{what} was written since the transaction began: do it again")
+        what = "too much data" if key is None else repr(key)
+        super().__init__(f"{what} was written since the transaction began; retry the transaction")
         self.key = key
 
 
@@ -173,7 +173,7 @@ class FormatVersionError(StorageError):
     """
 
     def __init__(self, path: str, found: int, supported: int) -> None:
-        super().__init__(f"{path}: format version {found}, only up to {supported} is known")
+        super().__init__(f"{path}: format version {found}, but the newest supported is {supported}")
         self.path = path
         self.found = found
         self.supported = supported
@@ -218,7 +218,7 @@ class TreeFailedError(StorageError):
     """
 
     def __init__(self, cause: BaseException) -> None:
-        super().__init__(f"the tree refuses writes since: {cause}")
+        super().__init__(f"the tree refuses writes after a failure: {cause}")
         self.cause = cause
 
 
@@ -231,7 +231,7 @@ class WriteStallError(StorageError):
     """
 
     def __init__(self, waited_seconds: float, reason: str) -> None:
-        super().__init__(f"write gave up after {waited_seconds:.3f} s: {reason}")
+        super().__init__(f"write timed out after {waited_seconds:.3f} s: {reason}")
         self.waited_seconds = waited_seconds
         self.reason = reason
 

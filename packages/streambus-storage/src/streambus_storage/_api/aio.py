@@ -146,7 +146,7 @@ class AsyncLSMTree:
 
     async def wait_durable(self, sequence: int) -> None:
         """Wait until everything up to ``sequence`` is durable; see `LSMTree.wait_durable`."""
-        bell = Bell()
+        bell = ThreadSafeEvent()
         outcome: list[StorageError | None] = []
 
         def settle(error: StorageError | None) -> None:
@@ -247,7 +247,7 @@ async def sleep(seconds: float) -> None:
         await _asyncio().sleep(seconds)
 
 
-class Bell:
+class ThreadSafeEvent:
     """An event that any thread can signal. Create it in the task that will wait."""
 
     def __init__(self) -> None:

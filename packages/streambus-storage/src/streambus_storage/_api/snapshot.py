@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from streambus_storage._read.interface import Readable
-from streambus_storage._read.prefixes import Divisible, prefixed_key
+from streambus_storage._read.prefixes import Prefixable, prefixed_key
 from streambus_storage._read.scan import Capture
 from streambus_storage.errors import ClosedError
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from streambus_storage._read.view import View
 
 
-class Snapshot(Readable, Divisible["Snapshot"]):
+class Snapshot(Readable, Prefixable["Snapshot"]):
     """A read-only view as of one sequence number. Close it, or use it as a context manager.
 
     A snapshot pins its memtables and table files, so their memory and disk space are not reclaimed
@@ -57,7 +57,7 @@ class Snapshot(Readable, Divisible["Snapshot"]):
         self._view = None
         self._release.now()
         self._store.remove_unwanted()
-        self._store.remains.drop()
+        self._store.deferred_free.drop()
 
     def prefixed(self, prefix: Buffer) -> Snapshot:
         """Return an independent snapshot of the keys under ``prefix``, with the prefix removed."""

@@ -15,7 +15,7 @@ from streambus_storage._batch import WriteBatch
 from streambus_storage._keys import as_value
 from streambus_storage._memtable.range_tombstones import Range, inside, union, visible
 from streambus_storage._merge import Source
-from streambus_storage._read.prefixes import Divisible, prefixed_bounds, prefixed_key
+from streambus_storage._read.prefixes import Prefixable, prefixed_bounds, prefixed_key
 from streambus_storage._read.scan import Capture
 from streambus_storage.errors import ClosedError
 
@@ -103,7 +103,7 @@ class Overlay:
         return self._base.estimate(low, high)
 
 
-class Work:
+class TransactionState:
     """The state shared by a transaction and its prefixed views.
 
     Attributes:
@@ -139,7 +139,7 @@ class Work:
         self.release.now()
 
 
-class Transaction(Mapping, Divisible["Transaction"]):
+class Transaction(Mapping, Prefixable["Transaction"]):
     """An optimistic transaction, created by `LSMTree.transaction`. Not thread-safe.
 
     As a context manager, the transaction commits when the block exits and aborts if the block
@@ -150,7 +150,7 @@ class Transaction(Mapping, Divisible["Transaction"]):
 
     __slots__ = ("_prefix", "_sync", "_work", "_writer")
 
-    def __init__(self, work: Work, writer: Writer, prefix: bytes, sync: bool) -> None:
+    def __init__(self, work: TransactionState, writer: Writer, prefix: bytes, sync: bool) -> None:
         """Use `LSMTree.transaction`."""
         self._work = work
         self._writer = writer
@@ -224,7 +224,7 @@ class Transaction(Mapping, Divisible["Transaction"]):
         else:
             self.put(key, value)
 
-    def _open_work(self) -> Work:
+    def _open_work(self) -> TransactionState:
         """Raise `ClosedError` if the transaction or the tree has ended."""
         work = self._work
         work.check()

@@ -17,19 +17,19 @@ from typing import TYPE_CHECKING, Any, NoReturn, overload
 
 from streambus_storage._api.mapping import Mapping
 from streambus_storage._api.snapshot import Snapshot
-from streambus_storage._api.transaction import Transaction, Work
+from streambus_storage._api.transaction import Transaction, TransactionState
 from streambus_storage._batch import WriteBatch
 from streambus_storage._compat import TreeAliases
 from streambus_storage._engine.durable import Durable
 from streambus_storage._engine.engine import Engine, release_files
 from streambus_storage._engine.recovery import open_store
 from streambus_storage._engine.short_scan import (
-    FEW_ENTRIES_MAX,
-    Undecided,
+    SHORT_SCAN_ENTRIES_MAX,
+    NeedsFullScan,
     edges_of_memtables,
     edges_of_tables,
-    few_entries,
     nearest,
+    short_scan,
 )
 from streambus_storage._env import finalizers
 from streambus_storage._env.directories import as_path
@@ -37,7 +37,7 @@ from streambus_storage._env.filesystem import check_platform
 from streambus_storage._keys import UNCHECKED_BYTES_MAX, as_key, as_range, as_value
 from streambus_storage._maintenance.scrub import Damage, Scrubbed, locate_damage, scrub_store
 from streambus_storage._options import KEY_BYTES_MAX, Options
-from streambus_storage._read.prefixes import Divisible, prefixed_key
+from streambus_storage._read.prefixes import Prefixable, prefixed_key
 from streambus_storage._read.scan import Capture, Scan, ShortScan
 from streambus_storage._sstable.reader import Pending, ValueLocation
 from streambus_storage.errors import ClosedError, ConflictError, InvalidTypeError, StorageError
@@ -60,7 +60,7 @@ if TYPE_CHECKING:
     T = TypeVar("T")
 
 
-class LSMTree(Mapping, Divisible["TreeView"], Durable, TreeAliases):
+class LSMTree(Mapping, Prefixable["TreeView"], Durable, TreeAliases):
     """An ordered map from bytes to bytes on disk. Open it with `LSMTree.open`.
 
     Thread-safe: all methods may be called from any thread. After a fork, the child's copy is
@@ -252,7 +252,7 @@ class LSMTree(Mapping, Divisible["TreeView"], Durable, TreeAliases):
         Raises:
             ClosedError: The tree is closed.
         """
-        return Transaction(Work(self._store, self._check_open), self._writer, b"", sync)
+        return Transaction(TransactionState(self._store, self._check_open), self._writer, b"", sync)
 
     def transact(
         self, work: Callable[[Transaction], T], *, sync: bool = False, attempts_max: int = 100
@@ -425,10 +425,10 @@ class LSMTree(Mapping, Divisible["TreeView"], Durable, TreeAliases):
 
     def _scan(self, low: bytes, high: bytes, shape: Shape) -> Scan[Any]:
         reverse, limit, values, _ = shape
-        if limit is not None and 0 < limit <= FEW_ENTRIES_MAX and low < high:
+        if limit is not None and 0 < limit <= SHORT_SCAN_ENTRIES_MAX and low < high:
             try:
-                found = few_entries(self._store, low, high, limit, reverse=reverse, values=values)
-            except (Undecided, StorageError):  # the full scan raises only at the corrupt block
+                found = short_scan(self._store, low, high, limit, reverse=reverse, values=values)
+            except (NeedsFullScan, StorageError):  # the full scan raises only at the corrupt block
                 pass
             else:
                 return ShortScan(found, shape, self._check_open)
@@ -446,7 +446,7 @@ class LSMTree(Mapping, Divisible["TreeView"], Durable, TreeAliases):
             return nearest(
                 [*found, *edges_of_tables(state.tables, low, high, last=last)], last=last
             )
-        except Undecided:
+        except NeedsFullScan:
             return super()._edge(low, high, last=last)
 
     def catch_up(self) -> int:
@@ -460,8 +460,8 @@ class LSMTree(Mapping, Divisible["TreeView"], Durable, TreeAliases):
             StorageError: As for `open`; readers still see the previous state.
         """
         self._check_open()
-        if self._engine.follower is not None:
-            self._engine.follower.catch_up()
+        if self._engine.secondary is not None:
+            self._engine.secondary.catch_up()
         return self._store.last_sequence
 
     # -- maintenance -----------------------------------------------------------------------
@@ -557,7 +557,7 @@ class LSMTree(Mapping, Divisible["TreeView"], Durable, TreeAliases):
         self._engine.close()
 
 
-class TreeView(Mapping, Divisible["TreeView"]):
+class TreeView(Mapping, Prefixable["TreeView"]):
     """The keys under a prefix, with the prefix removed. See `LSMTree.prefixed` and `named`.
 
     A view holds no resources and need not be closed. To span several views, create a batch,

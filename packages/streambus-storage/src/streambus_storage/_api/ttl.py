@@ -96,7 +96,7 @@ class Expiring:
     def get(self, key: Buffer, default: bytes | None = None) -> bytes | None:
         """Return the value of ``key``, or ``default``; raises as `LSMTree.get`."""
         stored = self._entries.get(key)
-        return stored[_DEADLINE.size :] if self._lives(stored, self._now()) else default
+        return stored[_DEADLINE.size :] if self._is_unexpired(stored, self._now()) else default
 
     def __contains__(self, key: Buffer) -> bool:
         return self.get(key) is not None
@@ -107,7 +107,7 @@ class Expiring:
         Raises as `get`, and `NotFoundError` if the key does not exist or has expired.
         """
         stored, now = self._entries.get(key), self._now()
-        if not self._lives(stored, now):
+        if not self._is_unexpired(stored, now):
             raise NotFoundError(bytes(key))
         deadline = _DEADLINE.unpack_from(stored)[0]
         return (deadline - now) / 1000 if deadline else None
@@ -126,7 +126,11 @@ class Expiring:
     ) -> Iterator[Pair]:
         """Yield the entries that have not expired; see `LSMTree.scan`."""
         scan, now = self._entries.scan(start, stop, prefix=prefix, reverse=reverse), self._now()
-        return ((key, stored[_DEADLINE.size :]) for key, stored in scan if self._lives(stored, now))
+        return (
+            (key, stored[_DEADLINE.size :])
+            for key, stored in scan
+            if self._is_unexpired(stored, now)
+        )
 
     def sweep(self) -> int:
         """Remove all expired entries and return their count. Each write also removes a few."""
@@ -140,7 +144,7 @@ class Expiring:
     def _now(self) -> int:
         return int(self._clock() * 1000)
 
-    def _lives(self, stored: bytes | None, now: int) -> TypeGuard[bytes]:
+    def _is_unexpired(self, stored: bytes | None, now: int) -> TypeGuard[bytes]:
         if stored is None:
             return False
         deadline = _DEADLINE.unpack_from(stored)[0]
@@ -192,6 +196,6 @@ def _as_milliseconds(ttl_seconds: object) -> int:
     if not 0 < ttl_seconds <= TTL_SECONDS_MAX:
         raise InvalidArgumentError(
             f"ttl_seconds must be positive and at most {TTL_SECONDS_MAX:g}, not {ttl_seconds};"
-            " None keeps an entry for ever"
+            " use None for no expiry"
         )
     return max(1, int(ttl_seconds * 1000))

@@ -22,7 +22,7 @@ from streambus_storage._read.view import Tables, resolve
 from streambus_storage._sstable.builder import bytes_of
 from streambus_storage._sstable.cache import BlockCache
 from streambus_storage._sstable.reader import Pending, Table
-from streambus_storage._value_log import InLog, KeptSegment
+from streambus_storage._value_log import InLog, ValueLogSegment
 from streambus_storage._wal.format import WalRecord, check_wal_header
 from streambus_storage._wal.reader import fill, scan_segment
 from streambus_storage.errors import CorruptionError, StorageError
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from streambus_storage._compaction.picker import Merge
     from streambus_storage._env.filesystem import FileSystem
     from streambus_storage._manifest.version import TableMeta, Version
-    from streambus_storage._memtable.key_order import Moment
+    from streambus_storage._memtable.key_order import OrderSnapshot
     from streambus_storage._memtable.range_tombstones import Range
     from streambus_storage._merge import Slice
     from streambus_storage._options import CompactionFilter, Options
@@ -50,7 +50,7 @@ class CompactionFilterError(StorageError):
 
 def write_memtable(
     memtable: MemTable,
-    moment: Moment,
+    moment: OrderSnapshot,
     builder: TableBuilder,
     tick: Callable[[int], None],
     deleted: tuple[Range, ...] = (),
@@ -97,7 +97,7 @@ def single_table(
     kept = None
     if meta.log is not None:
         path = segment_path(directory, meta.log.segment)
-        kept = KeptSegment(file_system, path, meta.log, unwanted, files)
+        kept = ValueLogSegment(file_system, path, meta.log, unwanted, files)
     path = table_path(directory, meta.number)
     return Table(file_system, path, meta, cache, unwanted, files, kept)
 

@@ -39,7 +39,7 @@ that shares the helper's core would wait that long.
 """
 
 
-class GivesWay(ThreadScheduler):
+class YieldingScheduler(ThreadScheduler):
     """A scheduler whose short pauses yield the CPU, and return immediately if it is not contended.
 
     Its clock is processor time: a helper that was kept from running has nothing to yield.
@@ -76,7 +76,7 @@ def receive(fd: int) -> bytes:
     """
     magic, length = _HEAD.unpack(_exactly(fd, _HEAD.size))
     if magic != _MAGIC:
-        raise EOFError(f"no message begins with {magic!r}")
+        raise EOFError(f"invalid message magic {magic!r}")
     return _exactly(fd, length)
 
 
@@ -90,7 +90,7 @@ def _exactly(fd: int, size: int) -> bytes:
     return bytes(parts)
 
 
-def carry_out(job: Job, requests: int, answers: int) -> list[TableMeta]:
+def run_job(job: Job, requests: int, responses: int) -> list[TableMeta]:
     """Run one job and return its tables. The files are synced, but the directory is not.
 
     Raises:
@@ -98,10 +98,10 @@ def carry_out(job: Job, requests: int, answers: int) -> list[TableMeta]:
         OSError, StorageError: The job failed; the tree removes the partial files.
     """
     rate = job.options.compaction_bytes_per_second if hasattr(job, "plan") else None
-    pacer = Pacer(GivesWay(), SLICE_SECONDS, rate, lambda: False, lambda: False)
+    pacer = Pacer(YieldingScheduler(), SLICE_SECONDS, rate, lambda: False, lambda: False)
 
     def new_path() -> tuple[int, str]:
-        send(answers, pickle.dumps(("number", None)))
+        send(responses, pickle.dumps(("number", None)))
         number: int = pickle.loads(receive(requests))  # noqa: S301 - from our own parent
         return number, table_path(job.directory, number)
 
@@ -115,15 +115,15 @@ def take_over() -> tuple[int, int]:  # pragma: no cover - in a process of its ow
 
     Stdin and stdout are redirected to /dev/null, because user modules imported by a job may print.
     """
-    requests, answers = os.dup(0), os.dup(1)
+    requests, responses = os.dup(0), os.dup(1)
     nowhere = os.open(os.devnull, os.O_RDWR)
     os.dup2(nowhere, 0)
     os.dup2(nowhere, 1)
     os.close(nowhere)
-    return requests, answers
+    return requests, responses
 
 
-def main(requests: int, answers: int) -> None:
+def main(requests: int, responses: int) -> None:
     """Run jobs sequentially until the request pipe is closed."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     os.nice(NICENESS)
@@ -136,18 +136,18 @@ def main(requests: int, answers: int) -> None:
         try:
             job: Job = pickle.loads(request)  # noqa: S301 - from our own parent
         except Exception as exc:  # noqa: BLE001 - every error is reported to the tree
-            answer: tuple[str, Any] = ("unable", repr(exc))
+            response: tuple[str, Any] = ("unable", repr(exc))
         else:
             try:
-                answer = ("done", carry_out(job, requests, answers))
+                response = ("done", run_job(job, requests, responses))
             except EOFError:
                 return
             except OSError as exc:
-                answer = ("refused", (exc.errno, exc.strerror, exc.filename))
+                response = ("refused", (exc.errno, exc.strerror, exc.filename))
             except Exception as exc:  # noqa: BLE001 - every error is reported to the tree
-                answer = ("failed", repr(exc))
+                response = ("failed", repr(exc))
         try:
-            send(answers, pickle.dumps(answer))
+            send(responses, pickle.dumps(response))
         except OSError:
             return
         gc.collect()

@@ -5,8 +5,8 @@ reduce it. At `level0_slow`, writes are rate-limited. The limit halves `HALVINGS
 depth and `level0_stop`, so a sustained load settles at the speed of compaction without long pauses.
 If throttling is not enough, writes stop at `level0_stop`.
 
-Each write waits for the delay incurred by the previous write. Delays shorter than `LUMP_SECONDS`
-accumulate until they are worth a sleep.
+Each write waits out the delay incurred by the previous write. Delays shorter than
+`SLEEP_SECONDS_MIN` accumulate until they are worth a sleep.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ BYTES_PER_SECOND_MAX = 64 << 20
 HALVINGS = 10
 """The limit falls to 1/1024 of the maximum, or 64 KiB/s, at `level0_stop`."""
 
-LUMP_SECONDS = 0.001
+SLEEP_SECONDS_MIN = 0.001
 """The minimum sleep; each sleep overshoots by about 60 µs."""
 
 WAIT_SECONDS_MAX = 1.0
@@ -58,7 +58,7 @@ class Pace(NamedTuple):
 
 
 FREE = Pace(Pressure.NONE, math.inf)
-STANDING = Pace(Pressure.STOP, math.inf)
+STOPPED = Pace(Pressure.STOP, math.inf)
 
 
 def is_overfull(state: TreeState | None, options: Options) -> bool:
@@ -77,13 +77,13 @@ def measure(state: TreeState | None, options: Options, *, prepared: bool) -> Pac
     if state is None:
         return FREE
     if len(state.frozen) > options.memtables_max:
-        return STANDING
+        return STOPPED
     if not prepared and is_overfull(state, options):
-        return STANDING
+        return STOPPED
     if options.automatic_compaction and len(state.tables.level0) >= options.level0_slow:
         deepest, _ = depth(state.tables.version.levels[0])
         if deepest >= options.level0_stop:
-            return STANDING
+            return STOPPED
         if deepest >= options.level0_slow:
             # Each frozen memtable will add a table on top of level 0.
             above = deepest + len(state.frozen) - options.level0_slow
@@ -92,7 +92,7 @@ def measure(state: TreeState | None, options: Options, *, prepared: bool) -> Pac
     return FREE
 
 
-class Dues:
+class WriteThrottle:
     """Tracks the delay owed by recent writes. Lock-free, so a concurrent write may go uncounted."""
 
     __slots__ = ("_paid",)
@@ -103,7 +103,7 @@ class Dues:
     def seconds(self, now: float) -> float:
         """Return how long the next write has to wait; 0: it may proceed."""
         left = self._paid - now
-        return min(left, WAIT_SECONDS_MAX) if left >= LUMP_SECONDS else 0.0
+        return min(left, WAIT_SECONDS_MAX) if left >= SLEEP_SECONDS_MIN else 0.0
 
     def add(self, size: int, pace: Pace, now: float) -> None:
         """Note that a write of ``size`` bytes is admitted ``now``."""

@@ -110,7 +110,7 @@ class Compactor:
         tables = None
         store.remove_unwanted()
         with contextlib.suppress(Cancelled):  # the rest is freed with the tree
-            store.remains.clear(self._pacer().tick)
+            store.deferred_free.clear(self._pacer().tick)
         if not worked:
             idle_seconds = self._helper.rest()
             if idle_seconds is not None:
@@ -120,7 +120,7 @@ class Compactor:
     def _guarded(self, plan: Plan, tables: Tables | None) -> None:
         """Execute a plan, wrapping unexpected exceptions so that the worker survives them."""
         try:
-            self._carry_out(plan, tables)
+            self._execute(plan, tables)
         except (StorageError, Cancelled):
             raise
         except Exception as exc:
@@ -142,7 +142,7 @@ class Compactor:
                 store.compacting = Compacting(plan.lower, plan.upper, numbers)
         return plan, tables
 
-    def _carry_out(self, plan: Plan, tables: Tables | None) -> None:
+    def _execute(self, plan: Plan, tables: Tables | None) -> None:
         store = self._store
         if isinstance(plan, Drop):
             store.install(lambda version: _drop(plan, version))

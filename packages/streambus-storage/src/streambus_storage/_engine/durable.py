@@ -75,7 +75,9 @@ class Durable:
         store = self._store
         store.check_open()
         if not isinstance(sequence, int):
-            raise InvalidTypeError(f"a sequence number is an int, not {type(sequence).__name__}")
+            raise InvalidTypeError(
+                f"a sequence number must be an int, not {type(sequence).__name__}"
+            )
         if sequence > store.last_sequence:
             raise InvalidArgumentError(
                 f"sequence number {sequence} was not written yet: the last is {store.last_sequence}"

@@ -37,7 +37,7 @@ class Engine:
         writer: Puts writes into log and memtable.
         flusher: Puts memtables into tables.
         compactor: Merges tables.
-        follower: Follows another process's writes; None if the tree is open for writing.
+        secondary: Follows another process's writes; None if the tree is open for writing.
     """
 
     def __init__(self, opened: Opened) -> None:
@@ -46,7 +46,7 @@ class Engine:
         self.directory = store.directory
         self.has_threads = store.options.scheduler is None
         self.ended = threading.Event()
-        self.follower = opened.follower
+        self.secondary = opened.secondary
         self._lock = opened.lock
         self._closes = False  # a thread is closing the tree; guarded by the rotation lock
         self.compactor = Compactor(store)

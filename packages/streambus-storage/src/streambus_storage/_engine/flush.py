@@ -51,7 +51,7 @@ class Flusher:
         self._after = after
         self._failures = 0
         self._error: StorageError | None = None  # from the last flush
-        self._helper = Helper(store, self._free_remains)
+        self._helper = Helper(store, self._free_deferred)
         self._announced = -1  # the log segment of the last memtable that a bulk load announced
         self._is_expecting = False
         self.worker = store.scheduler.worker("streambus-storage-flush", self._step)
@@ -88,7 +88,7 @@ class Flusher:
             return False
         try:
             if not self._flush_oldest():
-                self._free_remains()
+                self._free_deferred()
                 if self._is_expecting:
                     self._is_expecting = False
                     self._helper.warm_up()
@@ -111,10 +111,10 @@ class Flusher:
         self._after()
         return True
 
-    def _free_remains(self) -> None:
+    def _free_deferred(self) -> None:
         """Free flushed memtables. Runs when idle, during a helper's job, or before a flush."""
         with contextlib.suppress(Cancelled):  # the rest is freed with the tree
-            self._store.remains.clear(self._pacer().tick)
+            self._store.deferred_free.clear(self._pacer().tick)
 
     def _flush_oldest(self) -> bool:
         """Flush the oldest frozen memtable; False if there is none."""
@@ -125,7 +125,7 @@ class Flusher:
             except (StorageError, Cancelled):
                 raise
             except Exception as exc:
-                logger.exception("a flush failed, and will be tried again")
+                logger.exception("a flush failed and will be retried")
                 raise BackgroundError(f"flush failed: {exc!r}") from exc
         return bool(frozen)
 
@@ -166,10 +166,10 @@ class Flusher:
         store = self._store
         pacer = self._pacer()
         deleted = self._deleted_since(memtable)
-        part = self._staying_part(memtable)
+        part = self._value_log_part(memtable)
 
         def write(builder: TableBuilder, tick: Callable[[int], None]) -> None:
-            self._free_remains()
+            self._free_deferred()
             with store.write_lock:
                 moment = memtable.order.moment(is_last=True)
             write_memtable(memtable, moment, builder, tick, deleted, part)
@@ -199,7 +199,7 @@ class Flusher:
         if (job := self._job(state.frozen[-2])) is not None:
             self._helper.begin(job)
 
-    def _staying_part(self, memtable: MemTable) -> LogPart | None:
+    def _value_log_part(self, memtable: MemTable) -> LogPart | None:
         """Sync and return the memtable's segment if it should become a value log, else None.
 
         Raises:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from streambus_storage._env.os_errors import frameless
 from streambus_storage._manifest.version import VersionEdit
-from streambus_storage._memtable.range_tombstones import Intervals, covers, flatten, union
+from streambus_storage._memtable.range_tombstones import RangeTombstones, covers, flatten, union
 from streambus_storage._options import LEVELS
 from streambus_storage.errors import DiskFullError, StorageError
 
@@ -149,7 +149,7 @@ class Housekeeper:
         deleted: list[Range] = []
         for memtable in self._store.present().memtables:
             rows = [row for row in memtable.intervals if row[2] <= newest]
-            deleted = union(deleted, flatten(Intervals(rows)))
+            deleted = union(deleted, flatten(RangeTombstones(rows)))
         found = [
             table
             for start, stop in deleted

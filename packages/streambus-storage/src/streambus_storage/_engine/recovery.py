@@ -47,7 +47,7 @@ from streambus_storage.errors import (
 )
 
 if TYPE_CHECKING:
-    from streambus_storage._engine.secondary import Follower
+    from streambus_storage._engine.secondary import Secondary
     from streambus_storage._env.filesystem import FileLock, FileSystem
     from streambus_storage._options import Options
 
@@ -59,13 +59,13 @@ class Opened(NamedTuple):
         store: Its state.
         report: The recovery's findings.
         lock: Held until the tree is closed; None: read-only.
-        follower: Follows another process's writes; None if the tree is open for writing.
+        secondary: Follows another process's writes; None if the tree is open for writing.
     """
 
     store: Store
     report: RecoveryReport
     lock: FileLock | None
-    follower: Follower | None
+    secondary: Secondary | None
 
 
 def open_store(
@@ -83,10 +83,10 @@ def open_store(
     """
     fs = options.file_system
     if read_only:
-        from streambus_storage._engine.secondary import Follower
+        from streambus_storage._engine.secondary import Secondary
 
-        follower = Follower(path, options)
-        return Opened(follower.store, follower.report, None, follower)
+        secondary = Secondary(path, options)
+        return Opened(secondary.store, secondary.report, None, secondary)
     is_made = not fs.exists(path)
     if is_made:
         if not create:
@@ -131,7 +131,7 @@ def _check_fresh(fs: FileSystem, path: str, listing: Listing, *, create: bool) -
         if _has_records(fs, path, number):
             raise CorruptionError(path, 0, "there are log records, but no CURRENT")
     if not create:
-        raise NotATreeError(path, "it holds no CURRENT")
+        raise NotATreeError(path, "there is no CURRENT file")
 
 
 def _has_records(fs: FileSystem, path: str, number: int) -> bool:
@@ -166,7 +166,7 @@ def _open_locked(
     ]
     if missing:
         raise CorruptionError(table_path(path, missing[0]), 0, "a table is missing")
-    kept = state.version.kept_segments()
+    kept = state.version.value_log_segments()
     if not kept <= set(listing.segments):
         lost = segment_path(path, min(kept - set(listing.segments)))
         raise CorruptionError(lost, 0, MISSING_SEGMENT)
@@ -206,7 +206,7 @@ def _check_unknown_segments(
     for number in listing.segments:
         if number >= state.next_segment and _has_records(fs, path, number):
             raise CorruptionError(
-                segment_path(path, number), WAL_HEADER_BYTES, "the manifest does not know this log"
+                segment_path(path, number), WAL_HEADER_BYTES, "the manifest does not list this log"
             )
 
 
@@ -228,7 +228,7 @@ def remove_orphans(
 ) -> None:
     """Remove unreferenced files. The next open retries any failed removal."""
     tables = {table.number for _, table in state.version.tables()}
-    segments = state.segments.keys() | state.version.kept_segments()
+    segments = state.segments.keys() | state.version.value_log_segments()
     orphans = [
         *(table_path(path, number) for number in listing.tables if number not in tables),
         *(segment_path(path, n) for n in listing.segments if n not in segments),

@@ -6,7 +6,7 @@ Rules:
   meanwhile can still be read. If a file is gone already, the manifest has changed, and is read
   again.
 - A failure counts as damage only if the writer has changed nothing since the last attempt.
-- `Follower.catch_up` reads the records appended to the log since, into memtables of its own, and
+- `Secondary.catch_up` reads the records appended to the log since, into memtables of its own, and
   opens the new tables. Each record becomes visible atomically, in the log's order.
 """
 
@@ -51,7 +51,7 @@ UNDISTURBED_ATTEMPTS = 3
 """After this many failures without a concurrent write, an error counts as permanent."""
 
 
-class Moment(NamedTuple):
+class Fingerprint(NamedTuple):
     """A fingerprint of the writer's files; it is unchanged if nothing was written.
 
     Attributes:
@@ -79,7 +79,7 @@ class Tail:
     place: tuple[int, int] | None
 
 
-class Follower:
+class Secondary:
     """A read-only instance that tails the writer's files. The rotation lock guards catching up.
 
     Attributes:
@@ -102,16 +102,16 @@ class Follower:
             if not fs.exists(directory):
                 raise NotATreeError(directory, "there is no such directory")
             if not sort_names(fs.list_directory(directory)).has_current:
-                raise NotATreeError(directory, "it holds no CURRENT")
+                raise NotATreeError(directory, "there is no CURRENT file")
         self._file_system = fs
         self._directory = directory
         self._options = options
         self._manifest = ManifestReader(fs, directory)
         self._tails: dict[int, Tail] = {}
         self.report = RecoveryReport()
-        self.store = self._undisturbed(self._begin)
+        self.store = self._retry(self._begin)
 
-    def _undisturbed(self, attempt: Callable[[], Result]) -> Result:
+    def _retry(self, attempt: Callable[[], Result]) -> Result:
         """Retry ``attempt`` until it completes without interference from the writer.
 
         Raises:
@@ -120,13 +120,13 @@ class Follower:
         """
         scheduler = self._options.scheduler or ThreadScheduler()
         deadline = scheduler.now() + ATTEMPT_SECONDS_MAX
-        before: Moment | None = None
+        before: Fingerprint | None = None
         failures = 0
         while True:
             try:
                 return attempt()
             except (CorruptionError, StorageIOError) as exc:
-                now = self._moment()
+                now = self._fingerprint()
                 same = now == before
                 if now and before and not exc.path.endswith(".wal"):
                     same = now.manifest == before.manifest
@@ -135,12 +135,12 @@ class Follower:
                     raise
                 if scheduler.now() > deadline:
                     raise WaitTimeoutError(
-                        f"{self._directory}: its writer changed it during each attempt to read it"
+                        f"{self._directory}: the writer modified the tree during every read attempt"
                     ) from exc
                 before = now
             scheduler.pause(PAUSE_SECONDS)
 
-    def _moment(self) -> Moment | None:
+    def _fingerprint(self) -> Fingerprint | None:
         """Fingerprint the writer's files; return None if the manifest is unreadable."""
         try:
             segments = _segments(self._manifest.read())
@@ -148,9 +148,9 @@ class Follower:
             return None
         with LogFiles(self._file_system, self._directory) as files:
             try:
-                return Moment(self._manifest.place, files.hold(segments))
+                return Fingerprint(self._manifest.place, files.hold(segments))
             except StorageIOError:  # a segment is missing; compare the manifest only
-                return Moment(self._manifest.place, [])
+                return Fingerprint(self._manifest.place, [])
 
     def _begin(self) -> Store:
         """Load a consistent initial state."""
@@ -175,7 +175,7 @@ class Follower:
                 tail = self._tails[segment.number] = _new_tail(files, segment, store)
                 if segment.number in read:
                     tail.memtable = read[segment.number]
-                    tail.memtable.remains = store.remains
+                    tail.memtable.deferred_free = store.deferred_free
                     following = tail.memtable.last_sequence + 1
                     tail.place = replayed.ends[segment.number], following
         self._show(store, tables, replayed.last_sequence)
@@ -192,8 +192,8 @@ class Follower:
         store = self.store
         with store.rotate_lock:
             store.check_open()
-            self._undisturbed(self._advance)
-        store.remains.drop()
+            self._retry(self._advance)
+        store.deferred_free.drop()
 
     def _advance(self) -> None:
         """Open new tables and replay new WAL records."""
@@ -208,12 +208,12 @@ class Follower:
                 fresh = _new_tail(files, segment, store)
                 tails[segment.number] = self._tails.get(segment.number, fresh)
                 if tails[segment.number].seed != fresh.seed:
-                    raise ClosedError(f"{self._directory}: another tree has taken its place")
+                    raise ClosedError(f"{self._directory}: the tree was replaced by another tree")
             tables = _following_tables(state, before, store)
             self._tails = tails
             self._show(store, tables, state.version.sequence)
             for segment in segments:
-                self._read_on(files, segment, tails[segment.number])
+                self._replay_tail(files, segment, tails[segment.number])
 
     def _show(self, store: Store, tables: Tables, sequence: int) -> None:
         """Publish the tails' memtables and these tables to readers."""
@@ -223,7 +223,7 @@ class Follower:
             store.state = TreeState(active, tuple(memtables[1:]), tables)
             store.last_sequence = max(store.last_sequence, sequence)
 
-    def _read_on(self, files: LogFiles, segment: Segment, tail: Tail) -> None:
+    def _replay_tail(self, files: LogFiles, segment: Segment, tail: Tail) -> None:
         """Replay a segment's new records, stopping at the first incomplete record.
 
         A record after a gap does not have the next sequence number, and is left for later.
@@ -259,7 +259,7 @@ def _following_tables(state: ManifestState, before: Tables, store: Store) -> Tab
     if state.version.sequence < before.version.sequence or any(
         known.get(table.number, table) != table for _, table in state.version.tables()
     ):
-        raise ClosedError(f"{store.directory}: another tree has taken its place")
+        raise ClosedError(f"{store.directory}: the tree was replaced by another tree")
     tables = Tables(state.version, before, store.make_table)
     for number in tables.by_number.keys() - known.keys():
         tables.by_number[number].hold()

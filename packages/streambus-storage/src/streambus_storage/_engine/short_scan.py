@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from streambus_storage._read.view import Tables
     from streambus_storage._sstable.reader import Table
 
-FEW_ENTRIES_MAX = 128
+SHORT_SCAN_ENTRIES_MAX = 128
 """Longer scans read on demand, because their reader may stop early."""
 
 _PLAIN = frozenset([bytes])
@@ -33,7 +33,7 @@ Found = tuple[bytes, Any]
 """A key with its stored value: bytes, a value location, or None for a tombstone."""
 
 
-def few_entries(
+def short_scan(
     store: Store, low: bytes, high: bytes, count: int, *, reverse: bool, values: bool
 ) -> Slice:
     """Return up to ``count`` entries of [low, high), the first or the last ones, ascending.
@@ -42,7 +42,7 @@ def few_entries(
     returned as locations.
 
     Raises:
-        Undecided: The general scan is required.
+        NeedsFullScan: The general scan is required.
         ClosedError: The tree is closed.
         CorruptionError, StorageIOError: A table cannot be read.
     """
@@ -56,11 +56,11 @@ def few_entries(
             if values and any(type(found[at]) is not bytes for at in living):
                 break
             return [keys[at] for at in living], [found[at] for at in living]
-    raise Undecided
+    raise NeedsFullScan
 
 
 def _nearest(store: Store, low: bytes, high: bytes, count: int, reverse: bool) -> Slice:
-    """Return the nearest ``count`` entries, deletes included; raises as `few_entries`.
+    """Return the nearest ``count`` entries, deletes included; raises as `short_scan`.
 
     The memtables come last, so that few of their entries are touched: those lie scattered in
     memory.
@@ -68,7 +68,7 @@ def _nearest(store: Store, low: bytes, high: bytes, count: int, reverse: bool) -
     state = store.present()
     active = state.active
     if active.intervals.starts:  # do not read the tables in vain
-        raise Undecided
+        raise NeedsFullScan
     parts = _of_tables(state.tables, low, high, count, reverse)
     if len(parts) == 1 and not (active.entries or active.intervals.starts or state.frozen):
         return parts[0]
@@ -79,7 +79,7 @@ def _nearest(store: Store, low: bytes, high: bytes, count: int, reverse: bool) -
     with store.write_lock:
         for memtable in reversed(state.memtables):
             if memtable.intervals.starts:
-                raise Undecided
+                raise NeedsFullScan
             if entries := memtable.entries:
                 order = memtable.order
                 newer = None if reverse else order.following(low, count)
@@ -143,7 +143,7 @@ def _of_tables(tables: Tables, low: bytes, high: bytes, count: int, reverse: boo
     for table in tables.level0:
         if table.lower < high and low < table.upper:
             if table.number in holes:
-                raise Undecided
+                raise NeedsFullScan
             parts.append(table.some(low, high, count, reverse=reverse))
     for uppers, row in tables.levels:
         left = count
@@ -151,7 +151,7 @@ def _of_tables(tables: Tables, low: bytes, high: bytes, count: int, reverse: boo
         for table in reversed(chain) if reverse else chain:
             if table.lower < high:
                 if table.number in holes:
-                    raise Undecided
+                    raise NeedsFullScan
                 parts.append(part := table.some(low, high, left, reverse=reverse))
                 left -= len(part[0])
                 if not left:
@@ -159,7 +159,7 @@ def _of_tables(tables: Tables, low: bytes, high: bytes, count: int, reverse: boo
     return parts
 
 
-class Undecided(Exception):  # noqa: N818 - not an error: the caller scans then
+class NeedsFullScan(Exception):  # noqa: N818 - not an error: the caller scans then
     """The fast path does not apply; the caller must use the general scan."""
 
 
@@ -171,12 +171,12 @@ def edges_of_memtables(
     Call under the write lock.
 
     Raises:
-        Undecided: There are range deletes.
+        NeedsFullScan: There are range deletes.
     """
     found: list[Found] = []
     for memtable in memtables:
         if memtable.intervals:
-            raise Undecided
+            raise NeedsFullScan
         if not memtable.entries:
             continue
         order = memtable.order
@@ -190,7 +190,7 @@ def edges_of_tables(tables: Tables, low: bytes, high: bytes, *, last: bool) -> I
     """Yield the first (or last) entry in [low, high) of each sorted sequence, newest first.
 
     Raises:
-        Undecided: There are range deletes in a table that must be read.
+        NeedsFullScan: There are range deletes in a table that must be read.
         CorruptionError, StorageIOError: A table cannot be read.
     """
     for table in tables.level0:
@@ -213,7 +213,7 @@ def _edge_of_table(
     tables: Tables, table: Table, low: bytes, high: bytes, *, last: bool
 ) -> Iterator[Found]:
     if table.number in tables.holes:
-        raise Undecided
+        raise NeedsFullScan
     found = table.edge(low, high, last=last)
     if found is not None:
         yield found
@@ -223,12 +223,12 @@ def nearest(found: list[Found], *, last: bool) -> tuple[bytes, bytes] | None:
     """Return the entry with the smallest (or largest) key; on a tie the first, newest entry wins.
 
     Raises:
-        Undecided: That entry is a tombstone or a large value.
+        NeedsFullScan: That entry is a tombstone or a large value.
     """
     best: Found | None = None
     for entry in found:
         if best is None or (entry[0] > best[0] if last else entry[0] < best[0]):
             best = entry
     if best is not None and type(best[1]) is not bytes:
-        raise Undecided
+        raise NeedsFullScan
     return best

@@ -23,9 +23,15 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
 
-from streambus_storage._compaction.write_stall import FREE, Dues, Pressure, is_overfull, measure
+from streambus_storage._compaction.write_stall import (
+    FREE,
+    Pressure,
+    WriteThrottle,
+    is_overfull,
+    measure,
+)
 from streambus_storage._engine.conflicts import History
-from streambus_storage._env.deferred_free import Remains
+from streambus_storage._env.deferred_free import DeferredFree
 from streambus_storage._env.filenames import CURRENT, manifest_path, segment_path, table_path
 from streambus_storage._env.filesystem import RealAppendFile
 from streambus_storage._env.open_files import OpenFiles
@@ -37,7 +43,7 @@ from streambus_storage._read.scan import Release
 from streambus_storage._read.view import Tables, TreeState, View
 from streambus_storage._sstable.cache import BlockCache
 from streambus_storage._sstable.reader import Table
-from streambus_storage._value_log import KeptSegment
+from streambus_storage._value_log import ValueLogSegment
 from streambus_storage._wal.format import encode_mark
 from streambus_storage._wal.group_commit import GroupCommit
 from streambus_storage._wal.writer import SegmentWriter
@@ -130,8 +136,8 @@ class Store:
         self.options = options
         self.file_system = options.file_system
         self.scheduler = options.scheduler or ThreadScheduler()
-        self.remains = Remains()
-        self.cache = BlockCache(options.cache_bytes, self.remains)
+        self.deferred_free = DeferredFree()
+        self.cache = BlockCache(options.cache_bytes, self.deferred_free)
         self.open_files = OpenFiles(options.open_files_max)
         self.counters = Counters()
         self.rotate_lock = threading.Lock()
@@ -146,7 +152,7 @@ class Store:
         self.failure: StorageError | None = None
         self.background_error: StorageError | None = None
         self.pace = FREE
-        self.dues = Dues()
+        self.throttle = WriteThrottle()
         self.gate = manifest is None  # True: writers must take the slow path
         self.last_sequence = replayed.last_sequence
         self.unsynced: list[SegmentWriter] = []  # rotated away, perhaps not synced, oldest first
@@ -160,12 +166,12 @@ class Store:
         self.newest_snapshot = -1
         self.history = History()  # guarded by the write lock
         self._unwanted: deque[str] = deque()  # obsolete table and value log files
-        self._kept: WeakValueDictionary[int, KeptSegment] = WeakValueDictionary()
+        self._kept: WeakValueDictionary[int, ValueLogSegment] = WeakValueDictionary()
         active = self.new_memtable(segment.number if segment else 0, replayed.last_sequence + 1)
         tables = Tables(manifest_state.version, None, self.make_table)
         frozen = tuple(reversed(replayed.memtables))
         for memtable in frozen:
-            memtable.remains = self.remains
+            memtable.deferred_free = self.deferred_free
         self.state: TreeState | None = TreeState(active, frozen, tables)
         if segment is not None:
             self.target = segment, active
@@ -175,25 +181,25 @@ class Store:
 
     def make_table(self, meta: TableMeta) -> Table:
         """Return a table of this tree; its file is opened when it is first read."""
-        kept = self._kept_segment(meta.log) if meta.log is not None else None
+        kept = self._value_log_segment(meta.log) if meta.log is not None else None
         path = table_path(self.directory, meta.number)
         return Table(
             self.file_system, path, meta, self.cache, self._unwanted, self.open_files, kept
         )
 
-    def _kept_segment(self, part: LogPart) -> KeptSegment:
+    def _value_log_segment(self, part: LogPart) -> ValueLogSegment:
         """Return the segment that holds values of a table; all its tables share one."""
         kept = self._kept.get(part.segment)
         if kept is None:
             path = segment_path(self.directory, part.segment)
-            kept = KeptSegment(self.file_system, path, part, self._unwanted, self.open_files)
+            kept = ValueLogSegment(self.file_system, path, part, self._unwanted, self.open_files)
             self._kept[part.segment] = kept
         return kept
 
     def new_memtable(self, segment: int, first_sequence: int) -> MemTable:
         """Return an empty memtable whose entries will be freed in slices."""
         memtable = MemTable(segment, first_sequence)
-        memtable.remains = self.remains
+        memtable.deferred_free = self.deferred_free
         return memtable
 
     def abandon_in_child(self) -> None:  # pragma: no cover - in a forked child: not measured
@@ -208,7 +214,7 @@ class Store:
         """Let a tree that is open read-only continue in a forked child."""
         self._renew_locks()
         self.commit.renew_lock()
-        self.cache = BlockCache(self.options.cache_bytes, self.remains)
+        self.cache = BlockCache(self.options.cache_bytes, self.deferred_free)
         self.open_files = OpenFiles(self.options.open_files_max)
         if self.state is not None:
             for table in self.state.tables.by_number.values():
@@ -540,14 +546,14 @@ class Store:
                     for writer in self.unsynced
                     if flushed is not None and writer.number == flushed.segment
                 ]
-            kept = version.kept_segments()
+            kept = version.value_log_segments()
             moved = {meta.number for _, meta in edit.added}
             for number in edit.removed:
                 if number not in moved:
                     table = before.by_number[number]
-                    table.give_up()
+                    table.mark_obsolete()
                     if table.kept is not None and table.kept.number not in kept:
-                        table.kept.give_up()
+                        table.kept.mark_obsolete()
         if flushed is not None:
             self.commit.advance(flushed.last_sequence, lambda: self._retire(retired))
             if flushed.segment not in kept:

@@ -167,16 +167,16 @@ class Helper:
             return None
         self._begun = None
         try:
-            requests, answers = self._start()
+            requests, responses = self._start()
             self._meanwhile()
             ready = select.poll()
-            ready.register(answers, select.POLLIN)
+            ready.register(responses, select.POLLIN)
             while True:
                 while not ready.poll(_POLL_MS):
                     if cancelled():
                         self._kill()
                         raise Cancelled
-                kind, content = pickle.loads(receive(answers))  # noqa: S301 - from our own child
+                kind, content = pickle.loads(receive(responses))  # noqa: S301 - from our own child
                 if kind != "number":
                     break
                 number, path = self._store.new_table_path()
@@ -197,12 +197,12 @@ class Helper:
         if kind == "unable":
             self._give_up(f"it cannot read its job: {content}")
             return None
-        logger.info("a helper process failed, its job is done in this one: %s", content)
+        logger.info("a helper process failed; running the job in-process: %s", content)
         return None
 
     def _lose(self, error: Exception) -> None:
         self._kill()
-        self._give_up(f"it does not start, or died: {error!r}")
+        self._give_up(f"it failed to start or died: {error!r}")
 
     def _give_up(self, reason: str) -> None:
         """Stop using the helper: this failure would repeat."""

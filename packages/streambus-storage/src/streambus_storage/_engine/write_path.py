@@ -158,7 +158,7 @@ class Writer:
             self._pass_gate(size, frees=frees)
         if size > VALUE_BYTES_MAX:  # pragma: no cover - a test would need gigabytes of memory
             raise InvalidArgumentError(
-                f"a batch of {size} bytes: the longest has {VALUE_BYTES_MAX}"
+                f"a batch of {size} bytes exceeds the maximum of {VALUE_BYTES_MAX}"
             )
         with store.write_lock:
             if store.gate:
@@ -348,10 +348,10 @@ class Writer:
                 store.spend_reserve()
         elif store.reserve.spent and not frees and not store.take_reserve():
             path = store.reserve.path
-            raise DiskFullError(path, "append", OSError(errno.ENOSPC, "the reserve is spent"))
-        if store.pressure is Pressure.SLOW and not store.dues.seconds(store.scheduler.now()):
+            raise DiskFullError(path, "append", OSError(errno.ENOSPC, "the reserve is exhausted"))
+        if store.pressure is Pressure.SLOW and not store.throttle.seconds(store.scheduler.now()):
             # No delay is owed, so admit the write.
-            store.dues.add(size, store.pace, store.scheduler.now())
+            store.throttle.add(size, store.pace, store.scheduler.now())
             return
         if store.is_overfull() and (store.prepared is not None or self._lacks_room()):
             self.rotate(force=False, create=not frees)
@@ -364,13 +364,13 @@ class Writer:
                 self._stall(frees)
         elif store.pressure is Pressure.SLOW:
             self._slow_down()
-            store.dues.add(size, store.pace, store.scheduler.now())
+            store.throttle.add(size, store.pace, store.scheduler.now())
         store.check_writable()
 
     def _refuse_to_wait(self) -> None:
         """Raise `WriteStallError` if no write may wait, not even for a bulk load."""
         if not self._store.options.stall_seconds_max:
-            raise WriteStallError(0.0, "a bulk load is being put into its place")
+            raise WriteStallError(0.0, "a bulk load is being installed")
 
     def _lacks_room(self) -> bool:
         """Report whether background work is blocked by a full disk."""
@@ -394,7 +394,7 @@ class Writer:
         """
         store = self._store
         begin = store.scheduler.now()
-        seconds = store.dues.seconds(begin)
+        seconds = store.throttle.seconds(begin)
         if not seconds:
             return
         store.counters.slowdowns += 1
@@ -434,6 +434,6 @@ class Writer:
             state = store.present()
             raise WriteStallError(
                 waited,
-                f"{len(state.frozen)} memtables wait for their flush, "
+                f"{len(state.frozen)} memtables are waiting to be flushed, "
                 f"{len(state.tables.level0)} tables are in level 0",
             )

@@ -20,7 +20,7 @@ BLOCKS_AT_ONCE = 4
 """A decoded block has about a hundred entries."""
 
 
-class Remains:
+class DeferredFree:
     """A queue of containers to free. Thread-safe, because deque operations are atomic."""
 
     __slots__ = ("_left",)

@@ -59,6 +59,6 @@ def as_path(path: str | os.PathLike[str]) -> str:
     if not isinstance(text, str):
         raise InvalidTypeError(f"a path must be str or os.PathLike, not {type(path).__name__}")
     if not text or "\0" in text:
-        raise InvalidArgumentError(f"{text!r} names no directory")
+        raise InvalidArgumentError(f"{text!r} is not a valid directory path")
     with translate(text, "find"):
         return os.path.abspath(text)

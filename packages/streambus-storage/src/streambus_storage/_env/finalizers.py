@@ -30,7 +30,7 @@ EXIT_SECONDS_MAX = 60.0
 logger = logging.getLogger("streambus_storage")
 
 
-class Life(Protocol):
+class OpenTree(Protocol):
     """The part of `Engine` that the finalizers use.
 
     Attributes:
@@ -50,42 +50,44 @@ class Life(Protocol):
         """Close every handle of a forked child, quietly."""
 
 
-_open: set[weakref.ref[Life]] = set()  # not a WeakSet: another thread may add one while it is read
-_dropped: set[Life] = set()  # unreferenced trees that are being closed
+_open: set[weakref.ref[OpenTree]] = (
+    set()
+)  # not a WeakSet: another thread may add one while it is read
+_dropped: set[OpenTree] = set()  # unreferenced trees that are being closed
 
 
-def watch(life: Life) -> None:
+def watch(tree: OpenTree) -> None:
     """Remember a tree that was opened."""
-    _open.add(weakref.ref(life, _open.discard))
+    _open.add(weakref.ref(tree, _open.discard))
 
 
-def forget(life: Life) -> None:
+def forget(tree: OpenTree) -> None:
     """Forget a tree that was closed."""
-    _open.discard(weakref.ref(life))
-    _dropped.discard(life)
+    _open.discard(weakref.ref(tree))
+    _dropped.discard(tree)
 
 
-def _living() -> list[Life]:
+def _open_trees() -> list[OpenTree]:
     """Return the trees that are open."""
-    return [life for life in (reference() for reference in list(_open)) if life is not None]
+    return [tree for tree in (reference() for reference in list(_open)) if tree is not None]
 
 
-def drop(life: Life) -> None:
+def drop(tree: OpenTree) -> None:
     """Close an unreferenced tree. Called by the garbage collector, so it takes no lock."""
-    if life.ended.is_set():
+    if tree.ended.is_set():
         return
-    _dropped.add(life)
+    _dropped.add(tree)
     with contextlib.suppress(RuntimeError):  # no new threads: the next open closes the tree
-        _thread.start_new_thread(_close, (life,))
-    warnings.warn(f"{life.directory}: a tree was dropped, not closed", ResourceWarning, 2)
+        _thread.start_new_thread(_close, (tree,))
+    warnings.warn(f"{tree.directory}: a tree was dropped, not closed", ResourceWarning, 2)
 
 
 def await_dropped(directory: str) -> None:
     """Wait until no dropped tree is being closed in this directory."""
-    for life in list(_dropped):
-        if life.directory == directory:
-            _close(life)
-            life.ended.wait()
+    for tree in list(_dropped):
+        if tree.directory == directory:
+            _close(tree)
+            tree.ended.wait()
 
 
 def collect_dropped(directory: str) -> bool:
@@ -94,29 +96,29 @@ def collect_dropped(directory: str) -> bool:
     A tree held only by a cycle, such as a traceback, is not finalized until the garbage collector
     runs.
     """
-    if not any(life.has_threads and life.directory == directory for life in _living()):
+    if not any(tree.has_threads and tree.directory == directory for tree in _open_trees()):
         return False
     gc.collect()
     return True
 
 
-def _close(life: Life) -> None:
+def _close(tree: OpenTree) -> None:
     try:
-        life.close()
+        tree.close()
     except Exception as exc:  # noqa: BLE001 - no caller to notify; close the other trees
-        logger.warning("%s: closing failed: %s", life.directory, exc)
+        logger.warning("%s: closing failed: %s", tree.directory, exc)
 
 
 def _at_exit() -> None:
-    for life in _living():
-        if life.has_threads:
-            _close(life)
-            life.ended.wait(EXIT_SECONDS_MAX)
+    for tree in _open_trees():
+        if tree.has_threads:
+            _close(tree)
+            tree.ended.wait(EXIT_SECONDS_MAX)
 
 
 def _after_in_child() -> None:  # pragma: no cover - runs in a forked child, which is not measured
-    for life in _living():
-        life.abandon_in_child()
+    for tree in _open_trees():
+        tree.abandon_in_child()
     _open.clear()
     _dropped.clear()
 

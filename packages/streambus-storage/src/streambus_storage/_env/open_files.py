@@ -15,7 +15,7 @@ from typing import Any, Protocol
 class Opened(Protocol):
     """A table or value log segment whose file handle can be evicted."""
 
-    def let_go(self) -> None:
+    def evict_handle(self) -> None:
         """Drop the handle; open it again when it is needed."""
 
 
@@ -38,4 +38,4 @@ class OpenFiles:
                 return
             oldest = self._queue.popleft()()
         if oldest is not None:
-            oldest.let_go()
+            oldest.evict_handle()

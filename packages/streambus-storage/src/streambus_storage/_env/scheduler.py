@@ -160,7 +160,7 @@ class ThreadWorker:
         try:
             more = self._step()
         except Exception:
-            logger.exception("%s met an unexpected error, and tries again", self._name)
+            logger.exception("%s raised an unexpected error; retrying", self._name)
             self.wake(RETRY_SECONDS)
         else:
             if more:

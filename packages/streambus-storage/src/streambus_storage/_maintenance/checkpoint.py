@@ -45,7 +45,7 @@ def write_checkpoint(tree: Flushable, store: Store, directory: str) -> None:
     """See `LSMTree.checkpoint`."""
     fs = store.file_system
     if fs.exists(directory):
-        raise InvalidArgumentError(f"{directory}: exists already")
+        raise InvalidArgumentError(f"{directory}: already exists")
     tree.flush()
     tables = store.present().tables  # this reference pins the table files
     temporary = directory + TEMPORARY
@@ -53,14 +53,14 @@ def write_checkpoint(tree: Flushable, store: Store, directory: str) -> None:
     with translate(directory, "checkpoint"):
         if fs.exists(temporary):
             if not _is_unfinished_checkpoint(fs.list_directory(temporary)):
-                raise InvalidArgumentError(f"{temporary}: exists, and a checkpoint needs the name")
+                raise InvalidArgumentError(f"{temporary}: the checkpoint's staging path is in use")
             _remove(fs, temporary)
         make_durable_directory(fs, parent)
         fs.make_directory(temporary)
         try:
             for number, table in tables.by_number.items():
                 _link_or_copy(fs, table.path, table_path(temporary, number))
-            kept = tables.version.kept_segments()
+            kept = tables.version.value_log_segments()
             for number in kept:
                 source = segment_path(store.directory, number)
                 _link_or_copy(fs, source, segment_path(temporary, number))

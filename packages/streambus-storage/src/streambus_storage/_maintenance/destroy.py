@@ -55,7 +55,7 @@ def destroy(path: str | os.PathLike[str], options: Options | None = None) -> Non
             raise NotATreeError(directory, "there is no such directory")
         listing = sort_names(fs.list_directory(directory))
     if not (listing.has_current or listing.manifests or listing.tables or listing.segments):
-        raise NotATreeError(directory, "it holds no file of a tree")
+        raise NotATreeError(directory, "the directory contains no tree files")
     lock = lock_directory(fs, directory)
     try:
         with translate(directory, "destroy"):

@@ -135,7 +135,7 @@ def repair(path: str | os.PathLike[str], options: Options | None = None) -> Repa
             raise NotATreeError(directory, "there is no such directory")
         listing = sort_names(fs.list_directory(directory))
     if not (listing.has_current or listing.manifests or listing.tables or listing.segments):
-        raise NotATreeError(directory, "it holds no file of a tree")
+        raise NotATreeError(directory, "the directory contains no tree files")
     lock = lock_directory(fs, directory)
     try:
         return _Repair(directory, options).run()
@@ -350,7 +350,7 @@ class _Repair:
         if self._report.guessed:
             # Flushes go in order. The flush of a kept segment is complete if the next segment is
             # kept too, or is gone. Replaying it would put its values over newer ones.
-            kept, there = version.kept_segments(), set(self._listing.segments)
+            kept, there = version.value_log_segments(), set(self._listing.segments)
             flushed = {n for n in kept if n < max(kept) or n + 1 not in there}
             segments = [Segment(n) for n in self._listing.segments if n not in flushed]
         else:

@@ -88,12 +88,12 @@ def verify_table(table: Table, report: VerifyReport) -> None:
             if before is not None and key <= before:
                 raise CorruptionError(table.path, offset, f"key {key!r} is out of order")
             if bloom is not None and not bloom.may_hold(key):
-                raise CorruptionError(table.path, offset, f"the filter does not know {key!r}")
+                raise CorruptionError(table.path, offset, f"the Bloom filter is missing {key!r}")
             before = key
         for value in block.values:
             if type(value) is RawValue:
                 table.read_raw(value)
         if number == 0 and block.keys[0] != table.meta.lower:
-            raise CorruptionError(table.path, offset, "the first key is not that of the manifest")
+            raise CorruptionError(table.path, offset, "the first key does not match the manifest")
     if (entries, tombstones) != (table.meta.entries, table.meta.tombstones):
-        raise CorruptionError(table.path, 0, "the number of entries is not that of the manifest")
+        raise CorruptionError(table.path, 0, "the number of entries does not match the manifest")

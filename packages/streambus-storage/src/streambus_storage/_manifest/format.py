@@ -14,7 +14,7 @@ import msgpack
 from xxhash import xxh3_64_intdigest
 
 from streambus_storage._manifest.version import TableMeta, Version, VersionEdit, VersionError
-from streambus_storage._memtable.range_tombstones import Intervals
+from streambus_storage._memtable.range_tombstones import RangeTombstones
 from streambus_storage._options import LEVELS
 from streambus_storage._value_log import LogPart
 from streambus_storage.errors import CorruptionError, FormatVersionError
@@ -63,7 +63,7 @@ class ManifestEdit:
     dropped: list[int] = field(default_factory=list)
     next_table: int = 0
     next_segment: int = 0
-    holes: Intervals = field(default_factory=Intervals)
+    holes: RangeTombstones = field(default_factory=RangeTombstones)
 
 
 @dataclass(slots=True)
@@ -94,7 +94,7 @@ class ManifestState:
         version = version.apply(edit.version)
         missing = [number for number in edit.dropped if number not in self.segments]
         if missing:
-            raise VersionError(f"segments {missing} are not there to be dropped")
+            raise VersionError(f"cannot drop unknown segments {missing}")
         self.version = version
         for segment in edit.segments:
             self.segments[segment.number] = segment
@@ -165,7 +165,7 @@ def decode_manifest(data: bytes, number: int, path: str) -> tuple[ManifestState,
         FormatVersionError: The manifest has a newer format version.
     """
     if len(data) < MANIFEST_HEADER_BYTES:
-        raise CorruptionError(path, len(data), "the manifest's header is cut short")
+        raise CorruptionError(path, len(data), "the manifest's header is truncated")
     magic, version, _, found = _HEADER.unpack_from(data)
     (checksum,) = _CHECKSUM.unpack_from(data, _HEADER.size)
     if magic != MANIFEST_MAGIC or checksum != xxh3_64_intdigest(data[: _HEADER.size]):
@@ -173,7 +173,7 @@ def decode_manifest(data: bytes, number: int, path: str) -> tuple[ManifestState,
     if not 1 <= version <= MANIFEST_VERSION:
         raise FormatVersionError(path, version, MANIFEST_VERSION)
     if found != number:
-        raise CorruptionError(path, 16, f"the header is that of manifest {found}")
+        raise CorruptionError(path, 16, f"the header belongs to manifest {found}")
     state = ManifestState()
     offset = apply_edits(state, data, MANIFEST_HEADER_BYTES, number, path)
     if offset == MANIFEST_HEADER_BYTES:
@@ -198,7 +198,7 @@ def apply_edits(state: ManifestState, data: bytes, begin: int, number: int, path
         try:
             state.apply(_edit(msgpack.unpackb(payload, use_list=True)))
         except (VersionError, ValueError, TypeError, KeyError, IndexError) as exc:
-            raise CorruptionError(path, offset, f"an edit makes no sense: {exc}") from exc
+            raise CorruptionError(path, offset, f"an edit is invalid: {exc}") from exc
         offset += _RECORD.size + len(payload)
     return offset
 
@@ -233,7 +233,7 @@ def _edit(fields: Any) -> ManifestEdit:
         table = TableMeta(*rest[:7], *(LogPart(*_integers(part)) for part in rest[7:]))
         numbers = (table.number, table.size, table.entries, table.tombstones, table.clean, level)
         if not all(type(value) is int and value >= 0 for value in numbers) or level >= LEVELS:
-            raise ValueError(f"a table with the numbers {numbers}")
+            raise ValueError(f"a table has invalid numeric fields {numbers}")
         if not (type(table.lower) is bytes and type(table.upper) is bytes):
             raise ValueError("a table with bounds that are not bytes")
         added.append((level, table))
@@ -251,7 +251,7 @@ def _edit(fields: Any) -> ManifestEdit:
         dropped=_integers(fields["drop"]),
         next_table=_integers(fields["next"])[0],
         next_segment=_integers(fields["next"])[1],
-        holes=Intervals(
+        holes=RangeTombstones(
             (_key(start), _key(stop), _integers([sequence])[0])
             for start, stop, sequence in fields["holes"]
         ),

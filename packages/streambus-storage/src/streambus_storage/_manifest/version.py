@@ -19,7 +19,7 @@ from bisect import bisect_left, bisect_right
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
-from streambus_storage._memtable.range_tombstones import Intervals, Range, covers
+from streambus_storage._memtable.range_tombstones import Range, RangeTombstones, covers
 from streambus_storage._options import LEVELS
 
 if TYPE_CHECKING:
@@ -94,7 +94,7 @@ class Version:
     """
 
     levels: tuple[tuple[TableMeta, ...], ...] = ((),) * LEVELS
-    holes: Intervals = field(default_factory=Intervals)
+    holes: RangeTombstones = field(default_factory=RangeTombstones)
     sequence: int = 0
 
     def tables(self) -> Iterator[tuple[int, TableMeta]]:
@@ -107,7 +107,7 @@ class Version:
         """Return the size of all tables of a level."""
         return sum(table.weight for table in self.levels[level])
 
-    def kept_segments(self) -> set[int]:
+    def value_log_segments(self) -> set[int]:
         """Return the numbers of the log segments in which tables have values."""
         return {table.log.segment for _, table in self.tables() if table.log is not None}
 
@@ -155,7 +155,7 @@ class Version:
         gone = set(edit.removed)
         missing = gone - {table.number for _, table in self.tables()} if gone else set()
         if missing:
-            raise VersionError(f"tables {sorted(missing)} are not there to be removed")
+            raise VersionError(f"cannot remove unknown tables {sorted(missing)}")
         if gone:
             levels = [tuple(t for t in tables if t.number not in gone) for tables in levels]
         for level in range(LEVELS):
@@ -174,14 +174,14 @@ class Version:
             levels[level] = tuple(joined)
         sequence = self.sequence if edit.sequence is None else edit.sequence
         if sequence < self.sequence:
-            raise VersionError(f"the flush mark would go back to {sequence}")
+            raise VersionError(f"the flushed sequence number would decrease to {sequence}")
         holes = self.holes.overlay(edit.deleted, sequence)
         changed = Version(tuple(levels), holes, sequence)
         return replace(changed, holes=changed.needed_holes()) if holes else changed
 
-    def needed_holes(self) -> Intervals:
+    def needed_holes(self) -> RangeTombstones:
         """Return the range tombstones that still cover older tables."""
-        return Intervals(
+        return RangeTombstones(
             row
             for row in self.holes
             if any(

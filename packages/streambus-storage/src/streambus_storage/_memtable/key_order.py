@@ -52,7 +52,7 @@ KEYS_MAX = 1024
 """Maximum keys per slice. Each slice is four times as large as the previous one."""
 
 
-Moment = tuple[int, list[bytes]]
+OrderSnapshot = tuple[int, list[bytes]]
 """A snapshot of the key order: the number of runs, and the sorted keys outside runs."""
 
 
@@ -97,7 +97,7 @@ class KeyOrder:
         """Iterate over the pending keys, newest first."""
         return islice(reversed(self._entries), len(self._entries) - self.ordered)
 
-    def moment(self, *, is_last: bool = False) -> Moment:
+    def moment(self, *, is_last: bool = False) -> OrderSnapshot:
         """Snapshot the order of the keys added so far. Cost: O(keys added since the last call).
 
         ``is_last``: No more keys will be added, so that all of them may become runs.
@@ -121,7 +121,7 @@ class KeyOrder:
         return moment
 
     def some(
-        self, moment: Moment, low: bytes, high: bytes, count: int, *, reverse: bool = False
+        self, moment: OrderSnapshot, low: bytes, high: bytes, count: int, *, reverse: bool = False
     ) -> list[bytes]:
         """Return the first (or last) ``count`` keys of [low, high), ascending.
 
@@ -160,7 +160,7 @@ class KeyOrder:
         return span[start : start + count] if start + count <= len(span) else None
 
     def slices(
-        self, moment: Moment, low: bytes, high: bytes, count: int, *, reverse: bool = False
+        self, moment: OrderSnapshot, low: bytes, high: bytes, count: int, *, reverse: bool = False
     ) -> Iterator[list[bytes]]:
         """Yield all keys of [low, high) in ascending lists, the first of ``count`` keys.
 

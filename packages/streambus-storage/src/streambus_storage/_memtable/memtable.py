@@ -12,9 +12,9 @@ Rules:
 - A sequence number only orders a write against views, range deletes and `places`. Until the first
   of them sets `is_numbered`, writes store their values bare. A bare value counts as the memtable's
   first write: newer than all earlier memtables, and older than every numbered write.
-- Range deletes are an immutable `Intervals`, replaced as a whole **after** the points of the same
-  batch are in. A reader that takes the intervals first and the dict second sees each key either
-  before or after the batch.
+- Range deletes are an immutable `RangeTombstones`, replaced atomically **after** the points of the
+  same batch are in. A reader that takes the intervals first and the dict second sees each key
+  either before or after the batch.
 - Writing is guarded by the tree's write lock; `newest`, `at` and `slices` are not.
 - A signal handler may raise at any function call, in the middle of a method, too. So
   related fields are changed by operators alone, after all calls.
@@ -26,13 +26,13 @@ from bisect import bisect_left, bisect_right
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from streambus_storage._memtable.key_order import KEYS_MAX, RUN_KEYS, KeyOrder
-from streambus_storage._memtable.range_tombstones import Intervals
+from streambus_storage._memtable.range_tombstones import RangeTombstones
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
-    from streambus_storage._env.deferred_free import Remains
-    from streambus_storage._memtable.key_order import Moment
+    from streambus_storage._env.deferred_free import DeferredFree
+    from streambus_storage._memtable.key_order import OrderSnapshot
 
 ENTRY_OVERHEAD_BYTES = 200
 """Python's overhead for an entry: two bytes headers (66), `NUMBER_BYTES`, dict and list slots."""
@@ -68,13 +68,14 @@ class MemTable:
         is_numbered: All further writes keep their sequence numbers; see the module's rules.
         order: The order of the keys.
         places: By key, the sequence number and WAL offset of each candidate for the value log.
-        remains: The queue that frees the entries later, or None to free them immediately.
+        deferred_free: The queue that frees the entries later, or None to free them immediately.
     """
 
     __slots__ = (
         "_numbered_count",
         "_range_deletes",
         "bytes",
+        "deferred_free",
         "entries",
         "first_sequence",
         "intervals",
@@ -82,17 +83,16 @@ class MemTable:
         "last_sequence",
         "order",
         "places",
-        "remains",
         "segment",
     )
 
     def __init__(self, segment: int, first_sequence: int) -> None:
-        self.remains: Remains | None = None
+        self.deferred_free: DeferredFree | None = None
         self.segment = segment
         self.first_sequence = first_sequence
         self.last_sequence = first_sequence - 1
         self.bytes = 0
-        self.intervals = Intervals()
+        self.intervals = RangeTombstones()
         self.entries: dict[bytes, Stored] = {}
         self.is_numbered = False
         self._numbered_count = 0
@@ -102,9 +102,11 @@ class MemTable:
 
     def __del__(self) -> None:
         """Queue the entries to be freed incrementally."""
-        remains = getattr(self, "remains", None)  # none where `__init__` was interrupted
-        if remains is not None:
-            remains.leave(self.entries)
+        deferred_free = getattr(
+            self, "deferred_free", None
+        )  # none where `__init__` was interrupted
+        if deferred_free is not None:
+            deferred_free.leave(self.entries)
 
     @property
     def user_bytes(self) -> int:
@@ -193,7 +195,9 @@ class MemTable:
             return False, None
         return True, entry[1]
 
-    def at(self, key: bytes, sequence: int, intervals: Intervals) -> tuple[bool, bytes | None]:
+    def at(
+        self, key: bytes, sequence: int, intervals: RangeTombstones
+    ) -> tuple[bool, bytes | None]:
         """Return (known, value) as of ``sequence``, under the range deletes of that time."""
         entry = self.entry(key)
         while entry is not None and entry[0] > sequence:
@@ -206,9 +210,9 @@ class MemTable:
 
     def slices(
         self,
-        moment: Moment,
+        moment: OrderSnapshot,
         sequence: int,
-        intervals: Intervals,
+        intervals: RangeTombstones,
         start: bytes,
         stop: bytes,
         count: int,
@@ -259,8 +263,8 @@ class MemView(NamedTuple):
     """A memtable with a snapshot of its range tombstones and key order."""
 
     memtable: MemTable
-    intervals: Intervals
-    moment: Moment
+    intervals: RangeTombstones
+    moment: OrderSnapshot
 
 
 def merged(

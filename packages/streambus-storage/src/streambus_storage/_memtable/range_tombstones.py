@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 Range = tuple[bytes, bytes]
 
 
-class Intervals:
+class RangeTombstones:
     """An immutable map from deleted ranges to sequence numbers. Falsy when empty."""
 
     __slots__ = ("sequences", "starts", "stops")
@@ -50,7 +50,7 @@ class Intervals:
         """Return the index range of the intervals that share a key with [start, stop)."""
         return bisect_right(self.stops, start), bisect_left(self.starts, stop)
 
-    def add(self, start: bytes, stop: bytes, sequence: int) -> Intervals:
+    def add(self, start: bytes, stop: bytes, sequence: int) -> RangeTombstones:
         """Return the map with [start, stop) deleted at ``sequence``, newer than all in it."""
         if start >= stop:
             return self
@@ -61,7 +61,7 @@ class Intervals:
                 middle.insert(0, (self.starts[first], start, self.sequences[first]))
             if stop < self.stops[last - 1]:
                 middle.append((stop, self.stops[last - 1], self.sequences[last - 1]))
-        changed = Intervals()
+        changed = RangeTombstones()
         changed.starts = [*self.starts[:first], *(row[0] for row in middle), *self.starts[last:]]
         changed.stops = [*self.stops[:first], *(row[1] for row in middle), *self.stops[last:]]
         changed.sequences = [
@@ -71,7 +71,7 @@ class Intervals:
         ]
         return changed
 
-    def overlay(self, ranges: list[Range], sequence: int) -> Intervals:
+    def overlay(self, ranges: list[Range], sequence: int) -> RangeTombstones:
         """Return the map with all ``ranges`` (sorted, disjoint) deleted at ``sequence``."""
         if not ranges:
             return self
@@ -82,7 +82,7 @@ class Intervals:
             last = bisect_left(ranges, (stop, b""), first)
             left = visible(start, stop, ranges[first:last])
             rows.extend((low, high, older) for low, high in left)
-        return Intervals(sorted(rows))
+        return RangeTombstones(sorted(rows))
 
     def above(self, sequence: int, start: bytes, stop: bytes) -> list[Range]:
         """Return the parts of [start, stop) deleted after ``sequence``, neighbours joined."""
@@ -99,7 +99,7 @@ class Intervals:
         return found
 
 
-def flatten(intervals: Intervals) -> list[Range]:
+def flatten(intervals: RangeTombstones) -> list[Range]:
     """Return the ranges without their sequence numbers, neighbours joined."""
     joined: list[Range] = []
     for start, stop, _ in intervals:

@@ -75,7 +75,7 @@ class Cursor:
             NotFoundError: The cursor is not on an entry.
         """
         if not self._keys:
-            raise NotFoundError("the cursor is at no entry")
+            raise NotFoundError("the cursor is not on an entry")
         return self._keys[self._at][self._skip :]
 
     @property
@@ -88,7 +88,7 @@ class Cursor:
             CorruptionError, StorageIOError: The file cannot be read.
         """
         if not self._keys:
-            raise NotFoundError("the cursor is at no entry")
+            raise NotFoundError("the cursor is not on an entry")
         self._capture.check()
         value: bytes = resolve(self._values[self._at])
         return value

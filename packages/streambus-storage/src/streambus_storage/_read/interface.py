@@ -242,5 +242,5 @@ def as_limit(limit: object) -> int | None:
     if not isinstance(limit, int) or isinstance(limit, bool):
         raise InvalidTypeError(f"a limit must be an int, not {type(limit).__name__}")
     if limit < 0:
-        raise InvalidArgumentError(f"a limit must not be negative, as {limit} is")
+        raise InvalidArgumentError(f"a limit must not be negative, got {limit}")
     return limit

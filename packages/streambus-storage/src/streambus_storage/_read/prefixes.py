@@ -19,7 +19,7 @@ View = TypeVar("View", covariant=True)
 FRAME = b"\xff"
 
 
-class Divisible(Generic[View]):
+class Prefixable(Generic[View]):
     """Base class for objects that offer prefixed views. Subclasses implement `prefixed`."""
 
     __slots__ = ()
@@ -44,7 +44,7 @@ class Divisible(Generic[View]):
 
 
 def named_prefix(name: str) -> bytes:
-    """Return the prefix of a named tree's keys. Raises as `Divisible.named`."""
+    """Return the prefix of a named tree's keys. Raises as `Prefixable.named`."""
     if not isinstance(name, str):
         raise InvalidTypeError(f"a tree's name must be text, not {type(name).__name__}")
     if not name:
@@ -52,7 +52,7 @@ def named_prefix(name: str) -> bytes:
     try:
         return FRAME + name.encode() + FRAME
     except UnicodeEncodeError as exc:
-        raise InvalidArgumentError(f"a tree's name must be valid UTF-8, unlike {name!r}") from exc
+        raise InvalidArgumentError(f"a tree's name must be valid UTF-8, got {name!r}") from exc
 
 
 def name_of(key: bytes) -> str | None:

@@ -18,18 +18,15 @@ from streambus_storage._sstable.data_block import MISSING, Missing
 from streambus_storage._sstable.reader import Pending, Table
 
 if TYPE_CHECKING:
-    from streambus_storage._memtable.key_order import Moment
-    from streambus_storage._memtable.memtable import MemTable
-
-SPARE_ENTRIES = 2
-"""If several sources share a read, each returns this many entries beyond its share."""
-
-if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from streambus_storage._manifest.version import TableMeta, Version
+    from streambus_storage._memtable.key_order import OrderSnapshot
     from streambus_storage._memtable.memtable import MemTable
     from streambus_storage._sstable.data_block import StoredValue
+
+SPARE_ENTRIES = 2
+"""If several sources share a read, each returns this many entries beyond its share."""
 
 KEYS_AT_ONCE = 1024
 
@@ -299,7 +296,7 @@ def estimate(view: View, low: bytes, high: bytes) -> Estimate:
     return Estimate(sum(part.entries for part in parts), sum(part.bytes for part in parts))
 
 
-def _in_memtable(memtable: MemTable, moment: Moment, low: bytes, high: bytes) -> Estimate:
+def _in_memtable(memtable: MemTable, moment: OrderSnapshot, low: bytes, high: bytes) -> Estimate:
     keys = sum(map(len, memtable.order.slices(moment, low, high, KEYS_AT_ONCE)))
     share = keys / max(1, len(memtable.entries))
     return Estimate(keys, int(memtable.user_bytes * share))

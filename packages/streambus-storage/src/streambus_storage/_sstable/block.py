@@ -68,7 +68,7 @@ def _expand(stored: bytes, codec: int, path: str, offset: int) -> bytes:
             return bytes(cramjam.lz4.decompress_block(stored))
         return bytes(cramjam.zstd.decompress(stored))
     except (cramjam.DecompressionError, struct.error) as exc:
-        raise CorruptionError(path, offset, f"a block does not expand: {exc}") from exc
+        raise CorruptionError(path, offset, f"a block cannot be decompressed: {exc}") from exc
 
 
 def seal(payload: bytes, offset: int, codec: int = CODEC_NONE) -> bytes:
@@ -89,7 +89,7 @@ def opened(data: Stored, path: str, offset: int) -> tuple[Stored | bytes, int]:
     """
     size = len(data) - TRAILER_BYTES
     if size < 0:
-        raise CorruptionError(path, offset, "a block is cut short")
+        raise CorruptionError(path, offset, "a block is truncated")
     codec, checksum = _TRAILER.unpack_from(data, size)
     if checksum != xxh3_64_intdigest(data[: size + 1], offset):  # 8 KiB: a view costs more
         raise CorruptionError(path, offset, "a block's checksum does not match")

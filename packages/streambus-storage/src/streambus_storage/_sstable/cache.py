@@ -18,7 +18,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
-    from streambus_storage._env.deferred_free import Remains
+    from streambus_storage._env.deferred_free import DeferredFree
 
 
 MISSES_TO_ENTER = 3
@@ -44,10 +44,10 @@ class Cached(Protocol):
 
     cost: int
     used: int
-    place: Place | None
+    place: ClockSlot | None
 
 
-class Place:
+class ClockSlot:
     """A slot in the clock, which identifies a cached block."""
 
     __slots__ = ("cost", "index", "owner")
@@ -73,15 +73,15 @@ class BlockCache:
         misses: Blocks that had to be read; approximate under threads.
     """
 
-    def __init__(self, bytes_max: int, remains: Remains | None = None) -> None:
-        """Create an empty cache; ``remains`` frees the blocks of garbage-collected tables."""
-        self._remains = remains
+    def __init__(self, bytes_max: int, deferred_free: DeferredFree | None = None) -> None:
+        """Create an empty cache; ``deferred_free`` frees the blocks of garbage-collected tables."""
+        self._deferred_free = deferred_free
         self.bytes = 0
         self.bytes_max = bytes_max
         self._hits = 0  # hits of blocks whose own count was cleared
         self.misses = 0
         self._lock = threading.Lock()
-        self._clock: deque[Place] = deque()
+        self._clock: deque[ClockSlot] = deque()
 
     def admits(self, history: History, index: int, cost: int) -> bool:
         """Count a miss of an owner's block; report whether the block is worth keeping.
@@ -108,7 +108,7 @@ class BlockCache:
             if block.cost > (self.bytes_max if evict else self.bytes_max - self.bytes):
                 return
             if before is None:
-                place = Place(owner, index)
+                place = ClockSlot(owner, index)
                 self._clock.append(place)
             else:
                 place = before.place
@@ -122,8 +122,8 @@ class BlockCache:
 
     def leave(self, blocks: list[Any]) -> None:
         """Queue an owner's blocks to be freed. Called from its destructor, so it takes no lock."""
-        if self._remains is not None:
-            self._remains.leave(blocks)
+        if self._deferred_free is not None:
+            self._deferred_free.leave(blocks)
 
     def hits(self) -> int:
         """Return how often a block was found (approximate under threads). Cost: O(blocks)."""

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from array import array
     from collections.abc import Iterable, Sequence
 
-    from streambus_storage._sstable.cache import Place
+    from streambus_storage._sstable.cache import ClockSlot
 
 PACKED_BYTES = 200
 """Python's memory overhead for a packed block."""
@@ -151,7 +151,7 @@ class Columns:
         self.count = len(keys)
         self.cost = stored + ENTRY_BYTES * len(keys)
         self.used = 0
-        self.place: Place | None = None
+        self.place: ClockSlot | None = None
 
     def __len__(self) -> int:
         return len(self.keys)
@@ -230,7 +230,7 @@ class Packed:
             raise CorruptionError(path, offset, "a block is too short for its index")
         self.cost = size + PACKED_BYTES
         self.used = 0
-        self.place: Place | None = None
+        self.place: ClockSlot | None = None
 
     def __len__(self) -> int:
         return self.count
@@ -336,6 +336,6 @@ class Packed:
 
     def _raw(self, row: list[Any]) -> RawValue:
         if len(row) not in (3, 4) or set(map(type, row)) != {int}:
-            reason = "a raw value's place is not three or four numbers"
+            reason = "a raw value's location is not three or four numbers"
             raise CorruptionError(self._path, self._offset, reason)
         return RawValue(*row)

@@ -57,13 +57,13 @@ def decode_footer(data: bytes, path: str, offset: int) -> Footer:
         FormatVersionError: The table has an unknown format version.
     """
     if len(data) != FOOTER_BYTES:
-        raise CorruptionError(path, offset, "the table's footer is cut short")
+        raise CorruptionError(path, offset, "the table's footer is truncated")
     (checksum,) = _CHECKSUM.unpack_from(data)
     if checksum != xxh3_64_intdigest(data[_CHECKSUM.size :]):
         raise CorruptionError(path, offset, "the table's footer is damaged")
     *parts, version, magic = _FOOTER.unpack_from(data, _CHECKSUM.size)
     if magic != TABLE_MAGIC:
-        raise CorruptionError(path, offset, "not a table: its last bytes are not the magic")
+        raise CorruptionError(path, offset, "not a table: the magic number is wrong")
     if not 1 <= version <= TABLE_VERSION:
         raise FormatVersionError(path, version, TABLE_VERSION)
     footer = Footer(*parts)

@@ -5,8 +5,8 @@ Rules:
 - Every block that comes from the disk is checked before it is used.
 - Thread-safe: lazy state is loaded under ``_lock``, and only ever replaced whole.
 - A table is reference-counted: versions, snapshots and scans hold it. When the last of them
-  releases it, its file handle is closed. If the table is obsolete (`give_up`), its file is queued
-  for deletion.
+  releases it, its file handle is closed. If the table was marked obsolete (`mark_obsolete`), its
+  file is queued for deletion.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from streambus_storage._env.open_files import OpenFiles
     from streambus_storage._manifest.version import TableMeta
     from streambus_storage._sstable.cache import BlockCache
-    from streambus_storage._value_log import KeptSegment
+    from streambus_storage._value_log import ValueLogSegment
 
 
 SHORT_ROWS = 32
@@ -95,7 +95,7 @@ class Table:
         cache: BlockCache,
         unwanted: deque[str],
         open_files: OpenFiles,
-        kept: KeptSegment | None = None,
+        kept: ValueLogSegment | None = None,
     ) -> None:
         """Describe the table; ``kept`` is the log segment with its values, if it has one."""
         self.meta = meta
@@ -108,7 +108,7 @@ class Table:
         self._cache = cache
         self.kept = kept
         self._unwanted = unwanted
-        self._given_up = False
+        self._is_obsolete = False
         self._held = False  # True: keep the handle, because the file may be unlinked
         self._open_files = open_files
         self._lock = threading.Lock()
@@ -128,15 +128,15 @@ class Table:
         if self.kept is not None:
             self.kept.renew_in_child(open_files)
 
-    def give_up(self) -> None:
+    def mark_obsolete(self) -> None:
         """Mark the file for deletion once the table has no readers."""
-        self._given_up = True
+        self._is_obsolete = True
 
     def __del__(self) -> None:
         file = getattr(self, "_file", None)
         if file is not None:
             file.close()
-        if getattr(self, "_given_up", False):
+        if getattr(self, "_is_obsolete", False):
             self._unwanted.append(self.path)
         blocks = getattr(self, "blocks", None)
         if blocks:
@@ -154,14 +154,14 @@ class Table:
         if self.kept is not None:
             self.kept.hold()
 
-    def let_go(self) -> None:
+    def evict_handle(self) -> None:
         """Drop the handle, unless it is held; reads in progress still finish."""
         if not self._held:
             self._file = None
 
     def _open(self) -> ReadFile:
         """Return the file, opened and with a checked footer. Call under the lock."""
-        file = self._file  # another thread may call `let_go` at any moment
+        file = self._file  # another thread may call `evict_handle` at any moment
         if file is None:
             try:
                 with translate(self.path, "open"):
@@ -182,7 +182,7 @@ class Table:
                     begin = max(0, size - FOOTER_BYTES)
                     footer = decode_footer(file.read(begin, FOOTER_BYTES), self.path, begin)
                     if footer.entries != self.meta.entries:
-                        raise CorruptionError(self.path, begin, "not the table of the manifest")
+                        raise CorruptionError(self.path, begin, "table does not match the manifest")
             except BaseException:
                 file.close()
                 raise
@@ -201,7 +201,7 @@ class Table:
         except OSError as exc:
             raise translated(self.path, "read", exc) from exc
         if len(data) != length:
-            raise CorruptionError(self.path, offset, "a block is cut short")
+            raise CorruptionError(self.path, offset, "a block is truncated")
         return data
 
     def _payload(self, offset: int, length: int) -> memoryview:
@@ -230,11 +230,13 @@ class Table:
             and len({len(column) for column in columns}) == 1
             and set(map(type, columns[0])) == {bytes}
         ):
-            raise CorruptionError(self.path, footer.index_offset, "the index has no four columns")
+            raise CorruptionError(
+                self.path, footer.index_offset, "the index must have four columns"
+            )
         try:
             index = TableIndex(columns[0], *(array("Q", column) for column in columns[1:]))
         except (OverflowError, TypeError) as exc:
-            reason = "the index has numbers that are none of a file"
+            reason = "the index has an invalid offset, length or count"
             raise CorruptionError(self.path, footer.index_offset, reason) from exc
         with self._lock:
             if self._index is None:
@@ -289,7 +291,7 @@ class Table:
             size = len(payload)
         block = Packed(payload, size, path, offset)
         if not block.ends_with(last_keys[number]):
-            raise CorruptionError(path, offset, "a block does not end as the index says")
+            raise CorruptionError(path, offset, "a block's last key does not match the index")
         return block
 
     def _keep(self, number: int, packed: Packed) -> Packed | Columns:
@@ -329,7 +331,7 @@ class Table:
         offset, length = index.offsets[number], index.lengths[number]
         block = self._packed(number)
         if len(block) != index.counts[number]:
-            raise CorruptionError(self.path, offset, "a block has not as many keys as indexed")
+            raise CorruptionError(self.path, offset, "a block's key count does not match the index")
         return block.rows(0, len(block)), length
 
     def columns(self, number: int, *, keep: bool = True) -> Columns:
@@ -456,9 +458,9 @@ class Table:
         path = self._segment(raw).path if raw.segment else self.path
         return ValueLocation(path, raw.offset, raw.length)
 
-    def _segment(self, raw: RawValue) -> KeptSegment:
+    def _segment(self, raw: RawValue) -> ValueLogSegment:
         if self.kept is None or self.kept.number != raw.segment:
-            reason = f"a value is in segment {raw.segment}, of which the manifest says nothing"
+            reason = f"a value is in segment {raw.segment}, which the manifest does not list"
             raise CorruptionError(self.path, 0, reason)
         return self.kept
 

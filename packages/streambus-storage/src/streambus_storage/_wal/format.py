@@ -104,14 +104,14 @@ def check_wal_header(data: bytes, segment: int, path: str) -> int:
         FormatVersionError: The file has a newer format version.
     """
     if len(data) < WAL_HEADER_BYTES:
-        raise CorruptionError(path, len(data), "the segment's header is cut short")
+        raise CorruptionError(path, len(data), "the segment's header is truncated")
     magic, version, _, found = _HEADER.unpack_from(data)
     if magic != WAL_MAGIC or wal_seed(data) != xxh3_64_intdigest(data[: _HEADER.size]):
         raise CorruptionError(path, 0, "the segment's header is damaged")
     if not 1 <= version <= WAL_VERSION:
         raise FormatVersionError(path, version, WAL_VERSION)
     if found != segment:
-        raise CorruptionError(path, 16, f"the header is that of segment {found}")
+        raise CorruptionError(path, 16, f"the header belongs to segment {found}")
     return wal_seed(data)
 
 
@@ -204,14 +204,14 @@ def encode_batch(seed: int, sequence: int, durable: int, payload: bytes) -> byte
 def decode_record(data: bytes, offset: int, seed: int) -> WalRecord | str:
     """Decode the record at ``offset``, or describe why the bytes there are invalid."""
     if offset + RECORD_HEADER_BYTES > len(data):
-        return "a record's header is cut short"
+        return "a record's header is truncated"
     tag, length, sequence, durable = _HEAD.unpack_from(data, offset + 8)
     kind = _KINDS.get(tag)
     if kind is None:
         return "no record begins here"
     end = offset + RECORD_HEADER_BYTES + length
     if end > len(data):
-        return "a record is cut short"
+        return "a record is truncated"
     (checksum,) = _CHECKSUM.unpack_from(data, offset)
     if checksum != xxh3_64_intdigest(memoryview(data)[offset + 8 : end], seed):
         return "a record's checksum does not match"

@@ -103,7 +103,7 @@ class GroupCommit:
         if self.failure is not None:
             raise TreeFailedError(self.failure) from self.failure
         if self.closed:
-            raise ClosedError("the tree was closed before it was durable")
+            raise ClosedError("the tree was closed before the write was durable")
         last, writers = self._unsynced()
         for writer in writers:
             try:
@@ -162,7 +162,7 @@ class GroupCommit:
             try:
                 callback(None if sequence <= self.durable else error)
             except Exception:
-                logger.exception("a callback of on_durable raised")
+                logger.exception("an on_durable callback raised an exception")
 
     def close(self, failure: StorageError | None) -> None:
         """Stop the worker. Each remaining waiter learns its outcome: durable, or the error.
@@ -174,4 +174,4 @@ class GroupCommit:
         with self._sync_lock:  # the files will be closed: no further write becomes durable
             self.closed = True
             self.failure = self.failure or failure
-        self._serve(self.failure or ClosedError("the tree was closed before it was durable"))
+        self._serve(self.failure or ClosedError("the tree was closed before the write was durable"))

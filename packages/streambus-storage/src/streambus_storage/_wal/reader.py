@@ -10,7 +10,7 @@ The possible faults of a log, and their meaning:
   `CorruptionError`.
 - A live segment is missing: damage. Segments are made durable before they are used.
 
-The pure part is `scan_segment` and `judge`; `replay` only reads the files.
+The pure part is `scan_segment` and `classify_tail`; `replay` only reads the files.
 """
 
 from __future__ import annotations
@@ -148,7 +148,7 @@ def apply_batch(
         memtable.delete_range(sequence + position, start, stop)
 
 
-def judge(
+def classify_tail(
     path: str, offset: int, reason: str, last: int, durable: int, sealed: int | None
 ) -> CorruptionError | None:
     """Decide whether invalid bytes are corruption or a torn tail.
@@ -231,7 +231,9 @@ def replay(
             durable = newest_durable_mark(data, end, seed, durable)
             for other in behind:
                 durable = max(durable, _durable_in(files, other, durable))
-            error = judge(path, end, reason or "records are missing", last, durable, segment.sealed)
+            error = classify_tail(
+                path, end, reason or "records are missing", last, durable, segment.sealed
+            )
             if error is not None:
                 raise error
             if file_bytes > end or reason:

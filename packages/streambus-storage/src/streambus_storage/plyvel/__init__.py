@@ -19,7 +19,7 @@ from streambus_storage.plyvel._errors import (
     Error,
     IOError,  # noqa: A004 - plyvel's name
     IteratorInvalidError,
-    with_their_errors,
+    translate_errors,
 )
 from streambus_storage.plyvel._iterators import Iterator, NotAContainer, RawIterator
 
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     import os
     from types import TracebackType
 
-    from streambus_storage import Snapshot as _Moment
+    from streambus_storage import Snapshot as _TreeSnapshot
     from streambus_storage import TreeView
     from streambus_storage._env.filesystem import Buffer
 
@@ -50,18 +50,18 @@ __all__ = [
 class _Readable(NotAContainer):
     """The read methods of a database, a prefixed database and a snapshot."""
 
-    def __init__(self, entries: LSMTree | TreeView | _Moment) -> None:
+    def __init__(self, entries: LSMTree | TreeView | _TreeSnapshot) -> None:
         self._entries = entries
 
     def __iter__(self) -> Iterator:
         return self.iterator()
 
-    def _moment(self) -> _Moment:
+    def _snapshot(self) -> _TreeSnapshot:
         """Return an independent snapshot for an iterator."""
         entries = self._entries
         return entries.prefixed(b"") if not hasattr(entries, "snapshot") else entries.snapshot()
 
-    @with_their_errors
+    @translate_errors
     def get(
         self,
         key: Buffer,
@@ -74,7 +74,7 @@ class _Readable(NotAContainer):
         del verify_checksums, fill_cache
         return self._entries.get(key, default)
 
-    @with_their_errors
+    @translate_errors
     def iterator(
         self,
         reverse: bool = False,
@@ -97,9 +97,9 @@ class _Readable(NotAContainer):
         if low is not None and high is not None and bytes(high) < bytes(low):
             high = low
         bounds = {"start": low, "stop": high, "prefix": prefix}
-        return Iterator(self._moment(), bounds, reverse, include_key, include_value)
+        return Iterator(self._snapshot(), bounds, reverse, include_key, include_value)
 
-    @with_their_errors
+    @translate_errors
     def raw_iterator(
         self,
         verify_checksums: bool | None = False,
@@ -107,7 +107,7 @@ class _Readable(NotAContainer):
     ) -> RawIterator:
         """Return a raw iterator, which is invalid until its first seek."""
         del verify_checksums, fill_cache
-        return RawIterator(self._moment())
+        return RawIterator(self._snapshot())
 
 
 class _Writable(_Readable):
@@ -118,12 +118,12 @@ class _Writable(_Readable):
     def _root(self) -> DB:
         raise NotImplementedError  # pragma: no cover - each subclass has its own
 
-    @with_their_errors
+    @translate_errors
     def put(self, key: Buffer, value: Buffer, sync: bool = False) -> None:
         """Store ``value`` under ``key``."""
         self._entries.put(key, value, sync=sync)
 
-    @with_their_errors
+    @translate_errors
     def delete(self, key: Buffer, sync: bool = False) -> None:
         """Remove ``key`` if it exists."""
         self._entries.delete(key, sync=sync)
@@ -137,12 +137,12 @@ class _Writable(_Readable):
         prefix = self._entries._prefix
         return WriteBatch(self._root(), prefix, transaction=transaction, sync=sync)
 
-    @with_their_errors
+    @translate_errors
     def snapshot(self) -> Snapshot:
         """Return a snapshot; close it when done."""
         return Snapshot(self._entries.snapshot())
 
-    @with_their_errors
+    @translate_errors
     def prefixed_db(self, prefix: Buffer) -> PrefixedDB:
         """Return a view of the keys under ``prefix``, with the prefix removed."""
         return PrefixedDB(self._root(), self._entries.prefixed(prefix))
@@ -157,7 +157,7 @@ class DB(_Writable):
 
     _entries: LSMTree
 
-    @with_their_errors
+    @translate_errors
     def __init__(
         self,
         name: str | os.PathLike[str],
@@ -198,18 +198,18 @@ class DB(_Writable):
         """The directory."""
         return self._name
 
-    @with_their_errors
+    @translate_errors
     def close(self) -> None:
         """Make everything durable and close the database. Closing twice does nothing."""
         self.closed = True
         self._entries.close()
 
-    @with_their_errors
+    @translate_errors
     def compact_range(self, start: Buffer | None = None, stop: Buffer | None = None) -> None:
         """Compact a key range into one level."""
         self._entries.compact(start, stop)
 
-    @with_their_errors
+    @translate_errors
     def approximate_size(self, start: Buffer, stop: Buffer) -> int:
         """Return the approximate size of a range in bytes."""
         return self._entries.estimate(start, stop).bytes
@@ -218,7 +218,7 @@ class DB(_Writable):
         """Return the approximate size of each range in bytes."""
         return [self.approximate_size(start, stop) for start, stop in ranges]
 
-    @with_their_errors
+    @translate_errors
     def get_property(self, name: bytes) -> bytes | None:
         """Return one of LevelDB's properties as text, or None: there is no such property."""
         if not isinstance(name, bytes):
@@ -261,7 +261,7 @@ class PrefixedDB(_Writable):
 class Snapshot(_Readable):
     """A point-in-time view of a database. See `DB.snapshot`."""
 
-    _entries: _Moment
+    _entries: _TreeSnapshot
 
     def __enter__(self) -> Snapshot:
         return self
@@ -312,7 +312,7 @@ class WriteBatch:
         """Return the size of the batch in bytes."""
         return self._all.size_bytes
 
-    @with_their_errors
+    @translate_errors
     def write(self) -> None:
         """Write everything at once. The batch can be written again."""
         self._db._entries.write(self._all, sync=self._sync)
@@ -370,7 +370,7 @@ def _options(
     return Options(**{name: value for name, value in given.items() if value is not None})
 
 
-@with_their_errors
+@translate_errors
 def repair_db(name: str | os.PathLike[str], **options: Any) -> None:
     """Salvage all readable data so that a corrupt database opens again.
 
@@ -384,7 +384,7 @@ def repair_db(name: str | os.PathLike[str], **options: Any) -> None:
     repair(name, _options(**options))
 
 
-@with_their_errors
+@translate_errors
 def destroy_db(name: str | os.PathLike[str]) -> None:
     """Remove a database with all its files; do nothing if it does not exist."""
     destroy(name)

@@ -34,7 +34,7 @@ class IteratorInvalidError(Error):
     """A raw iterator is not on an entry."""
 
 
-def with_their_errors(function: Callable[P, T]) -> Callable[P, T]:
+def translate_errors(function: Callable[P, T]) -> Callable[P, T]:
     """Make a function raise plyvel's errors. TypeError and ValueError are the same in both."""
 
     @functools.wraps(function)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from streambus_storage.plyvel._errors import IteratorInvalidError, with_their_errors
+from streambus_storage.plyvel._errors import IteratorInvalidError, translate_errors
 
 if TYPE_CHECKING:
     from streambus_storage._api.snapshot import Snapshot
@@ -30,13 +30,13 @@ class Iterator(NotAContainer):
 
     def __init__(
         self,
-        moment: Snapshot,
+        snapshot: Snapshot,
         bounds: dict[str, Any],
         reverse: bool,
         include_key: bool,
         include_value: bool,
     ) -> None:
-        self._moment = moment
+        self._snapshot = snapshot
         self._bounds = bounds
         self._reverse = reverse
         self._shape = include_key, include_value
@@ -44,9 +44,9 @@ class Iterator(NotAContainer):
         self._cursor: Cursor | None = None
         self._scan: Scan[Any] | None
         if include_value:
-            self._scan = moment.scan(reverse=reverse, **bounds)
+            self._scan = snapshot.scan(reverse=reverse, **bounds)
         else:
-            self._scan = moment.keys(reverse=reverse, **bounds)
+            self._scan = snapshot.keys(reverse=reverse, **bounds)
 
     def __iter__(self) -> Iterator:
         return self
@@ -57,14 +57,14 @@ class Iterator(NotAContainer):
     def __exit__(self, *exc: object) -> None:
         self.close()
 
-    @with_their_errors
+    @translate_errors
     def close(self) -> None:
         """Release the iterator's resources. Closing twice does nothing."""
-        for held in (self._scan, self._cursor, self._moment):
+        for held in (self._scan, self._cursor, self._snapshot):
             if held is not None:
                 held.close()
 
-    @with_their_errors
+    @translate_errors
     def __next__(self) -> Any:
         scan = self._scan
         if scan is None:
@@ -73,7 +73,7 @@ class Iterator(NotAContainer):
         self._last = key
         return self._entry(key, value)
 
-    @with_their_errors
+    @translate_errors
     def prev(self) -> Any:
         """Move one entry back, and return it.
 
@@ -82,19 +82,19 @@ class Iterator(NotAContainer):
         """
         return self._step(back=not self._reverse)
 
-    @with_their_errors
+    @translate_errors
     def seek_to_start(self) -> None:
         """Move to the smallest key of the range."""
         self._placed().first()
 
-    @with_their_errors
+    @translate_errors
     def seek_to_stop(self) -> None:
         """Move past the largest key of the range."""
         cursor = self._placed()
         cursor.last()
         cursor.next()
 
-    @with_their_errors
+    @translate_errors
     def seek(self, target: Buffer) -> None:
         """Move before the smallest key of the range that is not less than ``target``."""
         self._placed().seek(target)
@@ -122,7 +122,7 @@ class Iterator(NotAContainer):
         """Return a cursor on the entry after the iterator's position, if there is one."""
         if self._cursor is not None:
             return self._cursor
-        cursor = self._cursor = self._moment.cursor(**self._bounds)
+        cursor = self._cursor = self._snapshot.cursor(**self._bounds)
         if self._last is not None:
             cursor.seek(self._last if self._reverse else self._last + b"\0")
         elif cursor.last() and self._reverse:
@@ -138,9 +138,9 @@ class Iterator(NotAContainer):
 class RawIterator:
     """A LevelDB-style iterator that is moved explicitly. See `DB.raw_iterator`."""
 
-    def __init__(self, moment: Snapshot) -> None:
-        self._moment = moment
-        self._cursor = moment.cursor()
+    def __init__(self, snapshot: Snapshot) -> None:
+        self._snapshot = snapshot
+        self._cursor = snapshot.cursor()
 
     def __enter__(self) -> RawIterator:
         return self
@@ -151,35 +151,35 @@ class RawIterator:
     def close(self) -> None:
         """Release the iterator's resources. Closing twice does nothing."""
         self._cursor.close()
-        self._moment.close()
+        self._snapshot.close()
 
-    @with_their_errors
+    @translate_errors
     def valid(self) -> bool:
         """Report whether the iterator is at an entry."""
-        self._moment.get(b"")  # raises if it is closed
+        self._snapshot.get(b"")  # raises if it is closed
         return bool(self._cursor)
 
     def _valid(self) -> Cursor:
         if not self.valid():
-            raise IteratorInvalidError("the iterator is at no entry")
+            raise IteratorInvalidError("the iterator is not on an entry")
         return self._cursor
 
-    @with_their_errors
+    @translate_errors
     def seek_to_first(self) -> None:
         """Move to the first entry."""
         self._cursor.first()
 
-    @with_their_errors
+    @translate_errors
     def seek_to_last(self) -> None:
         """Move to the last entry."""
         self._cursor.last()
 
-    @with_their_errors
+    @translate_errors
     def seek(self, target: Buffer) -> None:
         """Move to the smallest key that is not less than ``target``."""
         self._cursor.seek(target)
 
-    @with_their_errors
+    @translate_errors
     def next(self) -> None:
         """Move to the next entry.
 
@@ -188,17 +188,17 @@ class RawIterator:
         """
         self._valid().next()
 
-    @with_their_errors
+    @translate_errors
     def prev(self) -> None:
         """Move to the entry before; raises as `next`."""
         self._valid().prev()
 
-    @with_their_errors
+    @translate_errors
     def key(self) -> bytes:
         """Return the key; raises as `next`."""
         return self._valid().key
 
-    @with_their_errors
+    @translate_errors
     def value(self) -> bytes:
         """Return the value; raises as `next`."""
         return self._valid().value
