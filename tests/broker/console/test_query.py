@@ -188,7 +188,7 @@ def test_a_backslash_that_is_no_escape_hides_nothing_and_invents_nothing() -> No
         ("value.user =", "a value is missing after =", 12),
         ("value.user = = 3", "a value is missing after =", 13),
         ("alice and", "a condition is missing at the end", 9),
-        ('value.user = "ali', "quotes does not end", 13),
+        ('value.user = "ali', "quote is not closed", 13),
         ("(alice", "not closed", 0),
         ("alice)", "unmatched closing bracket", 5),
         ("> 5", "missing before >", 0),
