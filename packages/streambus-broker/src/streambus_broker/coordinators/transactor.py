@@ -26,8 +26,8 @@ from streambus_broker.coordinators.group import offsets as claims
 from streambus_broker.coordinators.shard import Group
 from streambus_broker.coordinators.txn import reservation, transactional_ids
 from streambus_broker.coordinators.txn import state as transactions
-from streambus_broker.coordinators.txn.hanging import CHECK_S
 from streambus_broker.coordinators.txn.limits import charge, owner_of
+from streambus_broker.coordinators.txn.state import HANGING_S
 from streambus_broker.errors import RefusedError
 from streambus_broker.partitions.append import leading_of
 from streambus_broker.security.principal import USER, Principal
@@ -192,7 +192,7 @@ class Transactor:
         """
         own_id = self._coordinator.replica.partition_id
         if own_id in ends:
-            self._commits_from_s = self._node.loop.time() + 2 * CHECK_S
+            self._commits_from_s = self._node.loop.time() + 2 * HANGING_S
         for entries in recovery.aborts(self.known, ends, own_id, self._node.own_time_ms()):
             self._store(entries)
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_broker.coordinators.entries import State
+from streambus_broker.coordinators.txn.state import HANGING_S
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.peers import PeerError
 from streambus_broker.partitions.markers import write_markers
@@ -33,8 +34,8 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.replica import Replica
     from streambus_broker.quorum.raft_transport import RaftTransport
 
-CHECK_S = 5.0
-"""A transaction is checked after this long without a write."""
+CHECK_S = HANGING_S
+"""The interval between checks for hanging transactions."""
 _TIMEOUT_S = 5.0
 _REST_S = 3600.0
 _ASKED_MAX = 1_000

@@ -50,6 +50,8 @@ later records. So clients refuse to commit a transaction of nearly that age.
 """
 KEEP_NAME_MS = 7 * 24 * KEEP_MS
 """How long an unused transactional ID is kept."""
+HANGING_S = 5.0
+"""An open transaction may be hanging after this long without a write; see `hanging`."""
 EPOCHS_END = 2**15 - 1
 """No producer gets this epoch: it is reserved for fencing all earlier epochs."""
 OF_TRANSACTIONS = frozenset({Kind.TRANSACTION, Kind.PRODUCER, Kind.PENDING, Kind.RECOVERY})
