@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 GROUP = "bench"
 EVERY_S = 0.05
-PATIENCE_S = 120.0
+WAIT_S_MAX = 120.0
 WORKER = """
 import sys, time
 from streambus_client import Consumer
@@ -65,7 +65,7 @@ class Crew:
 
     def wait_shared(self, members: int) -> None:
         """Wait until so many have partitions, and none is moving."""
-        deadline = time.monotonic() + PATIENCE_S
+        deadline = time.monotonic() + WAIT_S_MAX
         with Admin(self.address) as admin:
             while time.monotonic() < deadline:
                 with contextlib.suppress(ClientError):

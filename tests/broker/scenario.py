@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.broker import Broker
 from streambus_broker.config import BrokerConfig
-from streambus_broker.environment import Doors
+from streambus_broker.environment import Environment
 from streambus_broker.testing import Faults, SimulatedProcess, Simulation
 from streambus_storage.testing import SimulatedClock, SimulatedFileSystem, SimulatedScheduler
 from tests.support.clients import Clients, Writing
@@ -126,7 +126,7 @@ class Scenario:
         def scheduler() -> SimulatedScheduler:
             return SimulatedScheduler(random.getrandbits(32), clock=SimulatedClock(), defer=later)
 
-        doors = Doors(process.wall_clock_ms, random, disk, scheduler)
+        doors = Environment(process.wall_clock_ms, random, disk, scheduler)
         config = BrokerConfig(
             data_dir="/broker",
             listen=ADDRESS,

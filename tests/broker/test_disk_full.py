@@ -10,7 +10,7 @@ import pytest
 
 from streambus_broker.broker import Broker
 from streambus_broker.config import BrokerConfig
-from streambus_broker.environment import Doors
+from streambus_broker.environment import Environment
 from streambus_broker.testing import Simulation
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer
 from streambus_client.errors import BrokerUnavailableError, ClientError
@@ -36,7 +36,7 @@ class World:
                 1, clock=SimulatedClock(), defer=lambda run: loop.call_later(0.001, run)
             )
 
-        doors = Doors(self.simulation.wall_clock_ms, Random(1), self.disk, scheduler)
+        doors = Environment(self.simulation.wall_clock_ms, Random(1), self.disk, scheduler)
         config = BrokerConfig(data_dir="/b", listen=ADDRESS, http="off", insecure=True)
         async with Broker(config, doors=doors) as self.broker:
             async with AsyncAdmin(ADDRESS) as admin:

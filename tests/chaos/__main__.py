@@ -95,7 +95,7 @@ class Run:
         self.copiers: Copiers | None = None
         self._options = options
         self._directory = directory
-        self._dice = random.Random(options.seed)
+        self._rng = random.Random(options.seed)
         self._disks: dict[int, SmallDisk] = {}
         nodes = range(1, BROKERS + 1)
         prefixes = {node: tools.broker_prefix(directory / str(node)) for node in nodes}
@@ -123,7 +123,7 @@ class Run:
             size = DISK_BYTES + int(options.minutes * DISK_BYTES_PER_MINUTE)
             self._disks = {n: SmallDisk(directory / str(n) / "data", size) for n in nodes}
         self.brokers = Brokers(self.cluster, directory, options.patience)
-        self.faults = Faults(self.brokers, self._dice, net, self._disks, clocks, options.pause_max)
+        self.faults = Faults(self.brokers, self._rng, net, self._disks, clocks, options.pause_max)
         host = "127.0.0.1" if net is None else network.HUB
         self.features = None if options.basic else Features(self.brokers, directory, host)
 
@@ -176,7 +176,7 @@ class Run:
                 features.verify_ledger, features.verify_links, features.verify_backup,
                 self.brokers.wait_equal, lambda: list(self.health.problems.values()),
             )  # fmt: skip
-        told = self.cluster.address, self._directory, self._dice, self._admit_workers()
+        told = self.cluster.address, self._directory, self._rng, self._admit_workers()
         self.crew, self.copiers = crews = Crew(*told), Copiers(*told)
         self.faults.crews = crews
         threading.excepthook = self._thread_failed
@@ -191,7 +191,7 @@ class Run:
         try:
             ends_s = time.monotonic() + options.minutes * 60
             while time.monotonic() < ends_s and not (self.problems or self.interrupted):
-                pause_s = self._dice.uniform(0.5, 1.5) * options.every
+                pause_s = self._rng.uniform(0.5, 1.5) * options.every
                 self._rest(pause_s)
                 if not self.interrupted:
                     self._try_fault(load, self._next_kind(kinds))
@@ -225,7 +225,7 @@ class Run:
     def _next_kind(self, kinds: Sequence[str]) -> str:
         """Every kind has its turn before any is repeated."""
         fewest = min(self.counts[kind] for kind in kinds)
-        return self._dice.choice([kind for kind in kinds if self.counts[kind] == fewest])
+        return self._rng.choice([kind for kind in kinds if self.counts[kind] == fewest])
 
     def _rest(self, seconds: float) -> None:
         ends_s = time.monotonic() + seconds

@@ -54,7 +54,7 @@ class Crew:
     Args:
         address: The cluster's address.
         directory: Where they note what they have handled.
-        dice: Decides whom a fault meets.
+        rng: Decides whom a fault meets.
         profile: The client profile that the workers log in with.
 
     Attributes:
@@ -65,11 +65,11 @@ class Crew:
     group = "crew"
     program = _PROGRAM
 
-    def __init__(self, address: str, directory: Path, dice: Random, profile: str) -> None:
+    def __init__(self, address: str, directory: Path, rng: Random, profile: str) -> None:
         self.twice = 0
         self._address = address
         self._directory = directory
-        self._dice = dice
+        self._rng = rng
         self._environment = {**os.environ, PROFILE: profile}
         self._workers = [self._start(number) for number in range(WORKERS)]
 
@@ -88,16 +88,16 @@ class Crew:
 
     def kill(self, last: Callable[[float], None]) -> str:
         """Kill a worker, and start it again some time after."""
-        number = self._dice.randrange(WORKERS)
+        number = self._rng.randrange(WORKERS)
         self._workers[number].kill()
         self._workers[number].wait()
-        last(self._dice.uniform(0, 4))
+        last(self._rng.uniform(0, 4))
         self._workers[number] = self._start(number)
         return f"{self.name} {number} killed"
 
     def pause(self, last: Callable[[float], None], for_s: float) -> str:
         """Stop a worker for a while, as a machine that swaps does."""
-        number = self._dice.randrange(WORKERS)
+        number = self._rng.randrange(WORKERS)
         self._workers[number].send_signal(signal.SIGSTOP)
         try:
             last(for_s)

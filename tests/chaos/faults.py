@@ -91,7 +91,7 @@ class Faults:
 
     Args:
         brokers: The cluster's operator.
-        dice: Decides whom a fault meets, and for how long.
+        rng: Decides whom a fault meets, and for how long.
         network: Its network; None where links cannot fail.
         disks: The small disks, by node id.
         clocks: The wall clocks, by node id; none where they cannot be set.
@@ -109,7 +109,7 @@ class Faults:
     def __init__(
         self,
         brokers: Brokers,
-        dice: Random,
+        rng: Random,
         network: Network | None,
         disks: dict[int, SmallDisk],
         clocks: dict[int, WallClock],
@@ -122,7 +122,7 @@ class Faults:
         self.promises = Promises()
         self.problems: list[str] = []
         self._brokers = brokers
-        self._dice = dice
+        self._rng = rng
         self._network = network
         self._disks = disks
         self._clocks = clocks
@@ -152,12 +152,12 @@ class Faults:
     def _kill(self) -> str:
         node = self._someone()
         self._brokers.kill(node)
-        self._last(self._dice.uniform(0, 4))
+        self._last(self._rng.uniform(0, 4))
         self._brokers.start(node)
         return f"broker {node} killed"
 
     def _kill_two(self) -> str:
-        nodes = self._dice.sample(sorted(self._brokers.servers), 2)
+        nodes = self._rng.sample(sorted(self._brokers.servers), 2)
         self._brokers.kill(*nodes)
         try:
             self._last(self._some_time())
@@ -173,7 +173,7 @@ class Faults:
 
     def _start_in_any_order(self, nodes: Sequence[int]) -> list[int]:
         """The last broker is mostly so late that the others could elect leaders without it."""
-        *early, late = order = self._dice.sample(nodes, len(nodes))
+        *early, late = order = self._rng.sample(nodes, len(nodes))
         try:
             for node in early:
                 self._brokers.start(node)
@@ -195,10 +195,10 @@ class Faults:
         return f"broker {node} paused for {for_s:.1f} s"
 
     def _worker_kill(self) -> str:
-        return self._dice.choice(self.crews).kill(self._last)
+        return self._rng.choice(self.crews).kill(self._last)
 
     def _worker_pause(self) -> str:
-        return self._dice.choice(self.crews).pause(self._last, self._some_time())
+        return self._rng.choice(self.crews).pause(self._last, self._some_time())
 
     def _rolling(self) -> str:
         for node in self._brokers.servers:
@@ -217,7 +217,7 @@ class Faults:
             self._brokers.configure(self._odd_node, {})
             self._restart(self._odd_node)
         self._odd_node = node
-        changes = {key: value for key, value in _ODD_SETTINGS.items() if self._dice.random() < 0.7}
+        changes = {key: value for key, value in _ODD_SETTINGS.items() if self._rng.random() < 0.7}
         self._brokers.configure(node, changes)
         self._restart(node)
         return f"broker {node} restarted with {changes}"
@@ -255,22 +255,22 @@ class Faults:
         """Copy a broker's trees, or keep an earlier copy; return the damage that reverts to it."""
         folder, server = self._brokers.folder(node), self._brokers.servers[node]
         older = folder / "older"
-        if not older.exists() or self._dice.random() < 0.6:
+        if not older.exists() or self._rng.random() < 0.6:
             server.pause()
             try:
                 for tree in files.TREES:
                     files.copy_tree(folder / "data" / tree, older / tree)
             finally:
                 server.resume()
-            self._last(self._dice.uniform(1, 4))
-        return lambda tree, dice: files.revert(tree, older / tree.name, dice)
+            self._last(self._rng.uniform(1, 4))
+        return lambda tree, rng: files.revert(tree, older / tree.name, rng)
 
     def _lose_data(self, node: int, damage: Damage) -> str:
         """One broker loses data in one tree or both, while the others keep running."""
-        is_clean = self._dice.random() < 0.3
+        is_clean = self._rng.random() < 0.3
         (self._brokers.stop if is_clean else self._brokers.kill)(node)
         try:
-            said = self._spoil(node, damage, self._dice.choice((1, 1, 2)))
+            said = self._spoil(node, damage, self._rng.choice((1, 1, 2)))
         finally:
             self._brokers.start(node)
         return f"broker {node} {'stopped' if is_clean else 'killed'}, {said}"
@@ -278,12 +278,12 @@ class Faults:
     def _kill_all_and_lose_data(self, node: int, damage: Damage) -> str:
         """Mostly another broker dies earlier, so that a single replica has every record."""
         nodes, before = sorted(self._brokers.servers), ""
-        if self._dice.random() < 0.7:
-            behind = self._dice.choice([each for each in nodes if each != node])
+        if self._rng.random() < 0.7:
+            behind = self._rng.choice([each for each in nodes if each != node])
             self._brokers.kill(behind)
             before = f"broker {behind} and later "
             self._expect(f"broker {behind} killed", self._cannot_write, _WHOLE_S_MAX)
-            self._last(self._dice.uniform(1, 4))
+            self._last(self._rng.uniform(1, 4))
         self._brokers.kill(*nodes)
         try:
             said = self._spoil(node, damage, 1)
@@ -294,8 +294,8 @@ class Faults:
     def _spoil(self, node: int, damage: Damage, tree_count: int) -> str:
         self._brokers.damaged.add(node)
         data = self._brokers.folder(node) / "data"
-        trees = self._dice.sample(files.TREES, tree_count)
-        said = " and ".join([damage(data / tree, self._dice) for tree in trees])
+        trees = self._rng.sample(files.TREES, tree_count)
+        said = " and ".join([damage(data / tree, self._rng) for tree in trees])
         logging.getLogger(__name__).warning("at broker %d: %s", node, said)
         return said
 
@@ -331,7 +331,7 @@ class Faults:
         """Two brokers lose each other, and both keep the third."""
         for_s = self._some_time()
         with self._healed() as net:
-            one, other = self._dice.sample(net.nodes, 2)
+            one, other = self._rng.sample(net.nodes, 2)
             net.deafen(one, [net.host(other)])
             net.deafen(other, [net.host(one)])
             self._last(for_s)
@@ -355,7 +355,7 @@ class Faults:
         return f"broker {node} cut off for {_BLIP_S * 1000:.0f} ms"
 
     def _loss(self) -> str:
-        for_s, percent = self._some_time(), self._dice.randint(1, 50)
+        for_s, percent = self._some_time(), self._rng.randint(1, 50)
         with self._healed() as net:
             for node in net.nodes:
                 net.deafen(node, [net.host(each) for each in net.nodes if each != node], percent)
@@ -366,7 +366,7 @@ class Faults:
 
     def _disk_full(self) -> str:
         """Reads continue, and writes get a retriable error."""
-        node, for_s = self._leader_mostly(), self._dice.uniform(_FULL_S_MIN, _FULL_S_MAX)
+        node, for_s = self._leader_mostly(), self._rng.uniform(_FULL_S_MIN, _FULL_S_MAX)
         with self._pinned(node), self._full([node]):
             self._read_while_full([node], for_s)
             state = self._brokers.ask(lambda admin: _states(admin)[node])
@@ -375,8 +375,8 @@ class Faults:
 
     def _all_disks_full(self) -> str:
         """Reads and changes of the metadata continue."""
-        nodes, for_s = sorted(self._disks), self._dice.uniform(_FULL_S_MIN, _FULL_S_MAX)
-        change = {"retention_bytes": self._dice.randrange(1 << 40, 1 << 41)}
+        nodes, for_s = sorted(self._disks), self._rng.uniform(_FULL_S_MIN, _FULL_S_MAX)
+        change = {"retention_bytes": self._rng.randrange(1 << 40, 1 << 41)}
         with self._full(nodes):
             self._read_while_full(nodes, for_s)
             self._expect("all disks full", lambda admin: admin.alter_topic(DEPOSED, config=change))
@@ -405,7 +405,7 @@ class Faults:
             time.sleep(_SLICE_S * len(nodes))
 
     def _disk_slow(self) -> str:
-        node, for_s = self._someone(), self._dice.uniform(_FULL_S_MIN, _FULL_S_MAX)
+        node, for_s = self._someone(), self._rng.uniform(_FULL_S_MIN, _FULL_S_MAX)
         with self._slow([node]):
             self._last(for_s)
             self._expect(f"the disk of broker {node} slow", self._cannot_write, _WHOLE_S_MAX)
@@ -466,8 +466,8 @@ class Faults:
 
     def _io_error(self) -> str:
         """One kind of call fails with EIO for some time; then the operator starts it again."""
-        node, call = self._leader_mostly(), self._dice.choice(SYSTEM_CALLS)
-        first, for_s = self._dice.randint(1, 20), self._dice.uniform(1, 5)
+        node, call = self._leader_mostly(), self._rng.choice(SYSTEM_CALLS)
+        first, for_s = self._rng.randint(1, 20), self._rng.uniform(1, 5)
         server = self._brokers.servers[node]
         calls = FailingCalls(server.pid, call, first, self._brokers.folder(node) / "strace")
         with self._pinned(node), calls:
@@ -480,15 +480,15 @@ class Faults:
 
     def _clock(self) -> str:
         """Set the clock of one broker or of all; sometimes a broker starts under the wrong one."""
-        nodes = list(self._clocks) if self._dice.random() < 0.3 else [self._someone()]
+        nodes = list(self._clocks) if self._rng.random() < 0.3 else [self._someone()]
         offsets = _CLOCKS if tls_context() is None else _CLOCKS_WITH_TLS
-        offset, for_s = self._dice.choice(offsets), self._some_time()
+        offset, for_s = self._rng.choice(offsets), self._some_time()
         said = ""
         try:
             for node in nodes:
                 self._clocks[node].set(offset)
             WallClock.wait_noticed()
-            if self._dice.random() < 0.5:
+            if self._rng.random() < 0.5:
                 self._brokers.servers[nodes[0]].kill()
                 self._brokers.start(nodes[0])
                 said = f", and broker {nodes[0]} started under it"
@@ -546,26 +546,26 @@ class Faults:
 
     def _leader_mostly(self) -> int:
         """The leader that a pinned client can be tried on, or sometimes anybody."""
-        if self._dice.random() < 0.3:
+        if self._rng.random() < 0.3:
             return self._someone()
         node = self._brokers.ask(lambda admin: admin.describe_topic(DEPOSED).partitions[0].leader)
         return node if node in self._brokers.servers else self._someone()
 
     def _some_time(self) -> float:
-        return self._dice.uniform(0.5, self._pause_s_max)
+        return self._rng.uniform(0.5, self._pause_s_max)
 
     def _someone(self, whom: str = "") -> int:
         """A leader, the controller, or anybody."""
-        whom = whom or self._dice.choice(("leader", "controller", "anybody"))
+        whom = whom or self._rng.choice(("leader", "controller", "anybody"))
         nodes = sorted(self._brokers.servers)
         if whom == "anybody":
-            return self._dice.choice(nodes)
+            return self._rng.choice(nodes)
         if whom == "controller":
             node = self._brokers.ask(lambda admin: admin.cluster().controller)
         else:
             partitions = self._brokers.ask(lambda admin: admin.describe_topic(LOAD).partitions)
-            node = self._dice.choice(partitions).leader
-        return node if node in nodes else self._dice.choice(nodes)
+            node = self._rng.choice(partitions).leader
+        return node if node in nodes else self._rng.choice(nodes)
 
 
 def _states(admin: Admin) -> dict[int, str]:

@@ -33,9 +33,9 @@ class _AbortError(Exception):
 
 def change_of(number: int) -> tuple[bytes, bytes | None]:
     """The key and value that a transaction writes. Some keys are rare, so old records matter."""
-    dice = random.Random(number)
-    key = b"%d" % dice.randrange(dice.choice((5, 500)))
-    return key, None if dice.random() < 0.1 else b"%0200d" % number
+    rng = random.Random(number)
+    key = b"%d" % rng.randrange(rng.choice((5, 500)))
+    return key, None if rng.random() < 0.1 else b"%0200d" % number
 
 
 class Ledger:

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     from streambus_client import Record
 
-PATIENCE_S = 30.0
+WAIT_S_MAX = 30.0
 both = pytest.mark.parametrize("shell", ["blocking", "asyncio"])
 
 
@@ -47,7 +47,7 @@ class Stage(ExitStack):
         """Run a scenario with one member."""
 
         async def with_member(clients: Shell) -> None:
-            with anyio.fail_after(PATIENCE_S):
+            with anyio.fail_after(WAIT_S_MAX):
                 async with self.member(clients.consumer, **options) as consumer:
                     await scenario(consumer)
 

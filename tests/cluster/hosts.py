@@ -18,7 +18,7 @@ from streambus_storage.testing import SimulatedFileSystem
 from tests.support.clients import TOPIC
 
 if TYPE_CHECKING:
-    from streambus_broker.environment import Doors
+    from streambus_broker.environment import Environment
     from streambus_broker.log.partition import PartitionLog
     from streambus_broker.partitions.node import Node
     from streambus_broker.partitions.replica import Replica
@@ -68,7 +68,7 @@ class _SimulatedBroker(Broker):
     """A broker whose log is part of the trace."""
 
     def __init__(
-        self, config: BrokerConfig, doors: Doors, simulation: Simulation, heard: _Heard
+        self, config: BrokerConfig, doors: Environment, simulation: Simulation, heard: _Heard
     ) -> None:
         self._noted = _NotedLogs(simulation, config.node_id, heard)
         super().__init__(config, doors=doors)

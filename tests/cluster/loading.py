@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from types import TracebackType
 
 TOPIC = "t"
-PATIENCE_S = 60.0
+WAIT_S_MAX = 60.0
 
 
 class Load(threading.Thread):
@@ -74,7 +74,7 @@ class Loads:
         for load in self._loads:
             load.enough.set()
         for load in self._loads:
-            load.join(PATIENCE_S)
+            load.join(WAIT_S_MAX)
 
     def move_on(self) -> None:
         """Wait until every partition has taken another record, or a send has failed."""
@@ -85,7 +85,7 @@ class Loads:
                 or all(load.sent > count for load, count in zip(self._loads, before, strict=True))
             ),
             "every partition takes records",
-            PATIENCE_S,
+            WAIT_S_MAX,
         )
 
     def check(self) -> None:

@@ -128,7 +128,7 @@ def draw(random: Random, duration_s: float | None = None) -> Shape:
     """Draw a shape.
 
     Args:
-        random: The dice.
+        random: The rng.
         duration_s: Virtual seconds of trouble; None draws them too.
     """
     voters, joined = random.choices(

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 SESSION_MS = 2000
-PATIENCE_S = 60.0
+WAIT_S_MAX = 60.0
 
 
 def leader_of(address: str, topic: str) -> int:
@@ -67,7 +67,7 @@ def test_a_leader_that_wakes_up_answers_nothing_that_waited_for_it(tmp_path: Pat
             assert clients[4].receive().partitions[0].batches
         cluster.servers[leader].pause()
         stack.callback(cluster.servers[leader].resume)
-        wait_until(lambda: leader_of(others, "t") not in (-1, leader), "another leader", PATIENCE_S)
+        wait_until(lambda: leader_of(others, "t") not in (-1, leader), "another leader", WAIT_S_MAX)
         for client, request in zip(clients[:4], asked, strict=True):
             client.send(request)
         clients[4].socket.sendall(fetch)

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-PATIENCE_S = 60.0
+WAIT_S_MAX = 60.0
 NEVER_MS = 120_000
 RACKS = {1: "a", 2: "b", 3: "c"}
 
@@ -67,7 +67,7 @@ class Brokers:
             except ClientError:
                 return False
 
-        wait_until(whole, "all brokers", PATIENCE_S)
+        wait_until(whole, "all brokers", WAIT_S_MAX)
 
     def make_topic(self, topic: str) -> int:
         """Make a topic on all brokers; return the leader of its partition."""
@@ -103,7 +103,7 @@ def brokers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Brokers]:
 
 def send(address: str, topic: str, *values: bytes) -> None:
     """Send to the current leader."""
-    with Producer(address, delivery_timeout_ms=PATIENCE_S * 1000) as producer:
+    with Producer(address, delivery_timeout_ms=WAIT_S_MAX * 1000) as producer:
         for value in values:
             producer.send(topic, value)
 
@@ -111,7 +111,7 @@ def send(address: str, topic: str, *values: bytes) -> None:
 async def read(consumer: Any, count: int) -> list[bytes]:
     """Read so many records, within the test's patience."""
     found: list[bytes] = []
-    ends_s = time.monotonic() + PATIENCE_S
+    ends_s = time.monotonic() + WAIT_S_MAX
     while len(found) < count:
         found += [each.value for each in await ready(consumer.poll(timeout=5.0))]
         assert time.monotonic() < ends_s, f"read {found}"
@@ -165,7 +165,7 @@ def test_metadata_and_offsets_are_had_from_others_than_a_paused_broker(
                     assert topic in [each.name for each in await ready(admin.list_topics())]
                     found = await ready(admin.offsets(topic))
                     assert [each.latest for each in found] == [1]
-                assert time.monotonic() - began_s < PATIENCE_S
+                assert time.monotonic() - began_s < WAIT_S_MAX
 
     run_on(shell, scenario)
 
@@ -194,7 +194,7 @@ def test_a_producer_sends_again_to_whoever_leads_when_its_leader_is_paused(
                 await ready(alone.send(topic, b"3"))
                 future = await ready(batches.submit(topic, b"4"))
                 await ready(batches.flush())
-                assert time.monotonic() - began_s < PATIENCE_S
+                assert time.monotonic() - began_s < WAIT_S_MAX
                 await ready(future.result())
         async with shell.consumer(brokers.address, topic, start="earliest") as consumer:
             assert await read(consumer, 4) == [b"1", b"2", b"3", b"4"]

@@ -35,19 +35,19 @@ def ask(client: RawClient, topic: str, acks: int, batch: bytes) -> Any:
     return None
 
 
-def batches(dice: random.Random, producers: list[int]) -> list[bytes]:
+def batches(rng: random.Random, producers: list[int]) -> list[bytes]:
     """Good ones, repeated ones, ones that leave some out, damaged and too large ones."""
     made = []
     sequences = dict.fromkeys(producers, 0)
     last = b""
     for _ in range(60):
-        values = [b"v" * dice.choice([1, 300, 70_000 // 8])] * dice.choice([1, 1, 8])
-        kind = dice.random()
+        values = [b"v" * rng.choice([1, 300, 70_000 // 8])] * rng.choice([1, 1, 8])
+        kind = rng.random()
         if kind < 0.3:
             batch = encode_batch(values, base_timestamp_ms=1)
         elif kind < 0.7:
-            producer = dice.choice(producers)
-            sequence = sequences[producer] + (dice.random() < 0.1)
+            producer = rng.choice(producers)
+            sequence = sequences[producer] + (rng.random() < 0.1)
             stamp = ProducerStamp(producer, 0, sequence)
             batch = encode_batch(values, base_timestamp_ms=1, producer=stamp)
             if sequence == sequences[producer]:
@@ -68,7 +68,7 @@ def batches(dice: random.Random, producers: list[int]) -> list[bytes]:
 def test_the_lane_answers_as_the_general_path(tmp_path: Path) -> None:
     seed = random.randrange(2**32)
     print(f"seed {seed}")
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     with running_cluster(tmp_path, 1) as cluster, RawClient(cluster.bootstrap) as again:
         with Admin(cluster.bootstrap) as admin:
             for topic in ("again", "anew"):
@@ -78,9 +78,9 @@ def test_the_lane_answers_as_the_general_path(tmp_path: Path) -> None:
         produce: ProduceApi = cluster.broker(1).handlers.produce
         used = 0
         acks = 1
-        for batch in batches(dice, producers):
-            if dice.random() < 0.2:
-                acks = dice.choice([1, -1, 0])
+        for batch in batches(rng, producers):
+            if rng.random() < 0.2:
+                acks = rng.choice([1, -1, 0])
             used += again_has_lane(cluster, acks)
             with RawClient(cluster.bootstrap) as new:
                 answers = ask(again, "again", acks, batch), ask(new, "anew", acks, batch)

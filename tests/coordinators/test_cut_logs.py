@@ -18,7 +18,7 @@ from tests.coordinators.test_claims import beat
 if TYPE_CHECKING:
     from pathlib import Path
 
-PATIENCE_S = 60.0
+WAIT_S_MAX = 60.0
 
 
 @pytest.mark.parametrize("out_of_range", ["error", "earliest"])
@@ -54,5 +54,5 @@ def test_a_group_goes_on_where_a_cut_log_is_what_it_was(
                     while True:
                         assert not consumer.poll(timeout=1.0)
                 consumer.seek("t", 0, 10)
-            records = consumer.poll(timeout=PATIENCE_S)
+            records = consumer.poll(timeout=WAIT_S_MAX)
             assert (records[0].offset, records[0].value) == (10, b"after")

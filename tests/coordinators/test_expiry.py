@@ -15,7 +15,7 @@ from tests.broker.conftest import config_for
 if TYPE_CHECKING:
     from pathlib import Path
 
-PATIENCE_S = 60.0
+WAIT_S_MAX = 60.0
 
 
 def test_a_group_whose_offsets_expired_is_told(
@@ -28,9 +28,9 @@ def test_a_group_whose_offsets_expired_is_told(
         with Producer(running.address) as producer:
             producer.send("orders", b"1")
         with Consumer(running.address, "orders", group="billing", start="earliest") as consumer:
-            assert consumer.poll(timeout=PATIENCE_S)
+            assert consumer.poll(timeout=WAIT_S_MAX)
             consumer.commit()
-        deadline = time.monotonic() + PATIENCE_S
+        deadline = time.monotonic() + WAIT_S_MAX
         while not admin.describe_group("billing").partitions[0].expired:
             assert time.monotonic() < deadline
             time.sleep(0.02)
@@ -38,8 +38,8 @@ def test_a_group_whose_offsets_expired_is_told(
             Consumer(running.address, "orders", group="billing") as consumer,
             pytest.raises(OffsetOutOfRangeError, match="has expired"),
         ):
-            consumer.poll(timeout=PATIENCE_S)
+            consumer.poll(timeout=WAIT_S_MAX)
         with Consumer(
             running.address, "orders", group="billing", out_of_range="earliest"
         ) as consumer:
-            assert [record.value for record in consumer.poll(timeout=PATIENCE_S)] == [b"1"]
+            assert [record.value for record in consumer.poll(timeout=WAIT_S_MAX)] == [b"1"]

@@ -61,16 +61,16 @@ def test_every_order_of_few_events_keeps_one_owner(begin: str, depth: int) -> No
 
 def random_run(seed: int) -> World:
     """Many events in a random order, then peace."""
-    dice = random.Random(seed)
-    world = World(dice.randint(1, 4), dice.randint(1, 6))
+    rng = random.Random(seed)
+    world = World(rng.randint(1, 4), rng.randint(1, 6))
     for _ in range(200):
         events = [
             event for event in world.events()
-            if event[0] not in ("die", "leave") or dice.random() < 0.05
+            if event[0] not in ("die", "leave") or rng.random() < 0.05
         ]  # fmt: skip
-        if dice.random() < 0.02:
+        if rng.random() < 0.02:
             events = [("recreate", 0)]
-        world.happen(dice.choice([*events, *world.work()]))
+        world.happen(rng.choice([*events, *world.work()]))
     settled(world)
     return world
 

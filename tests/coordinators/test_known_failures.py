@@ -102,9 +102,9 @@ def test_entries_stand_alone_whatever_is_gone_before_them(seed: int) -> None:
     """Any older entry of a key may be missing: none builds on it."""
     coordinator = random_run(seed).coordinator
     last = {key: place for place, (key, _) in enumerate(coordinator.log)}
-    dice, shard = Random(seed), Shard()
+    rng, shard = Random(seed), Shard()
     for place, (key, value) in enumerate(coordinator.log):
-        if last[key] == place or dice.random() < 0.5:
+        if last[key] == place or rng.random() < 0.5:
             shard.play(place, key, value)
     assert state_of(shard) == state_of(coordinator.played())
 

@@ -19,7 +19,7 @@ from tests.support.waiting import wait_until
 if TYPE_CHECKING:
     from pathlib import Path
 
-PATIENCE_S = 90.0
+WAIT_S_MAX = 90.0
 GROUP = "billing"
 WORKER = """
 import sys
@@ -81,22 +81,22 @@ def test_workers_and_a_coordinator_die_and_every_record_is_handled(tmp_path: Pat
             except ClientError:
                 return set()
 
-        wait_until(lambda: len(owners()) == 3 and "" not in owners(), "all to join", PATIENCE_S)
+        wait_until(lambda: len(owners()) == 3 and "" not in owners(), "all to join", WAIT_S_MAX)
         send(600)
-        wait_until(everything_is_handled, "the first records", PATIENCE_S)
+        wait_until(everything_is_handled, "the first records", WAIT_S_MAX)
         assert len(handled()) == sent, "nothing went wrong, and records were handled twice"
 
         workers[0].process.kill()
         began = time.monotonic()
         send(300)
-        wait_until(everything_is_handled, "those of a killed worker", PATIENCE_S)
+        wait_until(everything_is_handled, "those of a killed worker", WAIT_S_MAX)
         print(f"a killed worker's partitions are read on after {time.monotonic() - began:.1f} s")
 
         workers[1].process.send_signal(signal.SIGSTOP)
         send(300)
-        wait_until(everything_is_handled, "those of a paused worker", PATIENCE_S)
+        wait_until(everything_is_handled, "those of a paused worker", WAIT_S_MAX)
         workers[1].process.send_signal(signal.SIGCONT)
-        wait_until(lambda: len(owners()) == 2, "the paused worker's return", PATIENCE_S)
+        wait_until(lambda: len(owners()) == 2, "the paused worker's return", WAIT_S_MAX)
 
         before = owners()
         topic = admin.describe_topic(COORDINATION_TOPIC)
@@ -104,10 +104,10 @@ def test_workers_and_a_coordinator_die_and_every_record_is_handled(tmp_path: Pat
         cluster.servers[leader].kill()
         began = time.monotonic()
         send(300)
-        wait_until(everything_is_handled, "those after a coordinator's death", PATIENCE_S)
+        wait_until(everything_is_handled, "those after a coordinator's death", WAIT_S_MAX)
         print(f"a killed coordinator costs {time.monotonic() - began:.1f} s")
         assert owners() == before, "partitions moved because a coordinator died"
-        wait_until(lambda: admin.describe_group(GROUP).lag <= 2, "the commits", PATIENCE_S)
+        wait_until(lambda: admin.describe_group(GROUP).lag <= 2, "the commits", WAIT_S_MAX)
 
 
 def test_a_worker_pool_lives_through_a_rolling_restart_of_all_brokers(tmp_path: Path) -> None:
@@ -146,5 +146,5 @@ def test_a_worker_pool_lives_through_a_rolling_restart_of_all_brokers(tmp_path: 
             cluster.wait_in_sync()
         ending.set()
         writer.join()
-        wait_until(lambda: len(set(handled)) >= sent[0], "every record", PATIENCE_S)
+        wait_until(lambda: len(set(handled)) >= sent[0], "every record", WAIT_S_MAX)
     assert set(handled) == set(range(sent[0]))

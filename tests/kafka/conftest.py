@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 EXAMPLES = ROOT / "examples" / "kafka"
-PATIENCE_S = 600.0
+WAIT_S_MAX = 600.0
 ON_REQUEST = [
     pytest.mark.skipif(not are_wanted(), reason="hatch run kafka:test fetches these programs"),
     pytest.mark.timeout(1800),
@@ -65,7 +65,7 @@ class Program:
         """End the process with SIGTERM."""
         self.was_ended = True
         self.process.terminate()
-        self.process.wait(PATIENCE_S)
+        self.process.wait(WAIT_S_MAX)
 
     def kill(self) -> None:
         """End the process with SIGKILL."""
@@ -121,7 +121,7 @@ class Site:
 
     def wait(self, holds: Callable[[], object], what: str) -> None:
         """Wait for a condition, as long as no program has failed."""
-        ends_s = time.monotonic() + PATIENCE_S
+        ends_s = time.monotonic() + WAIT_S_MAX
         while not holds():
             for program in self._programs:
                 has_failed = program.process.poll() and not program.was_ended

@@ -14,7 +14,7 @@ import pytest
 from streambus_client import Consumer
 from streambus_protocol import Codec, coordination_partition, kafka
 from streambus_protocol.kafka.messages import describe_producers, describe_transactions
-from tests.kafka.conftest import ON_REQUEST, PATIENCE_S, Site, java
+from tests.kafka.conftest import ON_REQUEST, WAIT_S_MAX, Site, java
 from tests.support.kafka_client import KafkaClient
 
 if TYPE_CHECKING:
@@ -29,7 +29,7 @@ def run(*command: str, folder: Path | None = None, text: str = "") -> str:
         pytest.skip(f"{command[0]} is not installed")
     done = subprocess.run(
         command, cwd=folder, input=text, capture_output=True, text=True, check=False,
-        timeout=PATIENCE_S,
+        timeout=WAIT_S_MAX,
     )  # fmt: skip
     assert done.returncode == 0, done.stdout[-2000:] + done.stderr[-2000:]
     return done.stdout
@@ -181,7 +181,7 @@ def test_batches_in_flight_are_stored_once_while_leaders_die(cluster: Site) -> N
         feed()  # in flight at the kill
 
     cluster.kill_each_broker(progress)
-    assert writer.flush(PATIENCE_S) == 0
+    assert writer.flush(WAIT_S_MAX) == 0
     cluster.expect(cluster.fed)
 
 
@@ -220,7 +220,7 @@ def test_commit_survives_its_coordinator_and_its_leader(cluster: Site) -> None:
         )
     cluster.servers[coordinator].kill()
     cluster.servers[leader].start()
-    producer_for(cluster, {"transactional.id": "w"}).init_transactions(PATIENCE_S)
+    producer_for(cluster, {"transactional.id": "w"}).init_transactions(WAIT_S_MAX)
     cluster.servers[coordinator].start()
     with Consumer(cluster.native, "lone", start="earliest", isolation="committed") as reader:
-        assert [record.value for record in reader.poll(timeout=PATIENCE_S)] == [b"decided"]
+        assert [record.value for record in reader.poll(timeout=WAIT_S_MAX)] == [b"decided"]

@@ -11,7 +11,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
-from tests.kafka.conftest import EXAMPLES, ON_REQUEST, PATIENCE_S, Site, java
+from tests.kafka.conftest import EXAMPLES, ON_REQUEST, WAIT_S_MAX, Site, java
 from tests.support.kafka import running_kafka
 from tests.support.ports import free_ports
 
@@ -36,7 +36,7 @@ class Worker:
         answers = []
 
         def succeeds() -> bool:
-            connection = HTTPConnection("127.0.0.1", self._port, PATIENCE_S)
+            connection = HTTPConnection("127.0.0.1", self._port, WAIT_S_MAX)
             with closing(connection), suppress(ConnectionError):
                 sent = None if body is None else json.dumps(body)
                 connection.request(method, path, sent, {"Content-Type": "application/json"})

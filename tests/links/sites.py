@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 LINK, TOPIC = "prod", "orders"
 COMPACTED = {"cleanup_policy": "compact", "max_compaction_lag_ms": 1}
-PATIENCE_S = 60
+WAIT_S_MAX = 60
 Records = dict[tuple[int, int], tuple[int, bytes | None, bytes | None]]
 """(partition, offset) → (timestamp, key, value)."""
 
@@ -117,7 +117,7 @@ class Site(SimulatedCluster):
             return None
 
     async def until(self, holds: Callable[[LinkStatus], object]) -> LinkStatus:
-        ends_s = self.now_s + PATIENCE_S
+        ends_s = self.now_s + WAIT_S_MAX
         while not holds(status := await self.admin.link_status(LINK)):
             assert self.now_s < ends_s, f"seed {self.seed}: {status}"
             await asyncio.sleep(0.25)
@@ -125,7 +125,7 @@ class Site(SimulatedCluster):
 
     async def caught_up(self) -> LinkStatus:
         await asyncio.sleep(1.5)  # a round, in which the link notices new topics
-        status = await self.admin.wait_for_link(LINK, timeout=PATIENCE_S)
+        status = await self.admin.wait_for_link(LINK, timeout=WAIT_S_MAX)
         assert not status.problems, f"seed {self.seed}"
         return status
 

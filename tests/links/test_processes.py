@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-PATIENCE_S = 120
+WAIT_S_MAX = 120
 
 
 def patiently(action: Callable[[], object]) -> None:
@@ -37,11 +37,11 @@ def patiently(action: Callable[[], object]) -> None:
             return False
         return True
 
-    wait_until(done, "an answer of the source", PATIENCE_S)
+    wait_until(done, "an answer of the source", WAIT_S_MAX)
 
 
 def write_until_closed(address: str, acknowledged: dict[tuple[int, int], bytes]) -> None:
-    with Producer(address, acks="all", delivery_timeout_ms=PATIENCE_S * 1000) as producer:
+    with Producer(address, acks="all", delivery_timeout_ms=WAIT_S_MAX * 1000) as producer:
         for number in itertools.count():
             try:
                 sent = producer.send(TOPIC, b"%d" % number, partition=number % 3)
@@ -67,14 +67,14 @@ def test_leaders_die_on_both_sides_and_nothing_is_lost(tmp_path: Path) -> None:
 
     def more_records() -> None:
         goal = len(acknowledged) + 50
-        wait_until(lambda: len(acknowledged) > goal, "more records", PATIENCE_S)
+        wait_until(lambda: len(acknowledged) > goal, "more records", WAIT_S_MAX)
 
     with ThreadPoolExecutor(1) as pool, ExitStack() as stack:
         for site in (east, west):
             stack.callback(site.stop)
             site.start()
         old, new = (
-            stack.enter_context(Admin(site.address, request_timeout_ms=PATIENCE_S * 1000))
+            stack.enter_context(Admin(site.address, request_timeout_ms=WAIT_S_MAX * 1000))
             for site in (east, west)
         )
         old.create_topic(TOPIC, partitions=3)
@@ -83,7 +83,7 @@ def test_leaders_die_on_both_sides_and_nothing_is_lost(tmp_path: Path) -> None:
         new.wait_for_link(LINK)
         for site in (east, west):
             more_records()
-            site.wait_in_sync(PATIENCE_S)
+            site.wait_in_sync(WAIT_S_MAX)
             site.kill()
         more_records()
         patiently(lambda: new.promote_link(LINK))
@@ -112,4 +112,4 @@ assert "streambus_broker.links" not in sys.modules
 
 
 def test_a_broker_without_links_does_not_import_them() -> None:
-    subprocess.run([sys.executable, "-c", WITHOUT_LINKS], check=True, timeout=PATIENCE_S)
+    subprocess.run([sys.executable, "-c", WITHOUT_LINKS], check=True, timeout=WAIT_S_MAX)

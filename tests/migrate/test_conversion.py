@@ -48,11 +48,11 @@ def test_every_rule_says_why_or_where(kind: str) -> None:
 def test_every_entry_ends_in_a_finding(kind: str) -> None:
     seed = random.randrange(2**32)
     print(f"seed {seed}")
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     keys = [*TABLES[kind].rules, "unknown.key", "x", "Q" * 60]
     values = ["", "0", "1", "-1", "true", "false", "abc", "9" * 30, "a,b", "${env:X}", "\x1b[31m"]
     for _ in range(300):
-        lines = [f"{dice.choice(keys)}={dice.choice(values)}" for _ in range(dice.randrange(12))]
+        lines = [f"{rng.choice(keys)}={rng.choice(values)}" for _ in range(rng.randrange(12))]
         conversion = converted("\n".join(lines), kind)
         assert {finding.line for finding in conversion.findings} - {0} == set(
             range(1, len(lines) + 1)

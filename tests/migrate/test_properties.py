@@ -62,10 +62,10 @@ def test_properties_utf_16_is_refused() -> None:
 def test_properties_random_bytes_never_surprise() -> None:
     seed = random.randrange(2**32)
     print(f"seed {seed}")
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     alphabet = b"ab=: \\\n\r\t\f#!u0041\xff\x1b["
     for _ in range(2000):
-        content = bytes(dice.choices(alphabet, k=dice.randrange(60)))
+        content = bytes(rng.choices(alphabet, k=rng.randrange(60)))
         try:
             found = entries(content)
         except NotPropertiesError:

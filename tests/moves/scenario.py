@@ -58,7 +58,7 @@ class MovesScenario:
         shape = replace(calm(), session_ms=1800)
         self._cluster = CalmCluster(seed, shape, keep_trace=keep_trace)
         self.simulation = self._cluster.simulation
-        self._dice = Random(seed)
+        self._rng = Random(seed)
         self._rounds = _ROUNDS if duration_s is None else round(duration_s)
         self._is_over = False
         self._told: dict[bytes, tuple[bool | None, int]] = {}  # committed, and how many records
@@ -84,7 +84,7 @@ class MovesScenario:
         )
 
     def _new_dice(self) -> Random:
-        return Random(self._dice.getrandbits(32))
+        return Random(self._rng.getrandbits(32))
 
     async def _script(self) -> None:
         cluster, address = self._cluster, self._cluster.hosts.bootstrap
@@ -96,7 +96,7 @@ class MovesScenario:
             producing = asyncio.gather(*map(self._produce, range(_PRODUCERS)))
             await asyncio.sleep(0.5)
             for _ in range(self._rounds):
-                move = self._dice.choice((self._move_unheard, self._move_there_and_back))
+                move = self._rng.choice((self._move_unheard, self._move_there_and_back))
                 await move(admin, controller)
             self._is_over = True
             await producing
@@ -108,11 +108,11 @@ class MovesScenario:
                 self._read.update((record.value or b"").strip() for record in records)
 
     async def _produce(self, number: int) -> None:
-        dice, address = self._new_dice(), self._cluster.hosts.bootstrap
+        rng, address = self._new_dice(), self._cluster.hosts.bootstrap
         names = (b"%d-%d" % (number, each) for each in count())
-        async with AsyncProducer(address, batch_bytes_max=200, random=dice) as producer:
+        async with AsyncProducer(address, batch_bytes_max=200, random=rng) as producer:
             while not self._is_over:
-                name, partitions = next(names), dice.sample((0, 1), dice.choice((1, 2, 2)))
+                name, partitions = next(names), rng.sample((0, 1), rng.choice((1, 2, 2)))
                 transaction = producer.transaction()
                 with contextlib.suppress(ClientError, _GivenUpError):
                     async with transaction:
@@ -120,39 +120,39 @@ class MovesScenario:
                             await transaction.send(
                                 _TOPIC, name.ljust(_RECORD_BYTES), partition=each
                             )
-                            await asyncio.sleep(dice.choice((0, 0, 0.002, 0.05, 0.3)))
-                        if dice.random() < 0.3:
+                            await asyncio.sleep(rng.choice((0, 0, 0.002, 0.05, 0.3)))
+                        if rng.random() < 0.3:
                             raise _GivenUpError
                 self._told[name] = transaction.committed, len(partitions)
 
     async def _move_unheard(self, admin: AsyncAdmin, controller: str) -> None:
         """Move partitions up to three times, mostly while one broker cannot hear of it."""
-        dice, network, hosts = self._dice, self.simulation.network, self._cluster.hosts.all
-        if dice.random() < 0.8:
-            network.block(controller, dice.choice([h.name for h in hosts if h.name != controller]))
+        rng, network, hosts = self._rng, self.simulation.network, self._cluster.hosts.all
+        if rng.random() < 0.8:
+            network.block(controller, rng.choice([h.name for h in hosts if h.name != controller]))
             self._counts["old metadata"] += 1
-        for _ in range(dice.randint(1, 3)):
+        for _ in range(rng.randint(1, 3)):
             moves = {
-                where: dice.sample([host.node_id for host in hosts], dice.choice((1, 2, 2, 3)))
+                where: rng.sample([host.node_id for host in hosts], rng.choice((1, 2, 2, 3)))
                 for where in self._busy_partitions()
-                if dice.random() < 0.6
+                if rng.random() < 0.6
             }
             with contextlib.suppress(ClientError):
                 if moves:
                     await admin.reassign(moves)
                     self._counts["move"] += len(moves)
-                await asyncio.sleep(dice.random() * 0.2)
-                if dice.random() < 0.5:
+                await asyncio.sleep(rng.random() * 0.2)
+                if rng.random() < 0.5:
                     await admin.elect_leaders()
-        await asyncio.sleep(dice.random() * 0.8)
+        await asyncio.sleep(rng.random() * 0.8)
         network.heal()
-        await asyncio.sleep(dice.random() * 0.3)
+        await asyncio.sleep(rng.random() * 0.3)
 
     async def _move_there_and_back(self, admin: AsyncAdmin, controller: str) -> None:
         """Let two brokers swap the lead of partitions twice, under slow or cut connections."""
-        dice, network, hosts = self._dice, self.simulation.network, self._cluster.hosts.all
-        chosen = [where for where in self._busy_partitions() if dice.random() < 0.6]
-        first, second = dice.sample(hosts, 2)
+        rng, network, hosts = self._rng, self.simulation.network, self._cluster.hosts.all
+        chosen = [where for where in self._busy_partitions() if rng.random() < 0.6]
+        first, second = rng.sample(hosts, 2)
 
         async def let_lead(leader: Host, follower: Host) -> None:
             with contextlib.suppress(ClientError):
@@ -160,19 +160,19 @@ class MovesScenario:
                     await admin.reassign(dict.fromkeys(chosen, (leader.node_id, follower.node_id)))
                     self._counts["move"] += len(chosen)
                 await admin.elect_leaders()
-            await asyncio.sleep(dice.random() * 0.4)
+            await asyncio.sleep(rng.random() * 0.4)
 
         await let_lead(first, second)
-        late = dice.choice([host.name for host in hosts if host.name != controller])
-        network.slow(controller, late, dice.random() * 0.6)
-        if dice.random() < 0.5:
+        late = rng.choice([host.name for host in hosts if host.name != controller])
+        network.slow(controller, late, rng.random() * 0.6)
+        if rng.random() < 0.5:
             network.partition(first.name, second.name)
-            await asyncio.sleep(dice.random() * 0.2)
+            await asyncio.sleep(rng.random() * 0.2)
         await let_lead(second, first)
         await let_lead(first, second)
         self._counts["there and back"] += 1
         network.heal()
-        await asyncio.sleep(dice.random() * 0.3)
+        await asyncio.sleep(rng.random() * 0.3)
 
     def _busy_partitions(self) -> list[TopicPartition]:
         """The topic's partitions, and those of the coordination log that have been written."""

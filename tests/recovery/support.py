@@ -7,7 +7,7 @@ import typer
 from typer.testing import CliRunner
 
 from streambus_broker.commands.recover import recover
-from streambus_broker.environment import Doors
+from streambus_broker.environment import Environment
 from streambus_broker.recovery.plan import make_plan
 from streambus_broker.recovery.reading import read_survivor
 from streambus_broker.recovery.report import describe
@@ -16,7 +16,9 @@ from streambus_storage.testing import SimulatedScheduler
 
 
 def survivor_on(disk, clock_ms=lambda: 0):
-    return read_survivor("/broker", Doors(clock_ms, Random(0), disk, lambda: SimulatedScheduler(0)))
+    return read_survivor(
+        "/broker", Environment(clock_ms, Random(0), disk, lambda: SimulatedScheduler(0))
+    )
 
 
 def recover_disks(*disks, clock_ms=lambda: 0):

@@ -13,7 +13,7 @@ from tests.cluster.conftest import Cluster
 from tests.recovery.support import recovered
 from tests.support.ports import free_ports
 from tests.support.waiting import wait_until
-from tests.transactions.test_kafka import PATIENCE_S, values
+from tests.transactions.test_kafka import WAIT_S_MAX, values
 
 
 def test_running_producers_are_fenced(tmp_path):
@@ -26,17 +26,17 @@ def test_running_producers_are_fenced(tmp_path):
             writer = kafka_producer(old, "shop")
             writer.begin_transaction()
             writer.produce("t", b"open")
-            assert writer.flush(PATIENCE_S) == 0
+            assert writer.flush(WAIT_S_MAX) == 0
         assert recovered(tmp_path, "--force")["fenced_transactional_ids"] == ["shop"]
         with EmbeddedBroker(config) as new:
             with pytest.raises(WrongClusterError, match="restart this client"):
                 native.send("t", b"refused")
             with pytest.raises(kafka.KafkaException):
-                writer.commit_transaction(PATIENCE_S)
+                writer.commit_transaction(WAIT_S_MAX)
             writer = kafka_producer(new, "shop")
             writer.begin_transaction()
             writer.produce("t", b"b")
-            writer.commit_transaction(PATIENCE_S)
+            writer.commit_transaction(WAIT_S_MAX)
             wait_until(lambda: values(new, "t") == [b"a", b"b"])
             del writer
 

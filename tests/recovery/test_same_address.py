@@ -21,7 +21,7 @@ kafka = pytest.importorskip("confluent_kafka")
 
 LOST = [b"to be lost %d" % number for number in range(3)]
 NEW = [b"new %d" % number for number in range(10)]
-PATIENCE_S = 60
+WAIT_S_MAX = 60
 
 
 class KafkaPrograms:
@@ -37,13 +37,13 @@ class KafkaPrograms:
     def write(self, values):
         for value in values:
             self.producer.produce("t", value)
-        assert self.producer.flush(PATIENCE_S) == 0
+        assert self.producer.flush(WAIT_S_MAX) == 0
 
     def check_recovered(self, broker):
         """The producer learns that it has lost records, and the member reads all new ones."""
         with pytest.raises(kafka.KafkaException, match="OUT_OF_ORDER_SEQUENCE"):
             self.write([b"refused"])
-            self.producer.poll(PATIENCE_S)
+            self.producer.poll(WAIT_S_MAX)
         with Producer(broker.address) as producer:
             for value in NEW:
                 producer.send("t", value)
@@ -56,7 +56,7 @@ class KafkaPrograms:
             values.extend(one.value() for one in self.consumer.consume(100, 0.1) if not one.error())
             return last in values
 
-        wait_until(has_come, "the last record", PATIENCE_S)
+        wait_until(has_come, "the last record", WAIT_S_MAX)
         return values
 
     def close(self):
@@ -85,7 +85,7 @@ def test_clients_skip_nothing_after_a_restore(tmp_path):
         programs.write(LOST)
         programs.read_to(LOST[-1])
         native = Consumer(old.address, "t", start="earliest")
-        assert native.poll(timeout=PATIENCE_S)
+        assert native.poll(timeout=WAIT_S_MAX)
     with (
         EmbeddedBroker(config_for(tmp_path / "new", **addresses)) as new,
         closing(programs),
@@ -94,7 +94,7 @@ def test_clients_skip_nothing_after_a_restore(tmp_path):
         ran(new, "restore", str(url), "--yes")
         programs.check_recovered(new)
         with pytest.raises(ClientError, match="cluster"):
-            native.poll(timeout=PATIENCE_S)
+            native.poll(timeout=WAIT_S_MAX)
 
 
 def test_kafka_consumers_wait_while_a_restore_fills_the_logs():
@@ -123,7 +123,7 @@ def test_clients_skip_nothing_after_a_repair(tmp_path):
         programs.write(LOST)
         programs.read_to(LOST[-1])
         native = Consumer(broker.address, "t", start="earliest", out_of_range="latest")
-        assert native.poll(timeout=PATIENCE_S)[-1].value == LOST[-1]
+        assert native.poll(timeout=WAIT_S_MAX)[-1].value == LOST[-1]
         image = shutil.copytree(
             config.data_dir, tmp_path / "image", ignore=shutil.ignore_patterns("image")
         )
@@ -136,4 +136,4 @@ def test_clients_skip_nothing_after_a_repair(tmp_path):
         native,
     ):
         programs.check_recovered(new)
-        assert [each.value for each in native.poll(timeout=PATIENCE_S)] == NEW
+        assert [each.value for each in native.poll(timeout=WAIT_S_MAX)] == NEW

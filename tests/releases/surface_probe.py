@@ -47,7 +47,7 @@ JSON_COMMANDS = [
     *("consume t --exit", "bench --records 5 --sends 2"),
 ]
 JSON_TYPES = {bool: "boolean", int: "number", float: "number", str: "string", list: "array"}
-PATIENCE_S = 120
+WAIT_S_MAX = 120
 
 _HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
@@ -171,7 +171,7 @@ def request(url, body=None):
     """The response's text; None unless it is a success."""
     headers = {"Content-Type": "application/json"}
     try:
-        with _HTTP.open(urllib.request.Request(url, body, headers), timeout=PATIENCE_S) as response:
+        with _HTTP.open(urllib.request.Request(url, body, headers), timeout=WAIT_S_MAX) as response:
             return response.read().decode()
     except urllib.error.HTTPError as error:
         error.close()
@@ -189,7 +189,7 @@ def broker():
     command += ["--listen", address, "--http", http, "--voters", f"1@{address}", "--node-id", "1"]
     with subprocess.Popen(command, stdout=sys.stderr) as process:
         try:
-            deadline = time.monotonic() + PATIENCE_S
+            deadline = time.monotonic() + WAIT_S_MAX
             while request(f"http://{http}/health/ready") is None:
                 assert process.poll() is None, "the broker ended"
                 assert time.monotonic() < deadline, "the broker is not ready"
@@ -208,7 +208,7 @@ def use(address, url):
         producer.send("t", b"value", key=b"key", headers=[("header", b"value")])
     if "group" in inspect.signature(Consumer).parameters:
         with Consumer(address, "t", group="g", start="earliest") as consumer:
-            assert consumer.poll(timeout=PATIENCE_S)
+            assert consumer.poll(timeout=WAIT_S_MAX)
             consumer.commit()
     request(f"{url}/subjects/t-value/versions", json.dumps({"schema": '"string"'}).encode())
 

@@ -146,3 +146,11 @@ def test_next_columns_returns_a_batch_and_then_none():
             producer.send("t", b"value")
         columns, nothing = asyncio.run(read(broker.address))
     assert (list(columns.values), nothing) == ([b"value"], None)
+
+
+def test_former_module_paths_still_import():
+    from streambus_broker import environment
+    from streambus_broker.backup import place, repository, retention, tidying
+    from streambus_broker.doors import Doors
+
+    assert (Doors, place, tidying) == (environment.Environment, repository, retention)

@@ -49,7 +49,7 @@ CONTRACTS = [
         f"Nobody reaches past the front door of streambus_{name}"
         for name in ("storage", "raft", "protocol", "client")
     ),
-    "Decisions have no I/O, clock, thread or dice of their own",
+    "Decisions have no I/O, clock, thread or rng of their own",
 ]
 SOURCES = sorted((ROOT / "packages").glob("*/src"))
 

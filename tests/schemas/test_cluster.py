@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from tests.broker.secured import Certificates
 
 SHARED, OWN = 12, 12
-PATIENCE_S = 100.0
+WAIT_S_MAX = 100.0
 
 
 class Writer:
@@ -84,9 +84,9 @@ def cluster(
             server.start()
         root = certificates.user("admin") if certificates else None
         admin = stack.enter_context(Admin([f"127.0.0.1:{port}" for port in native], security=root))
-        wait_until(lambda: len(admin.describe_cluster().members) == 3, "three brokers", PATIENCE_S)
+        wait_until(lambda: len(admin.describe_cluster().members) == 3, "three brokers", WAIT_S_MAX)
         for broker in () if certificates else brokers:  # `Rest` speaks no TLS
-            wait_until(partial(is_there, broker), "its HTTP port", PATIENCE_S)
+            wait_until(partial(is_there, broker), "its HTTP port", WAIT_S_MAX)
         yield servers, brokers, admin
 
 
@@ -94,13 +94,13 @@ def cluster(
 def test_registrations_go_on_when_the_controller_is_killed(tmp_path: Path) -> None:
     with cluster(tmp_path) as (servers, brokers, admin):
         writers = [Writer(name, brokers) for name in "abc"]
-        wait_until(lambda: len(writers[0].ids) > 4, "some schemas", PATIENCE_S)
+        wait_until(lambda: len(writers[0].ids) > 4, "some schemas", WAIT_S_MAX)
         controller = admin.describe_cluster().controller
         servers[controller].kill()
         for writer in writers:
-            writer.thread.join(PATIENCE_S)
+            writer.thread.join(WAIT_S_MAX)
         servers[controller].start()
-        wait_until(lambda: is_there(brokers[controller - 1]), "its return", PATIENCE_S)
+        wait_until(lambda: is_there(brokers[controller - 1]), "its return", WAIT_S_MAX)
         given: dict[int, str] = {}
         for writer in writers:
             assert len(writer.ids) == SHARED + OWN
@@ -119,7 +119,7 @@ def test_a_broker_without_a_majority_does_not_deny_a_schema(tmp_path: Path) -> N
     """It may have missed the schema, and a deserializer takes "not found" for final."""
     with cluster(tmp_path) as (servers, brokers, _):
         writer = Writer("a", brokers)
-        writer.thread.join(PATIENCE_S)
+        writer.thread.join(WAIT_S_MAX)
         known = f"/schemas/ids/{writer.ids['a0']}"
         unknown = ("/schemas/ids/999", "/subjects/b/versions", "/subjects/a0/versions/2")
         assert [settled(brokers[0], path).code for path in unknown] == [40403, 40401, 40402]
@@ -140,7 +140,7 @@ def settled(broker: Rest, path: str) -> Told:
         answers.append(broker.call("GET", path))
         return answers[-1].status != 503
 
-    wait_until(has_answered, f"an answer to {path}", PATIENCE_S)
+    wait_until(has_answered, f"an answer to {path}", WAIT_S_MAX)
     return answers[-1]
 
 

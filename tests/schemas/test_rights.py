@@ -18,7 +18,7 @@ from streambus_client.errors import NotAllowedError
 from tests.broker.conftest import config_for
 from tests.broker.secured import Certificates
 from tests.schemas.test_api import record
-from tests.schemas.test_cluster import PATIENCE_S, cluster
+from tests.schemas.test_cluster import WAIT_S_MAX, cluster
 from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
@@ -175,7 +175,7 @@ def test_a_broker_that_may_be_behind_does_not_forbid_an_id(tmp_path: Path) -> No
             except OSError:  # the HTTP port opens last
                 return False
 
-        wait_until(is_forbidden, "a refusal", PATIENCE_S)
+        wait_until(is_forbidden, "a refusal", WAIT_S_MAX)
         servers[2].kill()
         servers[3].kill()
         assert world.ask("GET", path) == 503

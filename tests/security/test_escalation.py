@@ -44,7 +44,7 @@ from tests.broker.raw import RawClient
 from tests.broker.security.test_security import BETWEEN_BROKERS
 from tests.support.kafka_client import KafkaClient
 from tests.support.waiting import wait_until
-from tests.transactions.raw import PATIENCE_S, Transaction, Transactor
+from tests.transactions.raw import WAIT_S_MAX, Transaction, Transactor
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -148,7 +148,7 @@ def test_a_batch_of_a_named_transaction_needs_the_grant_for_the_name(target: Tar
                 else ProducerStamp(given.producer_id, given.producer_epoch, 0)
             )
 
-        producer = wait_until(stamp, "a producer id", PATIENCE_S)
+        producer = wait_until(stamp, "a producer id", WAIT_S_MAX)
     batch = kafka.encode_record_batch(
         [b"v"], base_timestamp_ms=1_000, flags=BatchFlags.TRANSACTIONAL, producer=producer
     )
@@ -232,7 +232,7 @@ def test_a_backups_files_are_not_named_after_topics(target: Target, tmp_path: Pa
     with RawClient(target.address, tls=target.root.context()) as client:
         assert client.produce("secret", b"v", acks=-1).error == 0
     target.admin.start_backup(str(tmp_path))
-    wait_until(lambda: list((tmp_path / DATA).glob("*")), "saved records", PATIENCE_S)
+    wait_until(lambda: list((tmp_path / DATA).glob("*")), "saved records", WAIT_S_MAX)
     target.admin.stop_backup()
     assert not list(tmp_path.rglob("*secret*"))
 

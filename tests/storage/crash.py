@@ -233,19 +233,19 @@ class Life:
         draw = random_source(self.seed, f"others {self.number}")
         while goes_on():
             time.sleep(draw.random() * 0.05)
-            dice = draw.random()
-            if dice < 0.1:
+            rng = draw.random()
+            if rng < 0.1:
                 tree.compact()
-            elif dice < 0.3:
+            elif rng < 0.3:
                 tree.flush()
-            elif dice < 0.4:
+            elif rng < 0.4:
                 name = f"checkpoint-{self.number}-{draw.getrandbits(32)}"
                 tree.checkpoint(str(self.directory / name))
-            elif dice < 0.5:
+            elif rng < 0.5:
                 with tree.snapshot() as view:
                     for _ in view.scan():
                         pass
-            elif dice < 0.8:
+            elif rng < 0.8:
                 _patiently(cache.entries.sweep)
 
 

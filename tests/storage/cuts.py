@@ -121,29 +121,29 @@ class Run:
         operation = random_operation(self._draw, self.shape, serial)
         self._model.apply(operation)
         self._write(tree, operation, sync=self._draw.random() < 0.15)
-        dice = self._draw.random()
-        if dice < 0.06:
+        rng = self._draw.random()
+        if rng < 0.06:
             self._note("sync")
             tree.sync()
             self._history.durable = self._history.begun
-        elif dice < 0.12:
+        elif rng < 0.12:
             self._note("on_durable")
             reached = self._history.begun
             tree.on_durable(tree.last_sequence, lambda error: self._on_durable(reached, error))
-        elif dice < 0.18:
+        elif rng < 0.18:
             self._note("flush")
             tree.flush()
-        elif dice < 0.22:
+        elif rng < 0.22:
             self._note("compact")
             tree.compact()
-        elif dice < 0.26:
+        elif rng < 0.26:
             self._note("reopen with other options")
             tree.close()
             self._options = random_options(self._draw)
             tree = self._open(self._world)
-        elif dice < 0.5:
+        elif rng < 0.5:
             self._world.scheduler.run_until_idle()
-        if dice > 0.9:
+        if rng > 0.9:
             found = dict(tree.scan())
             if found != dict(self._model.entries):
                 raise self._violation("a scan without any cut differs from the model", found)

@@ -148,10 +148,10 @@ def random_value(source: random.Random, shape: Shape, serial: int) -> bytes:
 
 def random_part(source: random.Random, shape: Shape, serial: int) -> Put | Delete | DeleteRange:
     """One random single write."""
-    dice = source.random()
-    if dice < 0.72:
+    rng = source.random()
+    if rng < 0.72:
         return Put(random_key(source, shape), random_value(source, shape, serial))
-    if dice < 0.9:
+    if rng < 0.9:
         return Delete(random_key(source, shape))
     one, two = sorted((random_key(source, shape), random_key(source, shape)))
     return DeleteRange(one, two if one < two else two + b"\x00")

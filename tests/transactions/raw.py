@@ -26,7 +26,7 @@ from tests.support.waiting import wait_until
 if TYPE_CHECKING:
     from tests.broker.raw import RawClient
 
-PATIENCE_S = 30.0
+WAIT_S_MAX = 30.0
 _CONTROL, _TRANSACTIONAL = int(BatchFlags.CONTROL), int(BatchFlags.TRANSACTIONAL)
 
 
@@ -68,7 +68,7 @@ class Transactor:
             topics = client.call(MetadataRequest((COORDINATION_TOPIC,))).topics
             return bool(topics[0].partitions) and topics[0].partitions[coordinator].leader >= 0
 
-        wait_until(is_led, "a coordinator", PATIENCE_S)
+        wait_until(is_led, "a coordinator", WAIT_S_MAX)
 
     def begin(self) -> Transaction:
         number = transaction_id(self.producer_id, self.count, self.coordinator)

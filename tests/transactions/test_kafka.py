@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 kafka: Any = pytest.importorskip("confluent_kafka")
 
-PATIENCE_S = 60
+WAIT_S_MAX = 60
 
 
 _producers: list[Any] = []
@@ -42,7 +42,7 @@ def producer(broker: EmbeddedBroker, name: str = "copier") -> Any:
     made = kafka.Producer(
         {"bootstrap.servers": broker.kafka_address, "transactional.id": name, "linger.ms": 1}
     )
-    made.init_transactions(PATIENCE_S)
+    made.init_transactions(WAIT_S_MAX)
     _producers.append(made)
     return made
 
@@ -75,17 +75,17 @@ def test_committed_transactions_count_and_aborted_ones_do_not(broker: EmbeddedBr
         for partition in range(2):
             writer.produce("out", b"%d.%d" % (number, partition), partition=partition)
         if number % 3 == 1:
-            writer.flush(PATIENCE_S)
-            writer.abort_transaction(PATIENCE_S)
+            writer.flush(WAIT_S_MAX)
+            writer.abort_transaction(WAIT_S_MAX)
         else:
-            writer.commit_transaction(PATIENCE_S)
+            writer.commit_transaction(WAIT_S_MAX)
     expected = sorted(b"%d.%d" % (number, part) for number in (0, 2, 3, 5) for part in range(2))
     assert values(broker, "out") == expected
     assert len(values(broker, "out", "uncommitted")) == 12
     reader = consumer(broker, "out")
     found: list[bytes] = []
     while len(found) < len(expected):
-        message = reader.poll(PATIENCE_S)
+        message = reader.poll(WAIT_S_MAX)
         assert message is not None
         assert not message.error()
         found.append(message.value())
@@ -108,32 +108,32 @@ def test_offsets_count_with_the_transaction(broker: EmbeddedBroker) -> None:
         for message in messages:
             writer.produce("out", message.value())
         positions = reader.position(reader.assignment())
-        writer.send_offsets_to_transaction(positions, reader.consumer_group_metadata(), PATIENCE_S)
+        writer.send_offsets_to_transaction(positions, reader.consumer_group_metadata(), WAIT_S_MAX)
         if tries == 2:  # the program aborts, and rereads from the committed offsets
-            writer.abort_transaction(PATIENCE_S)
-            for where in reader.committed(reader.assignment(), PATIENCE_S):
+            writer.abort_transaction(WAIT_S_MAX)
+            for where in reader.committed(reader.assignment(), WAIT_S_MAX):
                 where.offset = max(where.offset, 0)
                 reader.seek(where)
             continue
-        writer.commit_transaction(PATIENCE_S)
+        writer.commit_transaction(WAIT_S_MAX)
         copied += len(messages)
     assert values(broker, "out") == sorted(b"%d" % number for number in range(20))
     reader.close()
     with Admin(broker.address) as admin:
-        wait_until(lambda: admin.describe_group("g").lag == 0, "the committed offsets", PATIENCE_S)
+        wait_until(lambda: admin.describe_group("g").lag == 0, "the committed offsets", WAIT_S_MAX)
 
 
 def test_a_producer_that_takes_over_fences_the_one_before_it(broker: EmbeddedBroker) -> None:
     old = producer(broker)
     old.begin_transaction()
     old.produce("out", b"old")
-    old.flush(PATIENCE_S)
+    old.flush(WAIT_S_MAX)
     new = producer(broker)
     new.begin_transaction()
     new.produce("out", b"new")
-    new.commit_transaction(PATIENCE_S)
+    new.commit_transaction(WAIT_S_MAX)
     with pytest.raises(kafka.KafkaException) as refused:
-        old.commit_transaction(PATIENCE_S)
+        old.commit_transaction(WAIT_S_MAX)
     assert refused.value.args[0].fatal()
     assert values(broker, "out") == [b"new"]
 
@@ -161,7 +161,7 @@ def test_the_later_write_of_an_offset_wins(broker, later, expected):
         writer = producer(broker, name)
         writer.begin_transaction()
         writer.send_offsets_to_transaction(
-            list(offsets), reader.consumer_group_metadata(), PATIENCE_S
+            list(offsets), reader.consumer_group_metadata(), WAIT_S_MAX
         )
         return writer
 
@@ -175,12 +175,12 @@ def test_the_later_write_of_an_offset_wins(broker, later, expected):
         elif later == "delete":
             admin.delete_group("g")
         elif later == "transaction":
-            holding("later", at(7)).commit_transaction(PATIENCE_S)
+            holding("later", at(7)).commit_transaction(WAIT_S_MAX)
         else:
-            holding("later", at(7)).abort_transaction(PATIENCE_S)
-        earlier.commit_transaction(PATIENCE_S)
+            holding("later", at(7)).abort_transaction(WAIT_S_MAX)
+        earlier.commit_transaction(WAIT_S_MAX)
         if expected is None:
             assert admin.list_groups() == []
         else:
-            found = reader.committed([at(0), at(0, 1)], PATIENCE_S)
+            found = reader.committed([at(0), at(0, 1)], WAIT_S_MAX)
             assert [each.offset for each in found] == [expected, 0]

@@ -36,7 +36,7 @@ from streambus_protocol.kafka.messages import (
 from tests.broker.raw import RawClient
 from tests.support.kafka_client import KafkaClient
 from tests.support.waiting import wait_until
-from tests.transactions.raw import PATIENCE_S
+from tests.transactions.raw import WAIT_S_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -61,7 +61,7 @@ class Writer:
             answers.append(self.client.ask(request, version))
             return not Code(answers[-1].error_code).retriable
 
-        wait_until(is_final, "an answer", PATIENCE_S)
+        wait_until(is_final, "an answer", WAIT_S_MAX)
         return answers[-1]
 
     def initialize(self, *claimed: Any) -> Any:

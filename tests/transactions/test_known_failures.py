@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from tests.broker.raw import RawClient
 
 client = test_serving.client
-PATIENCE_S = 60.0
+WAIT_S_MAX = 60.0
 
 
 def test_a_producer_whose_numbers_run_out_goes_on(
@@ -36,7 +36,7 @@ def test_a_producer_whose_numbers_run_out_goes_on(
                 transaction.send("t", b"%d" % number, partition=0)
             assert transaction.committed
     expected = [b"%d" % number for number in range(7)]
-    wait_until(lambda: read(client, "t", committed=True) == expected, "all of them", PATIENCE_S)
+    wait_until(lambda: read(client, "t", committed=True) == expected, "all of them", WAIT_S_MAX)
 
 
 def test_one_lost_record_aborts_its_transaction() -> None:
@@ -93,13 +93,13 @@ def test_after_a_transaction_that_took_too_long_the_next_one_works(client: RawCl
     with Producer(address, batch_bytes_max=100) as producer, Admin(address) as admin:
         with pytest.raises(ClientError), producer.transaction() as late:
             late.send("t", bytes(200), partition=0)
-            (known,) = wait_until(admin.list_transactions, "its first record", PATIENCE_S)
+            (known,) = wait_until(admin.list_transactions, "its first record", WAIT_S_MAX)
             admin.abort_transaction(known.transaction_id)  # as its coordinator does after a minute
         assert late.committed is False
         with producer.transaction() as punctual:
             punctual.send("t", b"punctual", partition=0)
     wait_until(
-        lambda: read(client, "t", committed=True) == [b"punctual"], "the second one", PATIENCE_S
+        lambda: read(client, "t", committed=True) == [b"punctual"], "the second one", WAIT_S_MAX
     )
 
 
@@ -132,7 +132,7 @@ def test_the_lag_of_a_group_reaches_zero_behind_markers(client: RawClient) -> No
             consumer.commit()
             return len(found) == 3 and admin.describe_group("lag").lag == 0
 
-        wait_until(is_done, "a lag of 0", PATIENCE_S)
+        wait_until(is_done, "a lag of 0", WAIT_S_MAX)
 
 
 def test_a_search_by_time_finds_nothing_that_may_not_be_read_yet(client: RawClient) -> None:
@@ -142,7 +142,7 @@ def test_a_search_by_time_finds_nothing_that_may_not_be_read_yet(client: RawClie
     assert end_of(client, "t", committed=True, time_ms=1_000) == -1
     transaction.end(commit=True)
     wait_until(
-        lambda: end_of(client, "t", committed=True, time_ms=1_000) == 0, "the record", PATIENCE_S
+        lambda: end_of(client, "t", committed=True, time_ms=1_000) == 0, "the record", WAIT_S_MAX
     )
 
 
@@ -158,4 +158,4 @@ def test_transactions_may_write_to_partitions_in_opposite_orders(client: RawClie
     def found() -> list[list[bytes]]:
         return [read(client, "t", committed=True, partition=number) for number in (0, 1)]
 
-    wait_until(lambda: found() == [[b"1", b"2"], [b"2", b"1"]], "both", PATIENCE_S)
+    wait_until(lambda: found() == [[b"1", b"2"], [b"2", b"1"]], "both", WAIT_S_MAX)

@@ -19,7 +19,7 @@ from tests.broker.raw import RawClient
 from tests.coordinators.test_claims import beat
 from tests.coordinators.world import GROUP
 from tests.support.waiting import wait_until
-from tests.transactions.raw import PATIENCE_S, Transaction, Transactor, read
+from tests.transactions.raw import WAIT_S_MAX, Transaction, Transactor, read
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -33,7 +33,7 @@ class Worker:
         self.client = client
         self.producer = Transactor(client, coordination_partition(GROUP))
         self.claims = wait_until(
-            lambda: getattr(client.call(beat("m")), "gained", None), "the partitions", PATIENCE_S
+            lambda: getattr(client.call(beat("m")), "gained", None), "the partitions", WAIT_S_MAX
         )  # its coordinator may still read its log
 
     def end(self, transaction: Transaction, *offsets: ClaimOffset, member: str = "m") -> ErrorCode:
@@ -60,7 +60,7 @@ def test_offsets_and_records_count_together(worker: Worker) -> None:
     assert worker.end(transaction, *offsets) is ErrorCode.NONE
     assert worker.end(transaction, *offsets) is ErrorCode.NONE  # asked again
     assert worker.committed() == [7, 9]
-    wait_until(lambda: read(worker.client, "t", committed=True) == [b"a"], "the record", PATIENCE_S)
+    wait_until(lambda: read(worker.client, "t", committed=True) == [b"a"], "the record", WAIT_S_MAX)
 
 
 def test_who_lost_a_partition_commits_nothing(worker: Worker) -> None:
@@ -73,7 +73,7 @@ def test_who_lost_a_partition_commits_nothing(worker: Worker) -> None:
     assert worker.committed() == [-1, -1]
     assert transaction.end(commit=False) is ErrorCode.NONE
     wait_until(
-        lambda: read(worker.client, "t", committed=False) == [b"a"], "its record", PATIENCE_S
+        lambda: read(worker.client, "t", committed=False) == [b"a"], "its record", WAIT_S_MAX
     )
     assert read(worker.client, "t", committed=True) == []
 

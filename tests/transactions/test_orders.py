@@ -33,11 +33,11 @@ def orders(world: World, depth: int) -> Iterator[World]:
 
 def random_run(seed: int, events: int = 60) -> World:
     """Let anything happen in any order, then let everything arrive."""
-    dice, world = random.Random(seed), World()
+    rng, world = random.Random(seed), World()
     for _ in range(events):
         happens = world.events()
         usual = [event for event in happens if event[0] == "deliver"]
-        world.happen(dice.choice(usual if usual and dice.random() < 0.8 else happens))
+        world.happen(rng.choice(usual if usual and rng.random() < 0.8 else happens))
     world.calm_down()
     return world
 

@@ -19,7 +19,7 @@ from tests.support.waiting import wait_until
 if TYPE_CHECKING:
     from pathlib import Path
 
-PATIENCE_S = 120.0
+WAIT_S_MAX = 120.0
 GROUP = "workers"
 WORKER = """
 import sys
@@ -37,11 +37,11 @@ with Producer(sys.argv[1]) as producer, Consumer(
 
 def log_lines(count: int, first: int) -> list[bytes]:
     """Lines as a web server writes them; each has a number of its own."""
-    dice = Random(first)
+    rng = Random(first)
     return [
         b'10.0.%d.%d - - [17/Dec/2026:21:%02d:%02d +0000] "GET /orders/%d HTTP/1.1" %d %d'
-        % (dice.randrange(256), dice.randrange(256), dice.randrange(60), dice.randrange(60),
-           first + place, dice.choice((200, 200, 404, 500)), dice.randrange(90_000))
+        % (rng.randrange(256), rng.randrange(256), rng.randrange(60), rng.randrange(60),
+           first + place, rng.choice((200, 200, 404, 500)), rng.randrange(90_000))
         for place in range(count)
     ]  # fmt: skip
 
@@ -81,25 +81,25 @@ def test_each_line_has_one_result_though_workers_and_a_coordinator_die(tmp_path:
             except ClientError:
                 return set()
 
-        wait_until(lambda: len(owners()) == 3 and "" not in owners(), "all to join", PATIENCE_S)
+        wait_until(lambda: len(owners()) == 3 and "" not in owners(), "all to join", WAIT_S_MAX)
         send(500)
         workers[0].kill()  # in the middle of it
         send(500)
-        wait_until(all_have_results, "results of a killed worker's lines", PATIENCE_S)
+        wait_until(all_have_results, "results of a killed worker's lines", WAIT_S_MAX)
 
         workers[1].send_signal(signal.SIGSTOP)
         stack.callback(workers[1].send_signal, signal.SIGCONT)
         send(500)
-        wait_until(all_have_results, "results of a paused worker's lines", PATIENCE_S)
+        wait_until(all_have_results, "results of a paused worker's lines", WAIT_S_MAX)
         workers[1].send_signal(signal.SIGCONT)
-        wait_until(lambda: len(owners()) == 2, "the paused worker's return", PATIENCE_S)
+        wait_until(lambda: len(owners()) == 2, "the paused worker's return", WAIT_S_MAX)
 
         coordination = admin.describe_topic(COORDINATION_TOPIC)
         leader = coordination.partitions[coordination_partition(GROUP)].leader
         send(250)
         cluster.servers[leader].kill()
         send(250)
-        wait_until(all_have_results, "results after a coordinator's death", PATIENCE_S)
+        wait_until(all_have_results, "results after a coordinator's death", WAIT_S_MAX)
         results.update(record.value or b"" for record in reader.poll(timeout=2.0))
-        wait_until(lambda: not admin.list_transactions(), "all transactions to end", PATIENCE_S)
+        wait_until(lambda: not admin.list_transactions(), "all transactions to end", WAIT_S_MAX)
     assert results == Counter(line.upper() for line in sent)

@@ -48,11 +48,11 @@ def reserved() -> World:
 
 def random_run(seed: int) -> World:
     """From a reservation on, let anything happen in any order; then let everything arrive."""
-    dice, world = random.Random(seed), reserved()
+    rng, world = random.Random(seed), reserved()
     for _ in range(50):
         happens = world.events()
         usual = [event for event in happens if event[0] == "deliver"]
-        world.happen(dice.choice(usual if usual and dice.random() < 0.8 else happens))
+        world.happen(rng.choice(usual if usual and rng.random() < 0.8 else happens))
     world.calm_down()
     return world
 

@@ -17,7 +17,7 @@ from streambus_protocol import (
 from tests.broker.conftest import config_for
 from tests.broker.raw import RawClient
 from tests.support.waiting import wait_until
-from tests.transactions.raw import PATIENCE_S, Transactor, end_of, read
+from tests.transactions.raw import WAIT_S_MAX, Transactor, end_of, read
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -44,11 +44,11 @@ def test_readers_see_a_transaction_once_it_is_committed(client: RawClient) -> No
     assert end_of(client, "t", committed=False) == 4
     assert transaction.end(commit=True) is ErrorCode.NONE
     expected = [b"before", b"a", b"b", b"beside"]
-    wait_until(lambda: read(client, "t", committed=True) == expected, "the transaction", PATIENCE_S)
+    wait_until(lambda: read(client, "t", committed=True) == expected, "the transaction", WAIT_S_MAX)
     wait_until(
         lambda: read(client, "t", committed=True, partition=1) == [b"c"],
         "the other partition",
-        PATIENCE_S,
+        WAIT_S_MAX,
     )
     assert end_of(client, "t", committed=True) == end_of(client, "t", committed=False) == 5
 
@@ -59,7 +59,7 @@ def test_aborted_records_are_left_out_and_passed(client: RawClient) -> None:
         transaction = producer.begin()
         transaction.send("t", b"%d" % number)
         assert transaction.end(commit=number == 1) is ErrorCode.NONE
-    wait_until(lambda: end_of(client, "t", committed=True) == 6, "three markers", PATIENCE_S)
+    wait_until(lambda: end_of(client, "t", committed=True) == 6, "three markers", WAIT_S_MAX)
     assert read(client, "t", committed=True) == [b"1"]
     assert read(client, "t", committed=False) == [b"0", b"1", b"2"]
 
@@ -68,7 +68,7 @@ def test_a_fetch_of_aborted_records_alone_says_where_to_go_on(client: RawClient)
     transaction = Transactor(client).begin()
     transaction.send("t", b"a")
     assert transaction.end(commit=False) is ErrorCode.NONE
-    wait_until(lambda: end_of(client, "t", committed=True) == 2, "the marker", PATIENCE_S)
+    wait_until(lambda: end_of(client, "t", committed=True) == 2, "the marker", WAIT_S_MAX)
     one_batch = FetchPartition("t", 0, 0, -1, 1)
     (answer,) = client.call(FetchRequest(0, 1, 1, (one_batch,), None, True), 2).partitions
     assert (answer.batches, answer.next_offset) == (b"", 1)
@@ -81,7 +81,7 @@ def test_an_end_is_an_end(client: RawClient) -> None:
     assert transaction.end(commit=True) is ErrorCode.NONE
     assert transaction.end(commit=True) is ErrorCode.NONE  # asked again
     assert transaction.end(commit=False) is ErrorCode.TRANSACTION_ENDED
-    wait_until(lambda: end_of(client, "t", committed=True) == 2, "the marker", PATIENCE_S)
+    wait_until(lambda: end_of(client, "t", committed=True) == 2, "the marker", WAIT_S_MAX)
     assert transaction.send("t", b"late").error == ErrorCode.TRANSACTION_ENDED
     aborted = producer.begin()
     assert aborted.end(commit=False) is ErrorCode.NONE
@@ -101,7 +101,7 @@ def test_a_transaction_that_is_never_ended_is_aborted(tmp_path: Path) -> None:
         wait_until(
             lambda: read(client, "t", committed=True) == [b"b"],
             "the end of the transaction",
-            PATIENCE_S,
+            WAIT_S_MAX,
         )
         assert transaction.end(commit=True) is ErrorCode.TRANSACTION_ENDED
 
@@ -117,7 +117,7 @@ def test_a_restart_forgets_nothing(tmp_path: Path) -> None:
                 transaction.end(commit=number == 1)
     with EmbeddedBroker(config_for(tmp_path)) as broker, RawClient(broker.address) as client:
         wait_until(
-            lambda: read(client, "t", committed=True) == [b"1"], "what was committed", PATIENCE_S
+            lambda: read(client, "t", committed=True) == [b"1"], "what was committed", WAIT_S_MAX
         )
         transaction.client = client
         transaction.send("t", b"more")
@@ -125,7 +125,7 @@ def test_a_restart_forgets_nothing(tmp_path: Path) -> None:
         wait_until(
             lambda: read(client, "t", committed=True) == [b"1", b"2", b"more"],
             "the last one",
-            PATIENCE_S,
+            WAIT_S_MAX,
         )
 
 
@@ -140,10 +140,10 @@ def test_a_deleted_topic_holds_up_no_transaction(client: RawClient) -> None:
     wait_until(
         lambda: read(client, "t", committed=True) == [b"b"],
         "the partition that is left",
-        PATIENCE_S,
+        WAIT_S_MAX,
     )
     wait_until(
         lambda: not client.call(DescribeTransactionsRequest(None)).transactions,
         "nobody left to be told",
-        PATIENCE_S,
+        WAIT_S_MAX,
     )

@@ -20,18 +20,18 @@ if TYPE_CHECKING:
 def test_kills_leave_no_gap(tmp_path: Path) -> None:
     folder, data, seed = tmp_path / "backup", tmp_path / "data", random.getrandbits(32)
     print("seed", seed)
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     folder.mkdir()
     for life in range(4):
         process = Process(data)
-        ends_s = time.monotonic() + 3 + dice.random()  # it saves every three seconds
+        ends_s = time.monotonic() + 3 + rng.random()  # it saves every three seconds
         with Producer(process.address) as producer:
             if not life:
                 with Admin(process.address) as admin:
                     admin.create_topic("t")
                     admin.start_backup(str(folder))
             while time.monotonic() < ends_s:
-                producer.submit_many("t", [dice.randbytes(1_000)] * 500)
+                producer.submit_many("t", [rng.randbytes(1_000)] * 500)
                 producer.flush()
         process.end(signal.SIGKILL)
     with EmbeddedBroker(config_for(data)) as old:

@@ -38,15 +38,15 @@ class Log:
     online: bool = True
 
     def change(self, random: Random) -> None:
-        dice = random.randrange(60)
-        if dice < 4:
-            self.epoch, self.online = self.epoch + 1, dice > 0
+        rng = random.randrange(60)
+        if rng < 4:
+            self.epoch, self.online = self.epoch + 1, rng > 0
             self.start = max(0, self.start - random.randrange(3))
-        if dice == 1:
+        if rng == 1:
             del self.records[random.randint(self.deleted_to, len(self.records)) :]
         if self.online:
             self.records += [self.epoch] * random.randrange(4)
-        if self.online and dice == 4:
+        if self.online and rng == 4:
             self.start = self.deleted_to = random.randint(self.deleted_to, len(self.records))
 
     def ends(self, partition_id: int) -> PartitionEnds:

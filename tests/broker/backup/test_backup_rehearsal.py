@@ -24,11 +24,11 @@ if TYPE_CHECKING:
     from streambus_client import BackupStatus
     from tests.links.sites import Records
 
-PATIENCE_S = 50
+WAIT_S_MAX = 50
 
 
 def status_when(admin: Admin, holds: Callable[[BackupStatus], object]) -> BackupStatus:
-    ends_s = time.monotonic() + PATIENCE_S
+    ends_s = time.monotonic() + WAIT_S_MAX
     while not holds(status := admin.backup_status()):
         assert time.monotonic() < ends_s, status
         time.sleep(0.1)

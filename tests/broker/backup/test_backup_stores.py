@@ -76,7 +76,7 @@ def test_many_deletions_may_take_longer_than_one_request(proxy: Proxy) -> None:
 def test_faults_of_the_network_leave_no_gap(proxy: Proxy, tmp_path: Path) -> None:
     seed = random.randrange(2**32)
     print(f"seed {seed}")
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     with (
         EmbeddedBroker(config_for(tmp_path / "old")) as old,
         Admin(old.address) as admin,
@@ -84,12 +84,12 @@ def test_faults_of_the_network_leave_no_gap(proxy: Proxy, tmp_path: Path) -> Non
     ):
 
         def write_and_save() -> None:
-            producer.send("orders", dice.randbytes(2000))
+            producer.send("orders", rng.randbytes(2000))
             now_ms = time.time() * 1000
             wait_until(lambda: (admin.backup_status().last_ms or 0) > now_ms + 1000, timeout_s=300)
 
         admin.start_backup(proxy.url)
-        proxy.choose = lambda: dice.choice(FAULTS) if dice.random() < 0.3 else ""
+        proxy.choose = lambda: rng.choice(FAULTS) if rng.random() < 0.3 else ""
         fill(old)
         write_and_save()
         while min(proxy.made[each] for each in FAULTS) < 3:

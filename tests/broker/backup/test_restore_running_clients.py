@@ -10,7 +10,7 @@ from tests.broker.backup.test_backup import ran, saved
 from tests.broker.conftest import config_for
 from tests.client.cli.test_command_line import streambus
 from tests.support.waiting import wait_until
-from tests.transactions.test_kafka import PATIENCE_S, values
+from tests.transactions.test_kafka import WAIT_S_MAX, values
 
 kafka = pytest.importorskip("confluent_kafka")
 
@@ -18,7 +18,7 @@ kafka = pytest.importorskip("confluent_kafka")
 def kafka_producer(broker, name):
     settings = {"bootstrap.servers": broker.kafka_address, "transactional.id": name}
     made = kafka.Producer(settings | {"log_level": 0, "reconnect.backoff.max.ms": 100})
-    made.init_transactions(PATIENCE_S)
+    made.init_transactions(WAIT_S_MAX)
     return made
 
 
@@ -34,14 +34,14 @@ def test_no_transaction_spans_a_restore(tmp_path):
             admin.create_topic("credits", partitions=1)
             early.begin_transaction()
             early.produce("debits", b"saved, and open")
-            assert early.flush(PATIENCE_S) == 0
+            assert early.flush(WAIT_S_MAX) == 0
             saved(old)
             admin.stop_backup()
         for writer in (late, unknown := kafka_producer(old, "unknown")):
             writer.begin_transaction()
         for writer in (early, late, unknown):
             writer.produce("debits", b"lost")
-            assert writer.flush(PATIENCE_S) == 0
+            assert writer.flush(WAIT_S_MAX) == 0
         native = Producer(old.address, batch_bytes_max=100, delivery_timeout_ms=5000)
         transaction = native.transaction().__enter__()
         transaction.send("debits", bytes(200))
@@ -54,7 +54,7 @@ def test_no_transaction_spans_a_restore(tmp_path):
         for writer in (early, late, unknown):
             with pytest.raises(kafka.KafkaException):
                 writer.produce("credits", b"half")
-                writer.commit_transaction(PATIENCE_S)
+                writer.commit_transaction(WAIT_S_MAX)
             writer.purge()
         with suppress(ClientError):
             transaction.send("credits", b"half")
@@ -64,14 +64,14 @@ def test_no_transaction_spans_a_restore(tmp_path):
         successor.begin_transaction()
         for topic in ("debits", "credits"):
             successor.produce(topic, b"whole")
-        successor.commit_transaction(PATIENCE_S)
+        successor.commit_transaction(WAIT_S_MAX)
         assert values(new, "debits") == values(new, "credits") == [b"whole"]
         del early, late, unknown, writer, successor
     with (
         EmbeddedBroker(config_for(tmp_path / "new")) as again,
         Consumer(again.address, "debits", group="g", start="earliest") as consumer,
     ):
-        assert [each.value for each in consumer.poll(timeout=PATIENCE_S)] == [b"whole"]
+        assert [each.value for each in consumer.poll(timeout=WAIT_S_MAX)] == [b"whole"]
 
 
 def test_a_deleted_topic_still_blocks_a_restore(tmp_path):

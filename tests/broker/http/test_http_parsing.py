@@ -74,21 +74,21 @@ def client(broker: EmbeddedBroker) -> Iterator[Client]:
         yield Client(connection)
 
 
-def decode_request(count: int, dice: random.Random) -> bytes:
+def decode_request(count: int, rng: random.Random) -> bytes:
     """A request with so many records, in any of the ways in which it may be written."""
-    blank = dice.choice((b"", b"\r\n\r\n", b"\r\n" * 500, b" " * 100_000))
+    blank = rng.choice((b"", b"\r\n\r\n", b"\r\n" * 500, b" " * 100_000))
     body = json.dumps({"records": [None] * count}).encode() + blank
-    head = dice.choice((b"", b"\r\n")) + DECODE + dice.choice((b"", UPGRADE))
-    if dice.random() < 0.5:
+    head = rng.choice((b"", b"\r\n")) + DECODE + rng.choice((b"", UPGRADE))
+    if rng.random() < 0.5:
         return head + b"Content-Length: %d\r\n\r\n%b" % (len(body), body)
-    chunks = b"".join(b"%x\r\n%b\r\n" % (len(each), each) for each in cut(body, dice))
-    trailer = dice.choice((b"", b"Host: site.example\r\nOrigin: null\r\n"))
+    chunks = b"".join(b"%x\r\n%b\r\n" % (len(each), each) for each in cut(body, rng))
+    trailer = rng.choice((b"", b"Host: site.example\r\nOrigin: null\r\n"))
     return head + b"Transfer-Encoding: chunked\r\n\r\n%b0\r\n%b\r\n" % (chunks, trailer)
 
 
-def cut(data: bytes, dice: random.Random) -> Iterator[bytes]:
+def cut(data: bytes, rng: random.Random) -> Iterator[bytes]:
     while data:
-        size = dice.choice((1, 1, 2, 3, 7, 50, 30_000))
+        size = rng.choice((1, 1, 2, 3, 7, 50, 30_000))
         yield data[:size]
         data = data[size:]
 
@@ -96,9 +96,9 @@ def cut(data: bytes, dice: random.Random) -> Iterator[bytes]:
 def test_pipelined_requests_are_answered_in_order_however_they_are_cut(client: Client) -> None:
     seed = random.randrange(2**32)
     print(f"seed {seed}")
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     for _ in range(10):
-        for part in cut(b"".join(decode_request(count, dice) for count in range(20)), dice):
+        for part in cut(b"".join(decode_request(count, rng) for count in range(20)), rng):
             client.send(part)
         for count in range(20):
             status, body = client.answer()

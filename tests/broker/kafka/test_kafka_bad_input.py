@@ -32,11 +32,11 @@ def connect(running: EmbeddedBroker) -> KafkaClient:
     return KafkaClient(running.kafka_address)
 
 
-def senseless(dice: random.Random, key: int) -> tuple[Any, int]:
+def senseless(rng: random.Random, key: int) -> tuple[Any, int]:
     """A request that is well written and means nothing, in a version that is served."""
     served, api = SERVED[key], kafka.APIS[key]
-    version = dice.randint(max(served.version_min, api.version_min), served.version_max)
-    request: Any = random_message(dice, api.request, version)
+    version = rng.randint(max(served.version_min, api.version_min), served.version_max)
+    request: Any = random_message(rng, api.request, version)
     if hasattr(request, "max_wait_ms"):
         request = request._replace(max_wait_ms=10)
     if hasattr(request, "acks"):
@@ -52,12 +52,12 @@ def unexpected(running: EmbeddedBroker) -> int:
 def test_senseless_requests_are_answered(running: EmbeddedBroker) -> None:
     seed = random.SystemRandom().getrandbits(32)
     print(f"seed {seed}")
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     with connect(running) as client:
         client.create("a")
         for _ in range(40):
             for key in SERVED:
-                request, version = senseless(dice, key)
+                request, version = senseless(rng, key)
                 assert type(client.ask(request, version)) is kafka.APIS[key].response
     assert unexpected(running) == 0
 
@@ -65,14 +65,14 @@ def test_senseless_requests_are_answered(running: EmbeddedBroker) -> None:
 def test_damaged_requests_are_answered_or_end_the_connection(running: EmbeddedBroker) -> None:
     seed = random.SystemRandom().getrandbits(32)
     print(f"seed {seed}")
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     client, ended = connect(running), 0
     for _ in range(20):
         for key in SERVED.keys() - MAY_WAIT:
-            request, version = senseless(dice, key)
+            request, version = senseless(rng, key)
             frame = bytearray(kafka.encode_request(request, version, 7, "damaged"))
-            for _ in range(dice.randint(1, 3)):
-                frame[dice.randrange(21, len(frame) + 1) - 1] = dice.randrange(256)
+            for _ in range(rng.randint(1, 3)):
+                frame[rng.randrange(21, len(frame) + 1) - 1] = rng.randrange(256)
             # A request without an answer is followed by one that has one.
             behind = kafka.encode_request(api_versions.ApiVersionsRequest("a", "1"), 3, 8)
             try:

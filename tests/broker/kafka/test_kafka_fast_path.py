@@ -95,7 +95,7 @@ def other(running: EmbeddedBroker) -> Iterator[KafkaClient]:
 
 
 @pytest.fixture
-def dice() -> random.Random:
+def rng() -> random.Random:
     seed = random.randrange(2**32)
     print(f"seed {seed}")
     return random.Random(seed)
@@ -115,17 +115,17 @@ def fetched(response: Any) -> Any:
 
 @pytest.mark.parametrize("version", PRODUCE)
 def test_good_and_bad_batches_have_the_same_outcome_in_a_lane(
-    place: Place, other: KafkaClient, dice: random.Random, version: int
+    place: Place, other: KafkaClient, rng: random.Random, version: int
 ) -> None:
     place.admin.create_topic("twin", partitions=1)
     producer_id = other.ask(InitProducerIdRequest(None), 4).producer_id
-    acks = dice.choice([1, -1])
+    acks = rng.choice([1, -1])
     for _ in range(30):
-        values = [b"v" * dice.choice([0, 50, 70, 5_000, 9_000]) for _ in range(dice.randint(1, 3))]
-        good = batch(*values, codec=dice.choice([Codec.NONE, Codec.LZ4]))
-        stamped = batch(producer=ProducerStamp(producer_id, 0, dice.randrange(4)))
+        values = [b"v" * rng.choice([0, 50, 70, 5_000, 9_000]) for _ in range(rng.randint(1, 3))]
+        good = batch(*values, codec=rng.choice([Codec.NONE, Codec.LZ4]))
+        stamped = batch(producer=ProducerStamp(producer_id, 0, rng.randrange(4)))
         odd = [good[:-1], good + good, good[:-1] + b"x", b"", batch(b"v" * 2_000_000)]
-        records = dice.choice([good, good, stamped, dice.choice(odd)])
+        records = rng.choice([good, good, stamped, rng.choice(odd)])
         again = place.client.ask(place.producing(records, acks=acks), version)
         first = other.ask(place.unlike_any(place.producing(records, "twin", acks)), version)
         assert str(produced(again)) == str(produced(first)).replace("twin", "t")
@@ -134,12 +134,12 @@ def test_good_and_bad_batches_have_the_same_outcome_in_a_lane(
 
 @pytest.mark.parametrize("version", FETCH)
 def test_repeated_fetches_are_answered_as_new_ones(
-    place: Place, other: KafkaClient, dice: random.Random, version: int
+    place: Place, other: KafkaClient, rng: random.Random, version: int
 ) -> None:
-    isolation, log = dice.randrange(2), place.broker.node.logs["t", 0]
+    isolation, log = rng.randrange(2), place.broker.node.logs["t", 0]
     with Producer(place.embedded.address) as producer:
         for round_number in range(8):
-            other.produce("t", batch(b"k" * dice.choice([1, 100, 20_000])), acks=1)
+            other.produce("t", batch(b"k" * rng.choice([1, 100, 20_000])), acks=1)
             end = producer.send("t", b"native").offset + 1
             if round_number == 5:
                 with suppress(InterruptedError), producer.transaction() as transaction:
@@ -149,7 +149,7 @@ def test_repeated_fetches_are_answered_as_new_ones(
                     raise InterruptedError
                 wait_until(lambda: not log.transactions.open)
                 end = producer.send("t", b"behind it").offset + 1
-            for offset in (dice.randrange(end), dice.randrange(end), end, end + 9, 0, -1):
+            for offset in (rng.randrange(end), rng.randrange(end), end, end + 9, 0, -1):
                 request = place.fetching(offset, isolation)
                 again = place.client.ask(request, version)
                 assert again == other.ask(place.unlike_any(request), version)

@@ -76,30 +76,30 @@ def test_living_members_share_a_generation_within_a_session(seed: int | None) ->
     if seed is None:  # a new one each time
         seed = random.SystemRandom().getrandbits(32)
     print(f"seed {seed}")
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     group, now_s = ClassicGroup(), 0.0
     clients: list[Client] = []
 
     def run(until_s: float) -> None:
         nonlocal now_s
         while now_s < until_s:
-            now_s += dice.uniform(0.05, 1.0)
+            now_s += rng.uniform(0.05, 1.0)
             group.tick(now_s)
-            for client in dice.sample(clients, len(clients)):
+            for client in rng.sample(clients, len(clients)):
                 client.step(now_s)
 
-    for _ in range(dice.randint(2, 12)):
-        match dice.randrange(3):
+    for _ in range(rng.randint(2, 12)):
+        match rng.randrange(3):
             case 0 if clients:
-                dice.choice(clients).alive = False  # it dies at whatever it is
+                rng.choice(clients).alive = False  # it dies at whatever it is
             case 1 if clients:
-                client = dice.choice(clients)
+                client = rng.choice(clients)
                 if client.alive and not client.waits and client.id in group.members:
                     assert not group.leave(client.id, None, now_s)
                     client.alive = False
             case _:
                 clients.append(Client(len(clients), group))
-        run(now_s + dice.choice((0.0, 0.5, 5.0)))
+        run(now_s + rng.choice((0.0, 0.5, 5.0)))
     run(now_s + 3 * SESSION_S)
     living = [client for client in clients if client.alive]
     assert group.state is (State.STABLE if living else State.EMPTY)

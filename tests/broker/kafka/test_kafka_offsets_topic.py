@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 TOPIC = "__consumer_offsets"
 OFFSET_KEY, GROUP_KEY = b"\0\1\0\1g\0\1t\0\0\0\0", b"\0\2\0\1g"
 COMMITS = 60  # more than one fetch returns
-PATIENCE_S = 60
+WAIT_S_MAX = 60
 
 
 @pytest.fixture
@@ -35,7 +35,7 @@ def running(tmp_path: Path) -> Iterator[EmbeddedBroker]:
             producer.submit_many("t", [b"v"] * COMMITS).result()
         with Consumer(broker.address, "t", group="g", start="earliest", commit="manual") as reader:
             for _ in range(COMMITS):
-                assert reader.poll(1, timeout=PATIENCE_S)
+                assert reader.poll(1, timeout=WAIT_S_MAX)
                 reader.commit()
         yield broker
 
@@ -47,7 +47,7 @@ def records(broker: EmbeddedBroker) -> list[tuple[bytes, bytes | None]]:
     with confluent_kafka.Consumer(settings | {"bootstrap.servers": broker.kafka_address}) as reader:
         where = (TOPIC, coordination_partition("g"), confluent_kafka.OFFSET_BEGINNING)
         reader.assign([confluent_kafka.TopicPartition(*where)])
-        while not (message := reader.poll(PATIENCE_S)).error():
+        while not (message := reader.poll(WAIT_S_MAX)).error():
             found.append((message.key(), message.value()))
         assert message.error().code() == confluent_kafka.KafkaError._PARTITION_EOF
     return found
@@ -82,14 +82,14 @@ def test_a_pattern_that_the_broker_resolves_finds_the_topic(running: EmbeddedBro
     }  # fmt: skip
     with confluent_kafka.Consumer(settings) as reader:
         reader.subscribe(["^__consumer.*"])
-        message = reader.poll(PATIENCE_S)
+        message = reader.poll(WAIT_S_MAX)
         assert (message.error(), message.topic()) == (None, TOPIC)
 
 
 def test_the_topic_is_listed_and_described_but_not_changed(running: EmbeddedBroker) -> None:
     settings = {"bootstrap.servers": running.kafka_address}
     admin = AdminClient(settings)
-    topics = admin.list_topics(timeout=PATIENCE_S).topics
+    topics = admin.list_topics(timeout=WAIT_S_MAX).topics
     assert set(topics) == {"t", TOPIC}
     assert len(topics[TOPIC].partitions) == COORDINATION_PARTITIONS
     [described] = admin.describe_configs([ConfigResource("topic", TOPIC)]).values()
@@ -99,5 +99,5 @@ def test_the_topic_is_listed_and_described_but_not_changed(running: EmbeddedBrok
     errors = []
     producer = confluent_kafka.Producer(settings)
     producer.produce(TOPIC, b"forged", on_delivery=lambda error, _: errors.append(error))
-    producer.flush(PATIENCE_S)
+    producer.flush(WAIT_S_MAX)
     assert [error.name() for error in errors] == ["INVALID_REQUEST"]

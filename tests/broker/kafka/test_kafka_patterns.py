@@ -11,33 +11,33 @@ import pytest
 from streambus_broker.kafka.patterns import Pattern, PatternError
 
 
-def written(dice: random.Random, depth: int = 3) -> str:
+def written(rng: random.Random, depth: int = 3) -> str:
     """A pattern over a few letters."""
-    match dice.randrange(8 if depth else 4):
+    match rng.randrange(8 if depth else 4):
         case 0 | 1:
-            return dice.choice("ab.")
+            return rng.choice("ab.")
         case 2:
-            return dice.choice(("[ab]", "[^a]", "[a-c]", r"\w", r"\d", r"\.", "[]a]"))
+            return rng.choice(("[ab]", "[^a]", "[a-c]", r"\w", r"\d", r"\.", "[]a]"))
         case 3:
-            return dice.choice(("", "^", "$", "a"))
+            return rng.choice(("", "^", "$", "a"))
         case 4 | 5:
-            return written(dice, depth - 1) + written(dice, depth - 1)
+            return written(rng, depth - 1) + written(rng, depth - 1)
         case 6:
-            return f"({written(dice, depth - 1)}|{written(dice, depth - 1)})"
+            return f"({written(rng, depth - 1)}|{written(rng, depth - 1)})"
         case _:
-            sign = dice.choice(("*", "+", "?", "{2}", "{1,}", "{0,2}", "*?"))
-            return f"(?:{written(dice, depth - 1)}){sign}"
+            sign = rng.choice(("*", "+", "?", "{2}", "{1,}", "{0,2}", "*?"))
+            return f"(?:{written(rng, depth - 1)}){sign}"
 
 
 def test_patterns_mean_what_they_mean_elsewhere() -> None:
     seed = 1
     print(f"seed {seed}")
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     found = 0
     for _ in range(1500):
-        text = written(dice)
+        text = written(rng)
         for _ in range(5):
-            name = "".join(dice.choices("abc.1", k=dice.randrange(6)))
+            name = "".join(rng.choices("abc.1", k=rng.randrange(6)))
             expected = re.fullmatch(text, name) is not None
             assert Pattern(text).matches(name) is expected, (text, name)
             found += expected

@@ -5,7 +5,7 @@ from __future__ import annotations
 import io
 import json
 
-from streambus_broker.liveness.outage import PATIENCE_S, Outage
+from streambus_broker.liveness.outage import WAIT_S_MAX, Outage
 from streambus_broker.telemetry.logs import LogSink
 
 
@@ -22,7 +22,7 @@ def test_an_outage_is_an_error_once_and_its_end_is_told() -> None:
             outage.look()
 
     problem = "an election"
-    wait(PATIENCE_S - 1)
+    wait(WAIT_S_MAX - 1)
     problem = ""
     wait(3)
     assert not stream.getvalue()

@@ -37,19 +37,19 @@ def test_repeated_questions_are_answered_as_new_ones(
 ) -> None:
     seed = random.randrange(2**32)
     print(f"seed {seed}")
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     client.create_topic("t")
     end = 0
     with RawClient(broker.address) as repeating:
         for _ in range(30):
-            for _ in range(dice.randrange(4)):
-                values = [b"v" * dice.randrange(300) for _ in range(dice.randrange(1, 4))]
+            for _ in range(rng.randrange(4)):
+                values = [b"v" * rng.randrange(300) for _ in range(rng.randrange(1, 4))]
                 end = client.produce("t", *values).base_offset + len(values)
-            sizes = dice.choice([1, 500, 1 << 20]), dice.choice([0, 1, 400])
-            request = question(*sizes, rack=dice.choice([None, "r"]))
-            version = dice.randrange(2)
-            for _ in range(dice.randrange(2, 6)):
-                offset = dice.choice([0, end, end + 1, dice.randrange(end + 1), 2**63 - 1])
+            sizes = rng.choice([1, 500, 1 << 20]), rng.choice([0, 1, 400])
+            request = question(*sizes, rack=rng.choice([None, "r"]))
+            version = rng.randrange(2)
+            for _ in range(rng.randrange(2, 6)):
+                offset = rng.choice([0, end, end + 1, rng.randrange(end + 1), 2**63 - 1])
                 with RawClient(broker.address) as new:
                     again = ask(repeating, request, offset, version)
                     assert again == ask(new, request, offset, version)

@@ -10,7 +10,7 @@ from typing import Any
 
 from streambus_client import Consumer, TopicPartition
 from tests.client.both import ready
-from tests.client.stage import PATIENCE_S, Stage, both, until
+from tests.client.stage import WAIT_S_MAX, Stage, both, until
 from tests.support.waiting import wait_until
 
 
@@ -38,7 +38,7 @@ def test_the_record_is_stored_before_its_partition_goes(shell: str) -> None:
 
             def blocking(record: Any) -> None:
                 begin(record)
-                wait_until(is_asked_back, timeout_s=PATIENCE_S)
+                wait_until(is_asked_back, timeout_s=WAIT_S_MAX)
                 fail(record)
 
             async def awaiting(record: Any) -> None:

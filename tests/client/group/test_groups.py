@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
     from streambus_client import Record
 
-PATIENCE_S = 60.0
+WAIT_S_MAX = 60.0
 _numbers = itertools.count()
 
 
@@ -47,7 +47,7 @@ def fill(address: str, topic: str, count: int, first: int = 0) -> None:
 
 async def some(consumer: Any) -> list[Any]:
     """Poll until there are records."""
-    with anyio.fail_after(PATIENCE_S):
+    with anyio.fail_after(WAIT_S_MAX):
         while not (records := await ready(consumer.poll(timeout=1.0))):
             await anyio.sleep(0)
     return list(records)
@@ -56,7 +56,7 @@ async def some(consumer: Any) -> list[Any]:
 async def gather(consumer: Any, count: int) -> list[int]:
     """Poll until so many records have come."""
     found: list[int] = []
-    with anyio.fail_after(PATIENCE_S):
+    with anyio.fail_after(WAIT_S_MAX):
         while len(found) < count:
             found += [int(record.value) for record in await ready(consumer.poll(timeout=0.1))]
             await anyio.sleep(0)
@@ -80,14 +80,14 @@ def test_members_share_the_partitions_and_whoever_is_left_goes_on(
             found = await gather(one, 100)
             assert sorted(assigned) == [TopicPartition(topic, number) for number in range(4)]
             async with clients.consumer(address, topic, **options) as two:
-                with anyio.fail_after(PATIENCE_S):
+                with anyio.fail_after(WAIT_S_MAX):
                     while len(two.assignment()) < 2:
                         await ready(one.poll(timeout=0.05))
                         await ready(two.poll(timeout=0.05))
                 assert sorted([*one.assignment(), *two.assignment()]) == sorted(assigned[:4])
                 assert sorted(revoked) == sorted(two.assignment())
                 fill(address, topic, 100, first=100)
-                with anyio.fail_after(PATIENCE_S):
+                with anyio.fail_after(WAIT_S_MAX):
                     while len(found) < 200:
                         for each in (one, two):
                             records = await ready(each.poll(timeout=0.05))
@@ -173,13 +173,13 @@ def test_workers_keep_the_order_of_keys_and_bury_what_fails(
                     consumer.stop()
 
             retry = Retry(3, wait_ms=5)
-            with anyio.fail_after(PATIENCE_S):
+            with anyio.fail_after(WAIT_S_MAX):
                 await ready(consumer.run(handle, workers=8, retry=retry, dead_letters=dead))
         assert tries == 3
         for number, key in enumerate((b"0", b"1", b"2", b"3", b"4")):
             assert handled[key] == [each for each in range(number, 200, 5) if each != 50]
         async with clients.consumer(address, dead, start="earliest") as consumer:
-            (record,) = await ready(consumer.poll(timeout=PATIENCE_S))
+            (record,) = await ready(consumer.poll(timeout=WAIT_S_MAX))
             headers = dict(record.headers)
             assert (record.value, headers["streambus.topic"]) == (b"50", topic.encode())
             assert headers["streambus.error"] == b"ValueError: fifty"
@@ -214,7 +214,7 @@ def test_what_a_run_has_left_comes_to_the_next_one_or_to_a_poll(
 
             with pytest.raises(ValueError, match="the first"):
                 await ready(consumer.run(handle, order="partition"))
-            with anyio.fail_after(PATIENCE_S):
+            with anyio.fail_after(WAIT_S_MAX):
                 await ready(consumer.run(handle, order="partition"))
                 while len(seen) < 300:
                     seen.update(int(each.value) for each in await ready(consumer.poll(timeout=0.1)))
@@ -237,7 +237,7 @@ def test_a_handler_that_fails_for_good_ends_the_run_and_its_record_comes_again(
                 raise ValueError("three")
 
         async with clients.consumer(address, topic, group=group, start="earliest") as consumer:
-            with pytest.raises(ValueError, match="three"), anyio.fail_after(PATIENCE_S):
+            with pytest.raises(ValueError, match="three"), anyio.fail_after(WAIT_S_MAX):
                 await ready(consumer.run(handle, order="partition"))
         async with clients.consumer(address, topic, group=group) as consumer:
             assert (await gather(consumer, 1))[0] == 3
@@ -261,14 +261,14 @@ def test_a_slow_program_loses_its_partitions_and_gets_others_when_it_asks(
             records = await some(slow)
             async with clients.consumer(address, topic, **options) as other:
                 found: list[bytes] = []
-                with anyio.fail_after(PATIENCE_S):
+                with anyio.fail_after(WAIT_S_MAX):
                     while len(found) < 20:  # all of it, although the first one had some in hand
                         polled = await ready(other.poll(timeout=0.1))
                         found += [record.value for record in polled]
                         await anyio.sleep(0.01)
                 with pytest.raises(PartitionLostError):
                     slow.done(records[0])
-                with anyio.fail_after(PATIENCE_S):
+                with anyio.fail_after(WAIT_S_MAX):
                     while not slow.assignment() or not revoked:
                         await ready(slow.poll(timeout=0.05))
                         await ready(other.poll(timeout=0.05))
@@ -294,11 +294,11 @@ def test_what_a_group_cannot_do_is_said(
                 one.assign([(topic, 0)])
             async with clients.consumer(address, topic, group=group, member_name="left") as two:
                 with pytest.raises(MemberExistsError, match="is already active"):
-                    await ready(two.poll(timeout=PATIENCE_S))
+                    await ready(two.poll(timeout=WAIT_S_MAX))
         for missing in ("missing", "miss*"):
             async with clients.consumer(address, missing, group=group_name()) as consumer:
                 with pytest.raises(TopicNotFoundError, match="no topic matches"):
-                    await ready(consumer.poll(timeout=PATIENCE_S))
+                    await ready(consumer.poll(timeout=WAIT_S_MAX))
 
     run_on(shell, scenario)
 
@@ -332,7 +332,7 @@ def test_patterns_read_what_matches_and_what_comes_later(
                 consumer.poll(timeout=0.05)
             admin.create_topic(f"{prefix}b")
             fill(address, f"{prefix}b", 2)
-            records = consumer.poll(timeout=PATIENCE_S)
+            records = consumer.poll(timeout=WAIT_S_MAX)
             assert {record.topic for record in records} == {f"{prefix}b"}
 
 
@@ -341,14 +341,14 @@ def test_a_partition_that_is_added_later_is_read_from_its_beginning(
 ) -> None:
     topic = new_topic()
     with Consumer(address, topic, group=group_name()) as consumer:  # from the end, as a rule
-        deadline = time.monotonic() + PATIENCE_S
+        deadline = time.monotonic() + WAIT_S_MAX
         while not consumer.positions():
             consumer.poll(timeout=0.05)
             assert time.monotonic() < deadline
         with Admin(address) as admin, Producer(address) as producer:
             admin.alter_topic(topic, partitions=2)
             producer.send(topic, b"early", partition=1)
-        (record,) = consumer.poll(timeout=PATIENCE_S)
+        (record,) = consumer.poll(timeout=WAIT_S_MAX)
         assert record.value == b"early"
 
 

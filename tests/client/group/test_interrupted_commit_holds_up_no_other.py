@@ -15,7 +15,7 @@ import pytest
 from streambus_client._aio import _heartbeats as async_heartbeats
 from streambus_client._blocking import _heartbeats as blocking_heartbeats
 from tests.client.interrupting import Interruption, interrupted
-from tests.client.stage import PATIENCE_S, Stage, take
+from tests.client.stage import WAIT_S_MAX, Stage, take
 
 
 @pytest.fixture(autouse=True)
@@ -36,8 +36,8 @@ def test_a_commit_after_an_exception_from_a_signal_handler() -> None:
             assert consumer.poll(1, timeout=30)
             place = interrupted(consumer.commit, step, interrupt)
             began = time.monotonic()
-            consumer.commit(timeout=PATIENCE_S)
-            assert time.monotonic() - began < PATIENCE_S, place
+            consumer.commit(timeout=WAIT_S_MAX)
+            assert time.monotonic() - began < WAIT_S_MAX, place
             if place is None:
                 break
         assert step > 50

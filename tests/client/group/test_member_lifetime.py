@@ -14,7 +14,7 @@ import pytest
 from streambus_client import Admin, AsyncConsumer, Consumer
 from streambus_client.errors import ClientClosedError, InvalidArgumentError, TopicNotFoundError
 from tests.client.both import Shell, ready, run_on
-from tests.client.group.test_groups import PATIENCE_S, fill
+from tests.client.group.test_groups import WAIT_S_MAX, fill
 from tests.client.test_lifetime import in_child
 from tests.support.waiting import wait_until
 
@@ -40,7 +40,7 @@ class Group:
         """Run a scenario with one member."""
 
         async def with_member(clients: Shell) -> None:
-            with anyio.fail_after(PATIENCE_S):
+            with anyio.fail_after(WAIT_S_MAX):
                 async with self.member(clients.consumer) as consumer:
                     await scenario(consumer)
 
@@ -187,10 +187,10 @@ def test_close_ends_the_wait_of_a_member_without_partitions(shell: str, group: G
             else:
                 tasks.start_soon(reserve.close)
             with pytest.raises(ClientClosedError):
-                await ready(reserve.poll(timeout=PATIENCE_S / 2))
+                await ready(reserve.poll(timeout=WAIT_S_MAX / 2))
 
     with group.member() as owner:
-        assert owner.poll(timeout=PATIENCE_S)
+        assert owner.poll(timeout=WAIT_S_MAX)
         group.play(shell, scenario)
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from tests.client.both import ready
-from tests.client.stage import PATIENCE_S, Stage, both, take, until
+from tests.client.stage import WAIT_S_MAX, Stage, both, take, until
 from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
@@ -26,7 +26,7 @@ def test_a_member_joins_during_the_callback(shell: str) -> None:
                 stage.rival()
             revoked.extend(partitions)
             if shell == "blocking":
-                return wait_until(is_asked_again, timeout_s=PATIENCE_S)
+                return wait_until(is_asked_again, timeout_s=WAIT_S_MAX)
             return until(is_asked_again)
 
         async def scenario(consumer: Any) -> None:

@@ -13,7 +13,7 @@ from streambus_client.errors import TransactionStateError
 from streambus_protocol import AlterGroupRequest, GroupOffset
 from tests.broker.raw import RawClient
 from tests.client.both import SHELLS, Shell, ready, run_on
-from tests.client.group.test_groups import PATIENCE_S, fill, gather, group_name, some
+from tests.client.group.test_groups import WAIT_S_MAX, fill, gather, group_name, some
 from tests.client.producer.test_transactions import OurError, block
 
 if TYPE_CHECKING:
@@ -70,7 +70,7 @@ def test_a_member_beyond_the_end_of_the_log_starts_over(
                     consumer.stop()
 
             if way == "run":
-                gives_up = threading.Timer(PATIENCE_S, consumer.stop)
+                gives_up = threading.Timer(WAIT_S_MAX, consumer.stop)
                 gives_up.start()
                 await ready(consumer.run(handle, order="partition"))
                 gives_up.cancel()

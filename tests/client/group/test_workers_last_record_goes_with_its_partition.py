@@ -8,7 +8,7 @@ from __future__ import annotations
 import sys
 from typing import TYPE_CHECKING, Any
 
-from tests.client.stage import PATIENCE_S, Stage
+from tests.client.stage import WAIT_S_MAX, Stage
 from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
@@ -27,7 +27,7 @@ def test_the_heartbeat_thread_may_run_at_each_line_after_the_handler() -> None:
 
         def handle(_: Record) -> None:
             consumer.subscribe("other")
-            wait_until(lambda: ("t", 0) not in consumer.health().partitions, timeout_s=PATIENCE_S)
+            wait_until(lambda: ("t", 0) not in consumer.health().partitions, timeout_s=WAIT_S_MAX)
             consumer.stop()
             sys.settrace(lambda *_: None)
             sys._getframe(2).f_trace = give_back

@@ -66,7 +66,7 @@ def test_every_mixture_arrives_as_it_was_given(
 ) -> None:
     seed = Random().getrandbits(32)
     print("seed", seed)
-    dice = Random(seed)
+    rng = Random(seed)
     topic = new_topic(partitions=partitions)
     given: list[tuple[Any, ...]] = []
     futures = []
@@ -74,16 +74,16 @@ def test_every_mixture_arrives_as_it_was_given(
     with Producer(address, acks=1, partitioner=partitioner, batch_bytes_max=20_000) as producer:
         plain = 0
         for number in range(3_000):
-            plain = plain - 1 if plain else dice.choice((0, 0, 300))
+            plain = plain - 1 if plain else rng.choice((0, 0, 300))
             value: bytes | None = b"%d" % number
             key, partition, time_ms = None, None, None
             headers: tuple[tuple[str, bytes | None], ...] = ()
             if not plain:
-                value = dice.choice((value, value, None, b"%d" % number * dice.choice((1, 500))))
-                key = dice.choice((None, b"", b"k%d" % dice.randrange(9)))
-                headers = dice.choice(((), (("n", b"%d" % number),), (("n", None), ("n", b""))))
-                partition = dice.choice((None, None, dice.randrange(partitions)))
-                time_ms = dice.choice((None, None, dice.randrange(10**12)))
+                value = rng.choice((value, value, None, b"%d" % number * rng.choice((1, 500))))
+                key = rng.choice((None, b"", b"k%d" % rng.randrange(9)))
+                headers = rng.choice(((), (("n", b"%d" % number),), (("n", None), ("n", b""))))
+                partition = rng.choice((None, None, rng.randrange(partitions)))
+                time_ms = rng.choice((None, None, rng.randrange(10**12)))
             submitted = producer.submit(
                 topic, value, key=key, headers=headers, partition=partition, timestamp_ms=time_ms
             )
@@ -226,14 +226,14 @@ def test_unusual_headers_are_left_to_the_general_way(headers: Any) -> None:
 def test_a_burst_counts_bytes_as_the_general_way_and_stops_at_its_limit() -> None:
     seed = Random().getrandbits(32)
     print("seed", seed)
-    dice = Random(seed)
+    rng = Random(seed)
     first = Submitted._at(0, (Outcome(), TopicPartition("t", 0), 5, None))
     burst = Burst(first, start=1, until=1, clock=lambda: 0, bytes_max=20_000, lock=nullcontext())
     taken_bytes = 0
     for _ in range(400):
-        value = bytes(dice.choice((0, 1, 50, 3_000)))
-        key = dice.choice((None, b"", bytes(200)))
-        headers = dice.choice((None, [("name", bytes(dice.randrange(99)))]))
+        value = bytes(rng.choice((0, 1, 50, 3_000)))
+        key = rng.choice((None, b"", bytes(200)))
+        headers = rng.choice((None, [("name", bytes(rng.randrange(99)))]))
         size_bytes, _ = take_record("t", value, key, headers)
         fits = taken_bytes + size_bytes <= 20_000
         assert (burst.add(value, key, headers) is not None) == fits

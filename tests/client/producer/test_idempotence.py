@@ -133,11 +133,11 @@ class LossyRun:
     """One sender, two partitions, and a network with random losses."""
 
     def __init__(self, seed: int, *, delivery_timeout_ms: float) -> None:
-        self.dice, self.clock = Random(seed), Clock()
+        self.rng, self.clock = Random(seed), Clock()
         common = ClientOptions.make(
             "a:1", client_id="test", connect_timeout_ms=1000, request_timeout_ms=1000,
             retry_backoff_ms=100, retry_backoff_ms_max=1000, metadata_age_ms_max=60_000,
-            random=self.dice,
+            random=self.rng,
         )  # fmt: skip
         options = ProducerOptions.make(
             acks="all", compression="none", partitioner="xxhash", linger_ms=0,
@@ -152,13 +152,13 @@ class LossyRun:
 
     def deliver(self, call: ProduceCall) -> None:
         """Carry one request and its answer, or lose either; deliver earlier delayed messages."""
-        dice, now = self.dice, self.clock.now
+        rng, now = self.rng, self.clock.now
         for batch in call.batches:
             encode_pending(batch, 0)
         request = [(batch.partition, batch.encoded or b"") for batch in call.batches]
-        fate = dice.choice(["good", "good", "lost", "late", "unanswered", "refused", "forgotten"])
+        fate = rng.choice(["good", "good", "lost", "late", "unanswered", "refused", "forgotten"])
         if fate == "forgotten" and not self.delayed and not self._uncertain():
-            dice.choice(self.logs).producers.clear()  # as a broker does with those long silent
+            rng.choice(self.logs).producers.clear()  # as a broker does with those long silent
         if fate == "late":
             self.delayed += request
         if fate in ("lost", "late"):
@@ -182,7 +182,7 @@ class LossyRun:
         learn(self.core, [1, 1], now=now)
         sender.expire(now)
         if sender.needs_sequencer(now):
-            if self.dice.random() < 0.3:
+            if self.rng.random() < 0.3:
                 sender.sequencer_failed(ConnectionLostError("a:1", "no id"), now)
             else:
                 self.ids += 1
@@ -190,10 +190,10 @@ class LossyRun:
         call = sender.take(1, now)
         if call is not None:
             self.deliver(call)
-        if self.delayed and self.dice.random() < 0.3:
+        if self.delayed and self.rng.random() < 0.3:
             partition, batch = self.delayed.pop(0)
             self.logs[partition].produce(batch)
-        self.clock.now += self.dice.random() / 5
+        self.clock.now += self.rng.random() / 5
 
 
 @given(st.integers(0, 2**32 - 1))
@@ -201,7 +201,7 @@ def test_whatever_is_lost_a_record_is_written_once_and_in_order(seed: int) -> No
     run = LossyRun(seed, delivery_timeout_ms=run_timeout_ms(seed))
     sent: list[tuple[bytes, int, Outcome, int]] = []
     for number in range(60):
-        partition = run.dice.randrange(2)
+        partition = run.rng.randrange(2)
         value = b"%d" % number
         batch, index = run.core.append(TopicPartition("t", partition), None, value, None, 5, 20)
         sent.append((value, partition, batch.outcome, index))
@@ -247,7 +247,7 @@ class SwallowingProxy:
         self.loss = 0.0  # the share of answers
         self.doomed: set[int] = set()
         self.age = 0
-        self._dice = Random(1)
+        self._rng = Random(1)
         self._broker_port = broker_port
         self._server = socket.create_server(("127.0.0.1", port))
         self._threads = [threading.Thread(target=self._accept)]
@@ -275,7 +275,7 @@ class SwallowingProxy:
             while data := source.recv(1 << 20):
                 if self.age > age:
                     continue
-                if answers and (self._dice.random() < self.loss or self._is_doomed(data)):
+                if answers and (self._rng.random() < self.loss or self._is_doomed(data)):
                     self.swallowed += 1
                     break
                 target.sendall(data)

@@ -10,7 +10,7 @@ import pytest
 from streambus_client import Consumer, Producer
 from streambus_client.errors import InvalidArgumentError, TransactionStateError
 from tests.client.both import SHELLS, ready, run_on
-from tests.client.group.test_groups import PATIENCE_S, fill, group_name
+from tests.client.group.test_groups import WAIT_S_MAX, fill, group_name
 from tests.client.producer.test_transactions import OurError, block, values
 from tests.support.waiting import wait_until
 
@@ -50,7 +50,7 @@ def test_a_transaction_per_record_counts_each_once(shell, named, after_error, ad
                     raise
 
     async def scenario(clients):
-        with anyio.fail_after(PATIENCE_S):
+        with anyio.fail_after(WAIT_S_MAX):
             while len(seen) < 12:
                 with suppress(OurError):
                     async with (
@@ -74,7 +74,7 @@ def test_a_transaction_around_a_poll_commits_all_of_it(named, address, new_topic
         Producer(address) as producer,
         Consumer(address, source, group=group, start="earliest") as consumer,
     ):
-        records = consumer.poll(timeout=PATIENCE_S)
+        records = consumer.poll(timeout=WAIT_S_MAX)
         assert next(iter(records)).offset == 0  # an abandoned loop narrows nothing
         assert pickle.loads(pickle.dumps(records)) == records
         with producer.transaction(consumer, records=records if named else None):
@@ -90,7 +90,7 @@ def test_named_records_are_checked(address, new_topic):
         Producer(address) as producer,
         Consumer(address, source, group=group_name(), start="earliest") as consumer,
     ):
-        [first] = consumer.poll(1, timeout=PATIENCE_S)
+        [first] = consumer.poll(1, timeout=WAIT_S_MAX)
         for owner, records in ((None, [first]), (consumer, first), (consumer, 3)):
             with pytest.raises(InvalidArgumentError, match="records"):
                 producer.transaction(owner, records=records)
@@ -101,7 +101,7 @@ def test_named_records_are_checked(address, new_topic):
             consumer.poll()
         with pytest.raises(TransactionStateError, match="done already"):
             producer.transaction(consumer, records=[first]).__enter__()
-        assert consumer.poll(1, timeout=PATIENCE_S)[0].offset == 1
+        assert consumer.poll(1, timeout=WAIT_S_MAX)[0].offset == 1
 
 
 @pytest.mark.parametrize("shell", SHELLS)

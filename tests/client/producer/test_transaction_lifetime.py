@@ -20,7 +20,7 @@ from streambus_client.errors import (
 )
 from tests.client.blocking.test_interruptions import steps
 from tests.client.both import Shell, ready, run_on
-from tests.client.group.test_groups import PATIENCE_S, fill
+from tests.client.group.test_groups import WAIT_S_MAX, fill
 from tests.client.interrupting import interrupted
 from tests.client.producer.test_transactions import block, values
 from tests.support.waiting import wait_until
@@ -193,7 +193,7 @@ def test_each_input_counts_once_after_an_exception_at_any_line(
         def copy() -> None:
             with producer.transaction(consumer) as transaction:
                 for _ in range(2):
-                    (record,) = consumer.poll(1, timeout=PATIENCE_S)
+                    (record,) = consumer.poll(1, timeout=WAIT_S_MAX)
                     transaction.send(sink, record.value)
 
         copy()

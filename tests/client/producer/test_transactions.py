@@ -18,7 +18,7 @@ from streambus_client.errors import (
     TransactionStateError,
 )
 from tests.client.both import SHELLS, Shell, ready, run_on
-from tests.client.group.test_groups import PATIENCE_S, fill, group_name
+from tests.client.group.test_groups import WAIT_S_MAX, fill, group_name
 from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
@@ -101,7 +101,7 @@ def test_each_input_counts_once_though_transactions_fail(
             clients.producer(address) as producer,
             clients.consumer(address, source, group=group, start="earliest") as consumer,
         ):
-            with anyio.fail_after(PATIENCE_S):
+            with anyio.fail_after(WAIT_S_MAX):
                 while sum((await ready(consumer.committed())).values()) < 200:
                     tries += 1
                     try:
@@ -190,7 +190,7 @@ def test_a_consumer_commits_with_its_transaction_alone(
         Consumer(address, topic, group=group_name(), start="earliest") as consumer,
     ):
         with producer.transaction(consumer):
-            records = consumer.poll(timeout=PATIENCE_S)
+            records = consumer.poll(timeout=WAIT_S_MAX)
             with pytest.raises(TransactionStateError):
                 consumer.commit()
             with pytest.raises(TransactionStateError):

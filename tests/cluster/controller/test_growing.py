@@ -20,7 +20,7 @@ from tests.support.waiting import wait_until
 if TYPE_CHECKING:
     from pathlib import Path
 
-PATIENCE_S = 60.0
+WAIT_S_MAX = 60.0
 
 
 class Load(threading.Thread):
@@ -68,34 +68,34 @@ def test_one_broker_grows_to_three_and_survives_the_loss_of_the_first(tmp_path: 
         with Admin(addresses[0]) as admin:
             admin.create_topic("orders", partitions=1)
             load.start()
-            wait_until(lambda: load.sent > 50 or load.error is not None, "it writes", PATIENCE_S)
+            wait_until(lambda: load.sent > 50 or load.error is not None, "it writes", WAIT_S_MAX)
             with Consumer(addresses[0], "orders", group="g", start="earliest") as consumer:
-                found = [record.value for record in consumer.poll(10, timeout=PATIENCE_S)]
+                found = [record.value for record in consumer.poll(10, timeout=WAIT_S_MAX)]
                 consumer.commit()  # by the only broker, in a topic with one replica
             for server in servers[1:]:
                 server.start()
             for number in (2, 3):
-                wait_until(partial(is_there, admin, number), f"broker {number} joined", PATIENCE_S)
+                wait_until(partial(is_there, admin, number), f"broker {number} joined", WAIT_S_MAX)
                 admin.alter_member(number, "promote")
             wait_until(
                 lambda: [each.role for each in admin.describe_cluster().members] == ["voter"] * 3,
                 "three voters",
-                PATIENCE_S,
+                WAIT_S_MAX,
             )
             admin.set_replication_factor("orders", 3)
             for topic in ("orders", COORDINATION_TOPIC):
-                wait_until(partial(has_three, admin, topic), f"replicas of {topic}", PATIENCE_S)
+                wait_until(partial(has_three, admin, topic), f"replicas of {topic}", WAIT_S_MAX)
         before = load.sent
         servers[0].kill()
         wait_until(
-            lambda: load.sent > before + 50 or load.error is not None, "it goes on", PATIENCE_S
+            lambda: load.sent > before + 50 or load.error is not None, "it goes on", WAIT_S_MAX
         )
         load.enough.set()
-        load.join(PATIENCE_S)
+        load.join(WAIT_S_MAX)
         assert load.error is None
         with Consumer(addresses[1], "orders", group="g", start="earliest") as consumer:
             while len(found) < load.sent:
-                found += [record.value for record in consumer.poll(timeout=PATIENCE_S)]
+                found += [record.value for record in consumer.poll(timeout=WAIT_S_MAX)]
         assert found == [b"%d" % number for number in range(load.sent)]
     finally:
         load.enough.set()

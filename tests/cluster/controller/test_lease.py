@@ -70,25 +70,25 @@ class Controller:
 def test_nobody_is_elected_while_a_lease_holds() -> None:
     """One broker, controllers that follow each other and overlap, messages that take any time."""
     seed = random.SystemRandom().getrandbits(32)
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     print(f"seed {seed}")
     fenced = held = 0
     for _ in range(200):
         lease = Lease()
         controllers = [Controller(0.0)]
         arriving: list[tuple[float, int, float]] = []
-        now_s, next_s, ends_s = 0.0, 3.0 * dice.random(), 12.0
+        now_s, next_s, ends_s = 0.0, 3.0 * rng.random(), 12.0
         while now_s < ends_s:
-            now_s += dice.choice((0.01, 0.05, 0.3)) * dice.random()
+            now_s += rng.choice((0.01, 0.05, 0.3)) * rng.random()
             if now_s > next_s:
                 controllers.append(Controller(now_s))
-                next_s = now_s + 6.0 * dice.random()
+                next_s = now_s + 6.0 * rng.random()
             present = controllers[-1]
-            if dice.random() < 0.5:  # its majority answers: nobody was elected before it was asked
+            if rng.random() < 0.5:  # its majority answers: nobody was elected before it was asked
                 present.leadership.confirmed(now_s)
-            if dice.random() < 0.3:  # a keepalive, to one that may be deposed and not know it
-                to = dice.choice(controllers[-2:])
-                arriving.append((now_s + 0.1 * dice.random(), controllers.index(to), now_s))
+            if rng.random() < 0.3:  # a keepalive, to one that may be deposed and not know it
+                to = rng.choice(controllers[-2:])
+                arriving.append((now_s + 0.1 * rng.random(), controllers.index(to), now_s))
             while arriving and min(arriving)[0] <= now_s:
                 first = min(arriving)
                 arriving.remove(first)
@@ -98,11 +98,11 @@ def test_nobody_is_elected_while_a_lease_holds() -> None:
             holds = lease.holds(now_s)
             held += holds
             if present.sessions.end(1, now_s) and math.isinf(present.fences_s):
-                present.fences_s = now_s + 0.5 * dice.random()  # the command takes its time
+                present.fences_s = now_s + 0.5 * rng.random()  # the command takes its time
             if now_s >= present.fences_s:
                 fenced += 1
                 assert not holds, f"seed {seed}: fenced at {now_s} within a lease"
-            if dice.random() < 0.02:  # a silence, long enough for anything
-                now_s += 3.0 * dice.random()
+            if rng.random() < 0.02:  # a silence, long enough for anything
+                now_s += 3.0 * rng.random()
     assert fenced > 100
     assert held > 1000

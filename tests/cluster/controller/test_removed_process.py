@@ -17,7 +17,7 @@ from tests.support.waiting import wait_until
 if TYPE_CHECKING:
     from pathlib import Path
 
-PATIENCE_S = 60.0
+WAIT_S_MAX = 60.0
 NEVER = ("--shutdown-timeout-ms", "600000")
 """A broker that waits for this timeout fails the test."""
 
@@ -35,9 +35,9 @@ def test_a_replaced_process_ends_with_an_error_and_its_reason(tmp_path: Path) ->
         fourth.start()
         where = f"{cluster.address},{joining}"
         admin = stack.enter_context(Admin(where))
-        wait_until(lambda: len(admin.cluster().brokers) == 4, "the fourth joined", PATIENCE_S)
+        wait_until(lambda: len(admin.cluster().brokers) == 4, "the fourth joined", WAIT_S_MAX)
         admin.create_topic("t", partitions=6, replication_factor=3)
-        cluster.wait_in_sync(PATIENCE_S)
+        cluster.wait_in_sync(WAIT_S_MAX)
         producer = stack.enter_context(Producer(where, acks="all"))
         consumer = stack.enter_context(Consumer(where, "t", start="earliest"))
         for number in range(60):
@@ -48,12 +48,12 @@ def test_a_replaced_process_ends_with_an_error_and_its_reason(tmp_path: Path) ->
         leading = {one.leader for one in admin.describe_topic("t").partitions}
         assert 2 in leading
         admin.replace_broker(2, 4)
-        code = cluster.servers[2].wait_ended(PATIENCE_S)
+        code = cluster.servers[2].wait_ended(WAIT_S_MAX)
         for number in range(60):
             producer.send("t", b"%d" % number, partition=number % 6)
         while found < 120:
             found += len(consumer.poll(timeout=5))
-        cluster.wait_in_sync(PATIENCE_S)
+        cluster.wait_in_sync(WAIT_S_MAX)
     log = (tmp_path / "2" / "broker.log").read_text()
     assert code == 1
     assert json.loads(log.splitlines()[-1])["event"] == (

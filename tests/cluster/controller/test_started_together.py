@@ -12,7 +12,7 @@ from tests.support.waiting import wait_until
 if TYPE_CHECKING:
     from pathlib import Path
 
-PATIENCE_S = 60.0
+WAIT_S_MAX = 60.0
 
 
 def test_joining_broker_waits_for_the_first_one(tmp_path: Path) -> None:
@@ -26,11 +26,11 @@ def test_joining_broker_waits_for_the_first_one(tmp_path: Path) -> None:
     try:
         joining.launch()
         waiting = f"waiting for the cluster at {first}"
-        wait_until(lambda: log.exists() and waiting in log.read_text(), "it waits", PATIENCE_S)
+        wait_until(lambda: log.exists() and waiting in log.read_text(), "it waits", WAIT_S_MAX)
         founder.start()
         joining.wait_listening()
         with Admin(first) as admin:
-            wait_until(lambda: len(admin.cluster().brokers) == 2, "it has joined", PATIENCE_S)
+            wait_until(lambda: len(admin.cluster().brokers) == 2, "it has joined", WAIT_S_MAX)
     finally:
         joining.stop()
         founder.stop()

@@ -18,7 +18,7 @@ from tests.support.waiting import wait_until
 if TYPE_CHECKING:
     from pathlib import Path
 
-PATIENCE_S = 60.0
+WAIT_S_MAX = 60.0
 DISK_BYTES = 64 << 20
 FULL = 2
 NOWHERE = {TopicPartition("x" * 249, number): (9,) for number in range(800)}
@@ -40,7 +40,7 @@ def test_a_process_with_a_full_disk_resumes_without_a_restart(tmp_path: Path) ->
         admin = stack.enter_context(Admin(others))
         producer = stack.enter_context(Producer(others, acks="all"))
         admin.create_topic("t", partitions=3, replication_factor=3)
-        cluster.wait_in_sync(PATIENCE_S)
+        cluster.wait_in_sync(WAIT_S_MAX)
         for partition in range(3):
             producer.send("t", b"before", partition=partition)
 
@@ -56,7 +56,7 @@ def test_a_process_with_a_full_disk_resumes_without_a_restart(tmp_path: Path) ->
             disk.fill()  # repeated, to take the reserve once the broker has released it
             with suppress(ClientError):
                 admin.reassign(NOWHERE)
-        wait_until(lambda: state() == "fenced", "others go on without it", PATIENCE_S)
+        wait_until(lambda: state() == "fenced", "others go on without it", WAIT_S_MAX)
         for partition in range(3):
             producer.send("t", b"full", partition=partition)
         assert all(one.leader not in (-1, FULL) for one in admin.describe_topic("t").partitions)
@@ -67,8 +67,8 @@ def test_a_process_with_a_full_disk_resumes_without_a_restart(tmp_path: Path) ->
         assert sorted(each or b"" for each in found) == [b"before"] * 3 + [b"full"] * 3
         cluster.check()  # its process lives
         disk.empty()
-        wait_until(lambda: state() == "alive", "a session again", PATIENCE_S)
-        cluster.wait_in_sync(PATIENCE_S)
+        wait_until(lambda: state() == "alive", "a session again", WAIT_S_MAX)
+        cluster.wait_in_sync(WAIT_S_MAX)
         cluster.check()
         assert "is paused: the storage" in log.read_text()
 
@@ -90,7 +90,7 @@ def test_a_process_whose_records_have_no_room_is_led_by_others_until_it_has(tmp_
         admin = stack.enter_context(Admin(cluster.address))
         producer = stack.enter_context(Producer(cluster.address, acks="all"))
         admin.create_topic("t", partitions=3, replication_factor=3)
-        cluster.wait_in_sync(PATIENCE_S)
+        cluster.wait_in_sync(WAIT_S_MAX)
 
         def state() -> str:
             return {each.node_id: each for each in admin.describe_cluster().members}[FULL].state
@@ -98,10 +98,10 @@ def test_a_process_whose_records_have_no_room_is_led_by_others_until_it_has(tmp_
         def leaders() -> list[int]:
             return [one.leader for one in admin.describe_topic("t").partitions]
 
-        wait_until(lambda: FULL in leaders(), "it leads one of three", PATIENCE_S)
+        wait_until(lambda: FULL in leaders(), "it leads one of three", WAIT_S_MAX)
         disk.fill()
         value, sent = b"x" * 100_000, 0
-        ends_s = time.monotonic() + PATIENCE_S
+        ends_s = time.monotonic() + WAIT_S_MAX
         while state() != "read_only" and time.monotonic() < ends_s:
             for partition in range(3):  # no send fails, with any leader
                 producer.send("t", value, partition=partition)
@@ -117,14 +117,14 @@ def test_a_process_whose_records_have_no_room_is_led_by_others_until_it_has(tmp_
         assert FULL not in leaders()
         cluster.check()
         disk.empty()
-        wait_until(lambda: state() == "alive", "it has tried, and found room", PATIENCE_S)
-        cluster.wait_in_sync(PATIENCE_S)
-        wait_until(lambda: FULL in leaders(), "it leads again", PATIENCE_S)
+        wait_until(lambda: state() == "alive", "it has tried, and found room", WAIT_S_MAX)
+        cluster.wait_in_sync(WAIT_S_MAX)
+        wait_until(lambda: FULL in leaders(), "it leads again", WAIT_S_MAX)
         for partition in range(3):
             producer.send("t", value, partition=partition)
             sent += 1
         with Consumer(cluster.address, "t", start="earliest") as consumer:
-            found, ends_s = 0, time.monotonic() + PATIENCE_S
+            found, ends_s = 0, time.monotonic() + WAIT_S_MAX
             while found < sent and time.monotonic() < ends_s:
                 found += len(consumer.poll(timeout=5))
         assert found == sent

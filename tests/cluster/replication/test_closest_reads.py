@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-PATIENCE_S = 60.0
+WAIT_S_MAX = 60.0
 RACKS = {1: "a", 2: "b", 3: "c"}
 
 
@@ -55,7 +55,7 @@ class RackedCluster:
         for server in self.servers.values():
             server.wait_listening()
         with Admin(self.address) as admin:
-            wait_until(lambda: len(admin.cluster().brokers) == 3, "all brokers", PATIENCE_S)
+            wait_until(lambda: len(admin.cluster().brokers) == 3, "all brokers", WAIT_S_MAX)
             told = {each.node_id: each.rack for each in admin.cluster().brokers}
             assert told == RACKS, "the metadata tells where brokers stand"
 
@@ -77,7 +77,7 @@ class RackedCluster:
                 return len(partition.in_sync) == 3
             return False
 
-        wait_until(in_sync, "all replicas in sync", PATIENCE_S)
+        wait_until(in_sync, "all replicas in sync", WAIT_S_MAX)
         return leaders[0]
 
     def metric(self, node: int, name: str) -> float:
@@ -116,7 +116,7 @@ class Reading:
 
     async def read_to(self, count: int) -> None:
         """Read until there are so many."""
-        ends_s = time.monotonic() + PATIENCE_S
+        ends_s = time.monotonic() + WAIT_S_MAX
         while self.count < count:
             assert time.monotonic() < ends_s, f"{self.count} of {count} read"
             for record in await ready(self.consumer.poll(max_records=50, timeout=1.0)):
@@ -180,11 +180,11 @@ def test_metrics_tell_which_brokers_reach_each_other(racked: RackedCluster) -> N
     def reaches_second() -> float:
         return racked.metric(1, 'connected_to_broker{broker="2"}')
 
-    wait_until(lambda: reaches_second() == 1, "the second is connected", PATIENCE_S)
+    wait_until(lambda: reaches_second() == 1, "the second is connected", WAIT_S_MAX)
     racked.servers[2].kill()
-    wait_until(lambda: reaches_second() == 0, "its death is noticed", PATIENCE_S)
+    wait_until(lambda: reaches_second() == 0, "its death is noticed", WAIT_S_MAX)
     racked.servers[2].start()
-    wait_until(lambda: reaches_second() == 1, "it is connected again", PATIENCE_S)
+    wait_until(lambda: reaches_second() == 1, "it is connected again", WAIT_S_MAX)
 
 
 def test_records_reach_a_consumer_at_the_end_of_the_log_soon(racked: RackedCluster) -> None:
@@ -250,7 +250,7 @@ def test_followers_serve_only_who_says_where_it_stands(racked: RackedCluster) ->
                 answers.append(fetch(1, "x", offset))
                 return bool(answers[-1].error != ErrorCode.NOT_LEADER)
 
-            wait_until(serves, "the follower in step", PATIENCE_S)
+            wait_until(serves, "the follower in step", WAIT_S_MAX)
             return answers[-1]
 
         wait_until(lambda: in_step(0).high_watermark == 10, "all of it told to the follower")
@@ -286,4 +286,4 @@ def test_the_command_reads_in_a_rack(
         assert (done.returncode, done.stdout.split()) == (0, [b"%d" % i for i in range(20)])
         return racked.metric(follower, "follower_reads_total") > reads
 
-    wait_until(served, "records from the follower", PATIENCE_S)
+    wait_until(served, "records from the follower", WAIT_S_MAX)

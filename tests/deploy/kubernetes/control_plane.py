@@ -26,7 +26,7 @@ HOST, PORT = f"{SUBNET}.1", 443
 BRIDGE = "pods"
 NAMESPACE = "default"
 CORE = f"/api/v1/namespaces/{NAMESPACE}"
-PATIENCE_S = 600.0
+WAIT_S_MAX = 600.0
 _CLONE_NEWNS, _CLONE_NEWNET = 0x20000, 0x40000000
 _CONTROLLERS = (
     "statefulset,deployment,replicaset,disruption,endpointslice,garbagecollector,serviceaccount,"
@@ -36,7 +36,7 @@ _CONTROLLERS = (
 
 def eventually(holds: Callable[[], object], what: str) -> None:
     """Wait for a condition, and leave the API server time for its work."""
-    wait_until(holds, what, PATIENCE_S, pause_s=0.5)
+    wait_until(holds, what, WAIT_S_MAX, pause_s=0.5)
 
 
 def isolate(hosts: Path) -> None:

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 confluent: Any = import_module("confluent_kafka")
 confluent_admin: Any = import_module("confluent_kafka.admin")
 HEADERS = [("a", b"1"), ("b", b""), ("a", None)]
-PATIENCE_S = 120
+WAIT_S_MAX = 120
 
 
 class Read(NamedTuple):
@@ -47,13 +47,13 @@ def administer(address: str, method: str, items: list[Any]) -> None:
     """Call a method of the admin client, and wait for all of its results."""
     admin = confluent_admin.AdminClient(_settings(address, {}))
     for future in getattr(admin, method)(items).values():
-        future.result(PATIENCE_S)
+        future.result(WAIT_S_MAX)
 
 
 def partitions_of(address: str, topic: str) -> list[Any]:
     """Give the metadata of a topic's partitions; none if there is no such topic."""
     admin = confluent_admin.AdminClient(_settings(address, {"allow_auto_create_topics": False}))
-    return list(admin.list_topics(topic, PATIENCE_S).topics[topic].partitions.values())
+    return list(admin.list_topics(topic, WAIT_S_MAX).topics[topic].partitions.values())
 
 
 def create(address: str, *topics: str, partitions: int = 1, **settings: object) -> None:
@@ -71,7 +71,7 @@ def produce(address: str, topic: str, values: Iterable[bytes], **settings: Any) 
         producer.produce(
             topic, value, value[:1], 0, lambda error, _: errors.append(error), headers=HEADERS
         )
-    assert producer.flush(PATIENCE_S) == 0
+    assert producer.flush(WAIT_S_MAX) == 0
     assert not any(errors), errors
 
 
@@ -88,7 +88,7 @@ def read_all(address: str, topic: str, partition: int = 0) -> list[Read]:
     with closing(consumer):
         consumer.assign([confluent.TopicPartition(topic, partition, confluent.OFFSET_BEGINNING)])
         found = []
-        while (one := consumer.poll(PATIENCE_S)).error() is None:
+        while (one := consumer.poll(WAIT_S_MAX)).error() is None:
             found.append(Read(one.offset(), one.timestamp(), one.key(), one.value(), one.headers()))
         assert one.error().name() == "_PARTITION_EOF", one.error()
     return found

@@ -77,7 +77,7 @@ class Load:
         settings = {"transactional_id": "shop"} if in_transactions else {"compression_type": "zstd"}
         producer = programs.producer_of(address, **settings)
         if in_transactions:
-            producer.init_transactions(programs.PATIENCE_S)
+            producer.init_transactions(programs.WAIT_S_MAX)
         sent: list[Any] = []
         while not stop.wait(_ROUND_S):
             self._rounds[topic] += 1
@@ -89,7 +89,7 @@ class Load:
                     topic, value, b"%d" % number, headers=programs.HEADERS,
                     on_delivery=lambda _, message: sent.append(message),
                 )  # fmt: skip
-            assert producer.flush(programs.PATIENCE_S) == 0
+            assert producer.flush(programs.WAIT_S_MAX) == 0
             if in_transactions and self._rounds[topic] % _ABORTED_EVERY == 0:
                 producer.abort_transaction()
                 sent.clear()

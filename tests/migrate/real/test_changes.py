@@ -19,7 +19,7 @@ from streambus_protocol.kafka.messages.alter_partition_reassignments import (
     ReassignableTopic,
 )
 from tests.migrate.real.programs import (
-    PATIENCE_S,
+    WAIT_S_MAX,
     administer,
     confluent,
     confluent_admin,
@@ -151,7 +151,7 @@ def test_a_full_target_holds_the_copy_up_until_there_is_room(
         [*small, tmp_path, *serve, "--listen", move.target, "--http", "off"]
     ) as broker:
         try:
-            with Admin(move.target, request_timeout_ms=PATIENCE_S * 1000) as admin:
+            with Admin(move.target, request_timeout_ms=WAIT_S_MAX * 1000) as admin:
                 admin.list_topics()
             move.make_plan()
             move.run("topics")

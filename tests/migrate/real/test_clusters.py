@@ -18,7 +18,7 @@ from streambus_protocol.kafka.messages.alter_client_quotas import (
 from tests.migrate.cluster import Move
 from tests.migrate.real.distance import distant
 from tests.migrate.real.programs import (
-    PATIENCE_S,
+    WAIT_S_MAX,
     administer,
     confluent_admin,
     create,
@@ -120,7 +120,7 @@ def test_a_thousand_topics_move(version: str, target: EmbeddedBroker, tmp_path: 
         producer = producer_of(kafka.address)
         for name in names:
             producer.produce(name, name)
-        assert producer.flush(PATIENCE_S) == 0
+        assert producer.flush(WAIT_S_MAX) == 0
         move = Move(tmp_path, kafka.address, target.address)
         move.move()
         assert move.run("cutover", "--quiet", "1").count(": 1 records are the same") == 1000

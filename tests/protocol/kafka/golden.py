@@ -27,10 +27,10 @@ SEED = 12
 
 def samples(seed: int) -> list[Sample]:
     """A random message of every API and version, encoded by us."""
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     found = []
     for api, declaration, version in kinds():
-        message = random_message(dice, declaration, version)
+        message = random_message(rng, declaration, version)
         found.append(Sample(api, version, message, kafka.encode_message(message, version)))
     return found
 

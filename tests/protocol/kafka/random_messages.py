@@ -28,43 +28,43 @@ def kinds() -> Iterator[tuple[kafka.Api, type[tuple[Any, ...]], int]]:
 
 
 def random_message(
-    dice: random.Random, declaration: type[tuple[Any, ...]], version: int
+    rng: random.Random, declaration: type[tuple[Any, ...]], version: int
 ) -> tuple[Any, ...]:
     """A message that the version can carry; other fields keep their defaults."""
     values = [
-        _value(dice, field, version) if field.is_present else field.default
+        _value(rng, field, version) if field.is_present else field.default
         for field in fields_of(declaration, version)
     ]
     return tuple.__new__(declaration, values)
 
 
-def _value(dice: random.Random, field: Field, version: int) -> Any:
-    if field.tag is not None and dice.random() < 0.5:
+def _value(rng: random.Random, field: Field, version: int) -> Any:
+    if field.tag is not None and rng.random() < 0.5:
         return field.default
-    if field.is_nullable and dice.random() < 0.2:
+    if field.is_nullable and rng.random() < 0.2:
         return None
     if field.is_array:
         inner = field._replace(is_array=False, is_nullable=False, tag=None)
-        return tuple(_value(dice, inner, version) for _ in range(dice.choice((0, 1, 2))))
+        return tuple(_value(rng, inner, version) for _ in range(rng.choice((0, 1, 2))))
     if not isinstance(field.kind, str):
-        return random_message(dice, field.kind, version)
+        return random_message(rng, field.kind, version)
     if field.name.endswith("error_code"):
-        return dice.randrange(100)  # kio refuses unknown ones
+        return rng.randrange(100)  # kio refuses unknown ones
     if field.name in _TIMES:
-        return dice.randrange(1 << 40)  # and times that no calendar has
+        return rng.randrange(1 << 40)  # and times that no calendar has
     if field.kind in _LIMITS:
-        limit = 1 << dice.randrange(1, _LIMITS[field.kind] + 1)
-        return dice.randrange(-limit, limit)
+        limit = 1 << rng.randrange(1, _LIMITS[field.kind] + 1)
+        return rng.randrange(-limit, limit)
     match field.kind:
         case "bool":
-            return dice.random() < 0.5
+            return rng.random() < 0.5
         case "uint16":
-            return dice.randrange(1 << 16)
+            return rng.randrange(1 << 16)
         case "float64":
-            return dice.randrange(-(1 << 20), 1 << 20) / 64
+            return rng.randrange(-(1 << 20), 1 << 20) / 64
         case "uuid":
-            return dice.randbytes(16)
+            return rng.randbytes(16)
         case "str":
-            return "".join(dice.choice(_LETTERS) for _ in range(dice.randrange(8)))
+            return "".join(rng.choice(_LETTERS) for _ in range(rng.randrange(8)))
         case _:
-            return dice.randbytes(dice.choice((0, 1, 8)))
+            return rng.randbytes(rng.choice((0, 1, 8)))

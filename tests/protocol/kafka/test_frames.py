@@ -81,17 +81,17 @@ def test_client_id_that_is_too_long_is_refused() -> None:
 def test_frames_come_out_whole_at_every_division() -> None:
     seed = random.SystemRandom().randrange(1 << 32)
     print(f"seed {seed}")
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     requests = [
         ProduceRequest(topic_data=(TopicProduceData("t", partition_data=(part,)),))
         for size in (0, 5, 300, 70_000, 1)
-        for part in (PartitionProduceData(size, dice.randbytes(size)),)
+        for part in (PartitionProduceData(size, rng.randbytes(size)),)
     ]
     stream = b"".join(kafka.encode_request(one, 9, 1) for one in requests)
     for most in (1, 3, 5, 400, 5000, len(stream)):
         decoder, frames, at = kafka.FrameDecoder(), [], 0
         while at < len(stream):
-            size = dice.randint(1, most)
+            size = rng.randint(1, most)
             frames += decoder.receive(stream[at : at + size])
             at += size
         assert [kafka.decode_request(frame) for frame in frames] == requests

@@ -171,11 +171,11 @@ def test_unknown_version_is_refused() -> None:
 
 
 def test_every_message_cut_short_anywhere_is_refused() -> None:
-    dice = random.Random(3)
+    rng = random.Random(3)
     for _, declaration, version in kinds():
-        body = kafka.encode_message(random_message(dice, declaration, version), version)
+        body = kafka.encode_message(random_message(rng, declaration, version), version)
         for _ in range(3):
-            cut = dice.randrange(len(body)) if body else 0
+            cut = rng.randrange(len(body)) if body else 0
             if cut < len(body):
                 with pytest.raises(MalformedKafkaMessageError):
                     kafka.decode_message(declaration, body[:cut], version)
@@ -184,13 +184,11 @@ def test_every_message_cut_short_anywhere_is_refused() -> None:
 def test_damaged_messages_end_in_typed_errors_only() -> None:
     seed = random.SystemRandom().randrange(1 << 32)
     print(f"seed {seed}")
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     for _, declaration, version in kinds():
-        body = bytearray(kafka.encode_message(random_message(dice, declaration, version), version))
+        body = bytearray(kafka.encode_message(random_message(rng, declaration, version), version))
         for _ in range(min(8, len(body))):
-            body[dice.randrange(len(body))] = dice.choice(
-                (0, 1, 127, 128, 255, dice.randrange(256))
-            )
+            body[rng.randrange(len(body))] = rng.choice((0, 1, 127, 128, 255, rng.randrange(256)))
             try:
                 kafka.decode_message(declaration, bytes(body), version)
             except ProtocolError:

@@ -144,16 +144,16 @@ def test_cap_is_the_size_of_the_records(codec: Codec) -> None:
 def test_damaged_records_behind_a_good_checksum_end_in_typed_errors(codec: Codec) -> None:
     seed = random.SystemRandom().randrange(1 << 32)
     print(f"seed {seed}")
-    dice = random.Random(seed)
-    values: list[bytes | None] = [dice.randbytes(dice.randrange(90)) for _ in range(70)]
+    rng = random.Random(seed)
+    values: list[bytes | None] = [rng.randbytes(rng.randrange(90)) for _ in range(70)]
     flat = [flatten_headers([("a", b"b")])] * 70
     plain = kafka.encode_records(values, values, range(70), flat)
     section = compress_records(codec, plain)
     for _ in range(300):
         broken = bytearray(section)
-        for _ in range(dice.randint(1, 3)):
-            broken[dice.randrange(len(broken))] = dice.randrange(256)
-        count = dice.choice((70, 70, 70, 69, 71, 1_000_000))
+        for _ in range(rng.randint(1, 3)):
+            broken[rng.randrange(len(broken))] = rng.randrange(256)
+        count = rng.choice((70, 70, 70, 69, 71, 1_000_000))
         try:
             kafka.decode_record_batch(batch_of(bytes(broken), count, attributes=codec))
         except BatchError:
@@ -259,14 +259,14 @@ def test_old_compressed_messages_are_read(magic: int, codec: Codec) -> None:
 def test_damaged_old_messages_end_in_typed_errors() -> None:
     seed = random.SystemRandom().randrange(1 << 32)
     print(f"seed {seed}")
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     inner = b"".join(old_message(1, delta, b"value") for delta in range(3))
     data = old_message(1, 3, b"a") + old_message(1, 9, zlib.compress(inner, wbits=31), attributes=1)
     with pytest.raises(CorruptBatchError, match="checksum"):
         list(kafka.iterate_records(data[:-1] + b"x"))
     for _ in range(500):
         broken = bytearray(data)
-        broken[dice.randrange(len(data))] = dice.randrange(256)
+        broken[rng.randrange(len(data))] = rng.randrange(256)
         try:
             list(kafka.iterate_records(bytes(broken), verify=False))
         except BatchError:

@@ -125,12 +125,12 @@ def test_batch_that_is_damaged_or_empty_is_not_stored() -> None:
 def test_damaged_stored_batches_end_in_typed_errors() -> None:
     seed = random.SystemRandom().randrange(1 << 32)
     print(f"seed {seed}")
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     stored = kafka.wrap_record_batch(kafka_batch())
     for _ in range(1000):
-        broken = bytearray(stored[: dice.choice((len(stored), dice.randrange(len(stored))))])
+        broken = bytearray(stored[: rng.choice((len(stored), rng.randrange(len(stored))))])
         if broken:
-            broken[dice.randrange(len(broken))] = dice.randrange(256)
+            broken[rng.randrange(len(broken))] = rng.randrange(256)
         for read in (decode_columns, kafka.unwrap_record_batch):
             try:
                 read(bytes(broken), verify=False)

@@ -23,48 +23,48 @@ def test_long_batch_is_accepted() -> None:
 
 @pytest.mark.parametrize("seed", range(5))
 def test_damaged_records_get_the_same_verdict(seed: int) -> None:
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     fields = [None, b"", b"a", bytes(64), b"\x80" * 200, bytes(9000)]
     headers: list[list[str | bytes | None] | None] = [None, ["h", b"v"]]
     for _ in range(500):
         section = bytearray(
             encode_records(
-                dice.choices(fields, k=2), dice.choices(fields[:4], k=2),
-                dice.choices([0, -1, 70, 1 << 40], k=2), dice.choices(headers, k=2),
+                rng.choices(fields, k=2), rng.choices(fields[:4], k=2),
+                rng.choices([0, -1, 70, 1 << 40], k=2), rng.choices(headers, k=2),
             )
         )  # fmt: skip
         assert _walk(bytes(section), 2) is not None  # without the slow decoder
-        section[dice.randrange(-3, 14)] = dice.choice([0, 1, 2, 3, 127, 128, 255])
+        section[rng.randrange(-3, 14)] = rng.choice([0, 1, 2, 3, 127, 128, 255])
         assert _is_accepted(bytes(section), 2) == _is_good(bytes(section), 2)
 
 
 @pytest.mark.parametrize("seed", range(5))
 def test_damage_within_a_run_of_equal_records_gets_the_same_verdict(seed: int) -> None:
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     for _ in range(60):
-        runs = [(dice.choice([None, b"", b"ab", bytes(70)]), dice.randrange(90)) for _ in range(3)]
+        runs = [(rng.choice([None, b"", b"ab", bytes(70)]), rng.randrange(90)) for _ in range(3)]
         values = [value for value, length in runs for _ in range(length + 1)]
-        count, key, step = len(values), dice.choice([None, b"k"]), dice.choice([0, 1, -1])
+        count, key, step = len(values), rng.choice([None, b"k"]), rng.choice([0, 1, -1])
         good = encode_records(values, [key] * count, [step * each for each in range(count)])
         assert _walk(good, count) is not None
         assert not _is_accepted(good, count - 1)
         for _ in range(20):
             section = bytearray(good)
-            section[dice.randrange(len(good))] ^= 1 << dice.randrange(8)
+            section[rng.randrange(len(good))] ^= 1 << rng.randrange(8)
             assert _is_accepted(bytes(section), count) == _is_good(bytes(section), count)
 
 
 @pytest.mark.parametrize("seed", range(5))
 def test_the_largest_timestamp_delta_is_found(seed: int) -> None:
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     for _ in range(100):
         values: list[bytes | None] = []
         deltas: list[int] = []
-        for _ in range(dice.randint(1, 3)):
-            count, far = dice.choice([1, 3, 30, 100]), dice.choice([30, 4000, 1 << 40])
-            signs = dice.choice([[1], [-1], [1, -1]])
-            values += [bytes(dice.choice([1, 70, 9000]))] * count
-            deltas += [dice.choice(signs) * dice.randint(far // 4, far) for _ in range(count)]
+        for _ in range(rng.randint(1, 3)):
+            count, far = rng.choice([1, 3, 30, 100]), rng.choice([30, 4000, 1 << 40])
+            signs = rng.choice([[1], [-1], [1, -1]])
+            values += [bytes(rng.choice([1, 70, 9000]))] * count
+            deltas += [rng.choice(signs) * rng.randint(far // 4, far) for _ in range(count)]
         assert _walk(encode_records(values, None, deltas), len(values)) == max(deltas)
 
 

@@ -1,4 +1,4 @@
-"""The whole server under virtual time: nothing in it reaches for a real clock, thread or dice."""
+"""The whole server under virtual time: nothing in it reaches for a real clock, thread or rng."""
 
 from __future__ import annotations
 

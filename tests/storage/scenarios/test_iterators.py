@@ -40,19 +40,19 @@ def test_22_held_iterators_equal_the_model_of_their_beginning(seed: int) -> None
         operation = random_operation(draw, shape, serial)
         apply_to_tree(tree, operation)
         model.apply(operation)
-        dice = draw.random()
-        if dice < 0.12:
+        rng = draw.random()
+        if rng < 0.12:
             bounds = random_bounds(draw, shape)
             held.append((tree.scan(**bounds), list(model.scan(**bounds)), bounds))
-        elif dice < 0.4 and held:
+        elif rng < 0.4 and held:
             scan, expected, bounds = draw.choice(held)
             for _ in range(draw.randrange(6)):
                 assert next(scan, None) == (expected.pop(0) if expected else None), bounds
-        elif dice < 0.45:
+        elif rng < 0.45:
             tree.flush()
-        elif dice < 0.48:
+        elif rng < 0.48:
             tree.compact()
-        elif dice < 0.6:
+        elif rng < 0.6:
             world.scheduler.run_one()
     for scan, expected, bounds in held:
         assert list(scan) == expected, bounds

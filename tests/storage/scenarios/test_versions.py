@@ -151,14 +151,14 @@ def test_14_range_deletes_under_snapshots_and_flushes_equal_the_model(seed: int)
             operation = Put(b"%02d" % draw.randrange(64), b"%d." % serial * draw.randrange(1, 40))
         apply_to_tree(tree, operation)
         model.apply(operation)
-        dice = draw.random()
-        if dice < 0.1:
+        rng = draw.random()
+        if rng < 0.1:
             views.append((tree.snapshot(), model.copy()))
-        elif dice < 0.2:
+        elif rng < 0.2:
             tree.flush()
-        elif dice < 0.25:
+        elif rng < 0.25:
             tree.compact()
-        elif dice < 0.35:
+        elif rng < 0.35:
             world.scheduler.run_one()
         if serial % 10 == 0:
             assert dict(tree.scan()) == dict(model.entries)

@@ -2,7 +2,7 @@
 
 `Broker` is an async context manager; inside it the broker serves on its data port. It can run on
 any asyncio event loop, real or simulated: files, scheduler, clock and randomness come in through
-`Doors`. Every broker belongs to a cluster, even if it is the only member.
+`Environment`. Every broker belongs to a cluster, even if it is the only member.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from streambus_broker.coordinators.txn.hanging import CHECK_S as HANGING_S
 from streambus_broker.coordinators.txn.hanging import HangingTransactions
 from streambus_broker.coordinators.txn.markers import Markers
 from streambus_broker.data_directory import DataDirectory
-from streambus_broker.environment import Doors, steady_clock_s
+from streambus_broker.environment import Environment, steady_clock_s
 from streambus_broker.errors import DataDirectoryError, RefusedError, StoredStateError
 from streambus_broker.http.history import History
 from streambus_broker.jobs import Jobs
@@ -162,7 +162,7 @@ class Broker(BrokerAliases):
         self,
         config: BrokerConfig,
         *,
-        doors: Doors | None = None,
+        doors: Environment | None = None,
         log_stream: TextIO | None = None,
     ) -> None:
         self.config = config
@@ -174,7 +174,7 @@ class Broker(BrokerAliases):
         self.failed = asyncio.Event()
         self.serving = False
         self.started_s = 0.0
-        self._doors = doors or Doors(steady_s=steady_clock_s)
+        self._doors = doors or Environment(steady_s=steady_clock_s)
         self._directory = DataDirectory(config, self._doors)
         self._sink = LogSink(log_stream, self._doors.clock_ms)
         self._logger = self.logger("broker")

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from streambus_broker.config.broker import BrokerConfig
-    from streambus_broker.environment import Doors
+    from streambus_broker.environment import Environment
     from streambus_broker.telemetry.logs import Logger
 
 DAMAGE_REMEDY = (
@@ -50,7 +50,7 @@ class DataDirectory:
         doors: The outside world.
     """
 
-    def __init__(self, config: BrokerConfig, doors: Doors) -> None:
+    def __init__(self, config: BrokerConfig, doors: Environment) -> None:
         self.path = config.data_dir
         self._config = config
         self._doors = doors

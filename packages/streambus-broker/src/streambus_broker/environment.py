@@ -82,7 +82,7 @@ class ObjectStore(Protocol):
 
 
 @dataclass(frozen=True, slots=True, eq=False, repr=False)
-class Doors:
+class Environment:
     """A broker's clocks, randomness, files and threads.
 
     Attributes:
@@ -113,3 +113,7 @@ class Doors:
         if self.scheduler is not None:
             return work(*arguments)
         return await anyio.to_thread.run_sync(work, *arguments, abandon_on_cancel=True)
+
+
+Doors = Environment
+"""Former name."""

@@ -9,7 +9,7 @@ import typer
 
 from streambus_broker.commands.confirmation import confirm
 from streambus_broker.commands.output import Output, OutputOption, write_json
-from streambus_broker.environment import Doors
+from streambus_broker.environment import Environment
 from streambus_broker.errors import BrokerError, RecoveryError
 from streambus_broker.recovery.plan import make_plan
 from streambus_broker.recovery.reading import read_survivor
@@ -72,7 +72,7 @@ def recover(
 
 def _read(paths: list[str]) -> tuple[list[Survivor], list[Survey]]:
     """Return the local directories, and the surveys of directories and files."""
-    survivors = [read_survivor(each, Doors()) for each in paths if os.path.isdir(each)]
+    survivors = [read_survivor(each, Environment()) for each in paths if os.path.isdir(each)]
     surveys = [each.survey for each in survivors]
     if len({each.identity.storage_id for each in surveys}) < len(surveys):
         raise RecoveryError("a directory is named twice, or with its copy", "name each broker once")

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from streambus_broker.telemetry.logs import Logger
 
 LOOK_S = 1.0
-PATIENCE_S = 5.0
+WAIT_S_MAX = 5.0
 """Elections and restarts take less than this, and should raise no alert."""
 
 
@@ -37,7 +37,7 @@ class Outage:
 
     Args:
         problem: Returns why this broker cannot participate now, or None.
-        logger: Logs once when an outage has lasted ``PATIENCE_S``, and once when it is over.
+        logger: Logs once when an outage has lasted ``WAIT_S_MAX``, and once when it is over.
         clock: Seconds, monotonic.
     """
 
@@ -66,7 +66,7 @@ class Outage:
             return
         if self._since_s is None:
             self._since_s = now_s
-        if not self._told and now_s - self._since_s >= PATIENCE_S:
+        if not self._told and now_s - self._since_s >= WAIT_S_MAX:
             self._told = True
             event = f"this broker cannot participate in the cluster: {problem}"
             self._logger.error("take_part", event, category="cluster")

@@ -15,7 +15,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from streambus_broker.environment import Doors
+from streambus_broker.environment import Environment
 from streambus_broker.log.compaction import NO_COMPACTION
 from streambus_broker.log.keys import (
     STAMP_BYTES,
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from streambus_protocol import BatchHeader
 
 _COPY_BYTES_MAX = 4096  # below this size, a copy is cheaper than a memoryview
-_WALL_CLOCK_MS = Doors().clock_ms
+_WALL_CLOCK_MS = Environment().clock_ms
 AHEAD_MS_MAX = 60 * 60 * 1000
 """How far ahead of the broker's clock a timestamp is trusted, as in Kafka since KIP-937."""
 _PLAUSIBLE_MS_MAX = 1 << 42

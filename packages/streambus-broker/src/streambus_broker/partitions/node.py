@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from streambus_broker.controller.brokers import BrokerRecord
     from streambus_broker.controller.records import PartitionRecord, TopicRecord
     from streambus_broker.controller.state import Changes, ClusterState
-    from streambus_broker.environment import Doors
+    from streambus_broker.environment import Environment
     from streambus_broker.log.store import LogStore
     from streambus_broker.network.server import DataServer
     from streambus_broker.partitions.interfaces import FollowerSide, LeaderSide
@@ -138,7 +138,7 @@ class Node:
         state: ClusterState,
         store: LogStore,
         server: DataServer,
-        doors: Doors,
+        doors: Environment,
         logger: Callable[[str], Logger],
         damaged: Callable[[StorageError], bool],
     ) -> None:

@@ -4,7 +4,7 @@ Serializers begin a key or value with a zero and the schema's id in four bytes. 
 bytes are examined: the consumer validates the payload.
 
 A schema may have been registered at another broker a moment ago. So an id that is unknown here
-first gets a retriable error, and a final one only after `PATIENCE_S`.
+first gets a retriable error, and a final one only after `WAIT_S_MAX`.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from streambus_broker.controller.state import ClusterState
 
 HEAD_BYTES = 5
-PATIENCE_S = 2.0
+WAIT_S_MAX = 2.0
 FORGOTTEN_S = 30.0
 _MISSED_MAX = 1_000
 
@@ -82,7 +82,7 @@ class SchemaCheck:
         since_s = now_s - self._missed_s.setdefault(schema_id, now_s)
         if since_s > FORGOTTEN_S:  # it may have been given to a schema meanwhile
             self._missed_s[schema_id], since_s = now_s, 0.0
-        code = ErrorCode.TOO_BUSY if since_s < PATIENCE_S else ErrorCode.UNKNOWN_SCHEMA
+        code = ErrorCode.TOO_BUSY if since_s < WAIT_S_MAX else ErrorCode.UNKNOWN_SCHEMA
         detail = (
             f"topic {topic!r} has schema_validation, and schema {schema_id} of a {part} {wanted}"
         )

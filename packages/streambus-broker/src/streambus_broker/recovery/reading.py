@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from streambus_broker.coordinators.shard import Shard
-    from streambus_broker.environment import Doors
+    from streambus_broker.environment import Environment
     from streambus_storage import LSMTree
 
 SURVEYS_KEY = b"recovery/surveys"
@@ -62,12 +62,12 @@ class Survivor(NamedTuple):
     """
 
     directory: DataDirectory
-    doors: Doors
+    doors: Environment
     survey: Survey
     interrupted: tuple[Survey, ...] = ()
 
 
-def read_survivor(path: str, doors: Doors) -> Survivor:
+def read_survivor(path: str, doors: Environment) -> Survivor:
     """Survey a directory.
 
     Raises:
@@ -85,7 +85,9 @@ def read_survivor(path: str, doors: Doors) -> Survivor:
             return survey_trees(directory, doors, meta, data)
 
 
-def survey_trees(directory: DataDirectory, doors: Doors, meta: LSMTree, data: LSMTree) -> Survivor:
+def survey_trees(
+    directory: DataDirectory, doors: Environment, meta: LSMTree, data: LSMTree
+) -> Survivor:
     """Survey the open trees of a directory; call it within `translated`."""
     path, damaged = directory.path, directory.damaged_files()
     identity = read_identity(meta, data, path, repaired=bool(damaged))

@@ -10,7 +10,7 @@ from streambus_protocol import DescribeLinksResponse, ErrorCode
 
 if TYPE_CHECKING:
     from streambus_broker.coordinators.service import Coordinators
-    from streambus_broker.environment import Doors
+    from streambus_broker.environment import Environment
     from streambus_broker.jobs import Jobs
     from streambus_broker.links.service import LinkService
     from streambus_broker.network.calls import Call
@@ -43,7 +43,7 @@ class LinksApi:
         quorum: MetadataQuorum,
         coordinators: Coordinators,
         registry: Registry,
-        doors: Doors,
+        doors: Environment,
     ) -> None:
         self.service: LinkService | None = None
         self._node = node

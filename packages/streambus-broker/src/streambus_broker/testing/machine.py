@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.environment import Doors
+from streambus_broker.environment import Environment
 from streambus_broker.testing.bucket import SimulatedBucket
 from streambus_storage.testing import SimulatedFileSystem, SimulatedScheduler
 
@@ -95,7 +95,7 @@ class Machine:
         self.process = self.simulation.process(name, self.name)
         return self.process
 
-    def doors(self, random: Random, sync_s_max: float, clock_rate: float = 1.0) -> Doors:
+    def doors(self, random: Random, sync_s_max: float, clock_rate: float = 1.0) -> Environment:
         """Build the environment (clock, disk, RNG) of the broker's next process.
 
         Args:
@@ -114,7 +114,7 @@ class Machine:
             return _TimedScheduler(random.getrandbits(32), loop, later)
 
         self.process.thread_s = lambda: sync_s_max / 2 * random.random()
-        return Doors(
+        return Environment(
             self.process.wall_clock_ms,
             random,
             self.disk,
