@@ -439,7 +439,8 @@ class Nemesis(Operators, AimedTroubles):
     def _storages_are_known(self) -> bool:
         """Whether the metadata group would notice that a voter lost its disk, and can do without.
 
-        See docs/design/raft.md. A quorum of two voters can lose neither, whether that size is intended or
+        See docs/design/raft.md.
+        A quorum of two voters can lose neither, whether that size is intended or
         temporary.
         """
         if self.asking:
