@@ -1,8 +1,8 @@
 """The StreamBus broker: durable topics on an embedded storage engine, one node or a cluster.
 
 Start here: `Broker` runs on an event loop (``async with Broker(config) as broker``),
-`EmbeddedBroker` in a thread of its own; ``streambus serve`` runs one as a process. A request's way
-is `requests.pipeline`, then `requests.table`. `partitions.node` holds a broker's replicas,
+`EmbeddedBroker` in a thread of its own; ``streambus serve`` runs one as a process. A request passes
+through `requests.pipeline`, then `requests.table`. `partitions.node` holds a broker's replicas,
 `controller.state` holds the metadata, and `quorum.metadata` replicates it.
 """
 
@@ -28,7 +28,7 @@ __all__ = [
 
 
 def __getattr__(name: str) -> Any:
-    """Load the running parts only when they are asked for: configuration alone stays cheap."""
+    """Import the runtime on first use, so that importing only the configuration is fast."""
     if name == "Broker":
         from streambus_broker.broker import Broker
 

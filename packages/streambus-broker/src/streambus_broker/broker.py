@@ -1,4 +1,4 @@
-"""The broker's life: open the data directory, start the parts, serve, shut down.
+"""The broker lifecycle: open the data directory, start the parts, serve, shut down.
 
 `Broker` is an async context manager; inside it the broker serves on its data port. It can run on
 any asyncio event loop, real or simulated: files, scheduler, clock and randomness come in through
@@ -97,7 +97,7 @@ _FAREWELL_S = 0.05
 
 
 async def _until(holds: Callable[[], bool]) -> None:
-    """Poll a condition. It is awaited once in a broker's life, so nothing signals it."""
+    """Poll until a condition holds; a wait that happens only once needs no event."""
     while not holds():  # noqa: ASYNC110 - an event would cost every request
         await asyncio.sleep(_POLL_S)
 
@@ -107,13 +107,13 @@ class Broker(BrokerAliases):
 
     Args:
         config: Its configuration.
-        doors: The outside world; the real one by default.
-        log_stream: Where JSON log lines go; None for nowhere.
+        doors: The clocks, randomness, files and threads; the real ones by default.
+        log_stream: Where JSON log lines go; None disables logging.
 
     Attributes:
         address: ``host:port`` for clients.
-        kafka_address: ``host:port`` for Kafka's clients; None where that is off.
-        http_address: ``host:port`` for health and metrics; None where that is off.
+        kafka_address: ``host:port`` for Kafka's clients; None if that listener is disabled.
+        http_address: ``host:port`` for health and metrics; None if that listener is disabled.
         node: The partitions that this broker holds.
         quorum: The metadata quorum.
         registration: This broker's registration with the controller, and its lease.
@@ -137,7 +137,7 @@ class Broker(BrokerAliases):
         AddressInUseError: A port cannot be bound (on entering).
         CredentialsError: The broker has certificates that cannot be used (on entering).
         JoinError: The cluster to join does not answer, or refuses the token (on entering).
-        NoClusterError: A new broker was not told its cluster (on entering).
+        NoClusterError: A new broker has no cluster configured (on entering).
     """
 
     node: Node
@@ -267,7 +267,7 @@ class Broker(BrokerAliases):
             self.jobs.begin(trace_requests(self.node.server, self.pipeline, config.node_id))
 
     async def _open_trees(self, stack: contextlib.AsyncExitStack) -> None:
-        """Open both trees at the same time: each waits for the disk, a new one seven times."""
+        """Open both trees concurrently: each waits for disk syncs, seven if the tree is new."""
         loop, directory = asyncio.get_running_loop(), self._directory
         opening = loop.run_in_executor(None, directory.open_data)
         try:
@@ -403,7 +403,7 @@ class Broker(BrokerAliases):
         jobs.every(self.config.retention_check_ms / 1000, "compaction", compactor.compact)
 
     def _is_settled(self) -> bool:
-        """Whether the only broker leads its partitions, or cannot for now."""
+        """Whether a single broker leads its partitions, or is currently unable to lead them."""
         return self.node.me is not None or self.failed.is_set() or self.quorum.full is not None
 
     async def _take_part(self, work: Coroutine[Any, Any, None]) -> None:
@@ -463,11 +463,11 @@ class Broker(BrokerAliases):
         self._logger.info("stop", "broker stopped")
 
     async def clear(self) -> None:
-        """Delete every topic but the brokers' own.
+        """Delete all topics except the internal topics.
 
         Raises:
             RefusedError: The metadata cannot change now.
-            UncertainError: Whether it has changed is not known.
+            UncertainError: The outcome of a deletion is unknown.
         """
         topics = [each for each in self.node.state.topics.values() if each.name[:2] != "__"]
         await asyncio.gather(
@@ -496,7 +496,7 @@ class Broker(BrokerAliases):
             raise self._directory.damage(exc) from exc
 
     async def _watch_group(self) -> None:
-        """End the broker where its metadata log has failed."""
+        """Stop the broker if its metadata log fails."""
         error = await self.quorum.server.wait_failed()
         # A command met damage as it was carried out, or the log lost acknowledged entries.
         damage = error.__cause__ if isinstance(error.__cause__, CorruptionError) else error
@@ -508,7 +508,7 @@ class Broker(BrokerAliases):
             self._fail(error)
 
     def _met_damage(self, error: StorageError) -> bool:
-        """Return whether the scrubber takes the damage; otherwise this broker has to be rebuilt."""
+        """Pass corruption to the scrubber; if it declines, call `_damaged` and return False."""
         is_taken = self.scrubber is not None and self.scrubber.takes(error)
         if not is_taken:
             self._damaged(error)
@@ -517,7 +517,7 @@ class Broker(BrokerAliases):
     def _damaged(self, error: StorageError | QuarantinedError) -> None:
         """Fail this broker: its stored data is corrupt.
 
-        It is rebuilt from its peers. The only broker of a cluster has none: it serves the readable
+        The broker must be rebuilt from its peers. A broker without peers keeps serving the readable
         records.
         """
         # Truncated metadata may list no other broker while the Raft membership still does.
@@ -557,7 +557,7 @@ class Broker(BrokerAliases):
 
     @property
     def logs_dropped(self) -> int:
-        """Events that were not logged."""
+        """The number of dropped log events."""
         return self._sink.dropped
 
     def health(self) -> Health:
@@ -587,7 +587,7 @@ class Broker(BrokerAliases):
         )
 
     def _cluster_problem(self) -> str | None:
-        """Why this broker cannot take its part in the cluster, or None."""
+        """Why this broker cannot participate in the cluster, or None."""
         if self.failure is not None:
             return str(self.failure)
         return why_apart(self.node, self.quorum)

@@ -47,7 +47,7 @@ class DataDirectory:
 
     Args:
         config: The broker's configuration.
-        doors: The outside world.
+        doors: The injected file system and threads.
     """
 
     def __init__(self, config: BrokerConfig, doors: Environment) -> None:
@@ -56,13 +56,13 @@ class DataDirectory:
         self._doors = doors
 
     def make(self) -> None:
-        """Create it durably, for its owner alone: every new name is synced in the directory above.
+        """Create the directory with owner-only permissions, and fsync each new entry's parent.
 
-        Without that, a loss of power soon after the first start takes the directory itself, and
-        with it records that were acknowledged as durable.
+        Otherwise a power failure soon after the first start could lose the directory, including
+        records that were acknowledged as durable.
 
         Raises:
-            DataDirectoryError: It cannot be made.
+            DataDirectoryError: The directory cannot be created.
         """
         files = self._doors.file_system or RealFileSystem()
         path = os.path.abspath(self.path)
@@ -102,7 +102,7 @@ class DataDirectory:
         """Open the tree ``meta`` or ``data`` for reading only; None if there is none.
 
         Raises:
-            StorageError: It cannot be read.
+            StorageError: The tree cannot be read.
         """
         path, tree = f"{self.path}/{name}", None
         if (self._doors.file_system or RealFileSystem()).exists(path):
@@ -130,10 +130,10 @@ class DataDirectory:
         return True
 
     def check_unused(self) -> None:
-        """Check that no other store lives here. Other files, such as settings, are allowed.
+        """Check that the directory holds no other store. Files such as settings are allowed.
 
         Raises:
-            DataDirectoryError: It is a directory of Kafka, or itself a tree.
+            DataDirectoryError: The directory belongs to Kafka, or is itself an LSM tree.
         """
         files = self._doors.file_system or RealFileSystem()
         for name, kind in _FOREIGN_FILES.items():
@@ -141,7 +141,7 @@ class DataDirectory:
                 raise DataDirectoryError(self.path, f"is {kind} (it has {name})", _FOREIGN_REMEDY)
 
     def damaged_files(self) -> list[str]:
-        """The files that `streambus storage repair` has set aside in the tree of the records."""
+        """The files that `streambus storage repair` has set aside in the data tree."""
         files = self._doors.file_system or RealFileSystem()
         names = files.list_directory(f"{self.path}/data")
         return sorted(each for each in names if each.endswith(".damaged"))
@@ -162,7 +162,8 @@ class DataDirectory:
         """Translate storage errors into errors of the data directory.
 
         Raises:
-            DataDirectoryError: It is in use, of an unknown format, damaged, or cannot be opened.
+            DataDirectoryError: The directory is in use, of an unknown format, damaged, or cannot be
+                opened.
         """
         path = self.path
         try:

@@ -38,19 +38,19 @@ class EmbeddedBroker:
             directory, ``listen`` a free port, and ``http`` off.
         kafka: Without a configuration: listen for Kafka's clients, too, and create topics when they
             are first used, as Kafka does.
-        log_stream: Where JSON log lines go; None for nowhere.
+        log_stream: Where JSON log lines go; None disables logging.
         settings: Without a configuration: settings to override, by name, as in
             ``EmbeddedBroker(auto_create_topics=True)``.
 
     Attributes:
-        address: ``host:port`` for clients; empty while it does not run.
-        kafka_address: ``host:port`` for Kafka's clients; None where it is off.
-        http_address: ``host:port`` for health and metrics; None where it is off.
-        broker: The broker itself, while it runs; its event loop is another thread's.
+        address: ``host:port`` for clients; empty while the broker is stopped.
+        kafka_address: ``host:port`` for Kafka's clients; None if that listener is disabled.
+        http_address: ``host:port`` for health and metrics; None if that listener is disabled.
+        broker: The broker itself, while it runs; its event loop runs in another thread.
 
     Raises:
         BrokerError: The broker cannot start; see `Broker` (on entering).
-        ServeTimeoutError: It did not start or stop within a minute.
+        ServeTimeoutError: The broker did not start or stop within a minute.
     """
 
     def __init__(
@@ -160,7 +160,7 @@ class EmbeddedBroker:
         """Delete every topic. Between tests, this is much faster than starting a new broker.
 
         Raises:
-            BrokerError: It cannot be done now.
+            BrokerError: The topics cannot be deleted now.
         """
         assert self.broker is not None, "it runs"
         assert self._loop is not None

@@ -46,7 +46,7 @@ else:
 
 
 def real_disk_space(path: str) -> tuple[int, int] | None:
-    """The free and the total bytes of a path's disk; None if the system does not tell."""
+    """The free and the total bytes of a path's disk; None if they are unknown."""
     try:
         disk = os.statvfs(path)
     except (OSError, AttributeError):  # Windows has no statvfs
@@ -57,7 +57,7 @@ def real_disk_space(path: str) -> tuple[int, int] | None:
 class ObjectStore(Protocol):
     """A folder or a bucket, as backups need it. Names have slashes; objects are never changed.
 
-    Every method raises OSError where the store fails, refuses or does not answer in time.
+    Every method raises OSError if the store fails, rejects the request or times out.
     """
 
     async def create(self, name: str, data: bytes | memoryview) -> None:
@@ -68,10 +68,10 @@ class ObjectStore(Protocol):
         """
 
     async def read(self, name: str) -> bytes | memoryview:
-        """Give an object's bytes.
+        """Return an object's bytes.
 
         Raises:
-            FileNotFoundError: There is none of this name.
+            FileNotFoundError: The object does not exist.
         """
 
     async def names(self, folder: str, after: str = "") -> list[str]:
@@ -90,8 +90,8 @@ class Environment:
         random: The source of ids.
         file_system: Where the trees live; None for the real one.
         scheduler: Makes the scheduler of one tree; None for threads.
-        steady_s: A clock that never jumps, seconds; None for the event loop's time, which an event
-            loop may hold still while it works.
+        steady_s: A monotonic clock in seconds; None for the event loop's time, which may not
+            advance during a loop iteration.
         object_store: Opens the folder or bucket of a URL, for backups; None for the real ones.
         disk_space: Returns the free and the total bytes of ``file_system``, or None if unknown.
     """
@@ -116,4 +116,4 @@ class Environment:
 
 
 Doors = Environment
-"""Former name."""
+"""The former name of `Environment`."""

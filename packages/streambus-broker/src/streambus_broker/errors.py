@@ -1,4 +1,4 @@
-"""Errors of the broker: one root, facts as attributes, messages built from the facts.
+"""The broker's exceptions. They share one base class, and carry their details as attributes.
 
 Clients get error codes of ``streambus_protocol``. These exceptions are for the program that starts,
 embeds or configures a broker.
@@ -54,7 +54,7 @@ class SettingError(BrokerError):
 
     Attributes:
         key: Name of the setting as the user wrote it.
-        value: The offending value, as given; None where the key itself is wrong.
+        value: The offending value, as given; None if the key itself is wrong.
         problem: Why the value is invalid.
         remedy: Advice on a valid value.
         source: Where the value came from (a file, the environment, a flag); may be empty.

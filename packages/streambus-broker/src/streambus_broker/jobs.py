@@ -22,10 +22,10 @@ _PAUSE_S_MIN, _PAUSE_S_MAX = 0.1, 60.0
 
 
 async def set_or_later(event: asyncio.Event, timeout_s: float) -> None:
-    """Wait until an event is set, and clear it; or until the time is over.
+    """Wait until an event is set or the timeout expires, then clear the event.
 
-    A timer sets the event when the time is over. A timeout, which cancels, costs several times as
-    much, and jobs wait in here as long as the broker lives.
+    A timer sets the event at the deadline. A timeout that cancels the task costs several times as
+    much, and jobs call this throughout the broker's lifetime.
     """
     timer = asyncio.get_running_loop().call_later(timeout_s, event.set)
     try:
@@ -82,13 +82,13 @@ class Jobs:
         name: str,
         work: Callable[[], Awaitable[float | None] | float | None],
     ) -> None:
-        """Run ``work``, a function or a coroutine function, again and again.
+        """Run ``work``, a function or a coroutine function, periodically.
 
         Args:
             interval_s: Seconds between two runs.
             name: Its name in health, logs and metrics.
-            work: Returns None, or for how many seconds nothing will be due: it is run again after
-                these, or within ``interval_s`` of the next `stir`.
+            work: Returns None, or the seconds until more work is due. The job runs again after that
+                time, or within ``interval_s`` of the next `stir`.
         """
         self._begin(Job(name, interval_s, work))
 
@@ -97,7 +97,7 @@ class Jobs:
         self._begin(Job(name, 0.0, work))
 
     def stir(self) -> None:
-        """Wake all resting jobs: the metadata has changed, or a write has failed."""
+        """Wake all sleeping jobs: the metadata has changed, or a write has failed."""
         self._stirred.set()
         for job in self.jobs:
             job.stirred.set()

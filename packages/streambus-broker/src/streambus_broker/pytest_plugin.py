@@ -1,9 +1,9 @@
 """Pytest fixtures for users' own tests: ``def test_x(streambus_broker): ...``.
 
-All tests share one broker, which is emptied after each: the first one waits for its start, the
-others for some milliseconds. After a test that made more than topics, such as groups or schemas,
-the broker is replaced. A test gets a broker of its own, with the settings that it names, by
-``@pytest.mark.streambus(auto_create_topics=True)``.
+All tests share one broker, which is emptied after each test. The first test waits for the broker to
+start, and later tests wait a few milliseconds. After a test that made more than topics, such as
+groups or schemas, the broker is replaced. To give a test its own broker with custom settings, mark
+it: ``@pytest.mark.streambus(auto_create_topics=True)``.
 
 Registered under ``pytest11``; nothing of the broker is imported until a test asks for it.
 """
@@ -32,7 +32,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.fixture
 def streambus_broker(request: pytest.FixtureRequest) -> Iterator[EmbeddedBroker]:
-    """A running, empty broker; ``streambus_broker.address`` is what clients need."""
+    """A running, empty broker; clients connect to ``streambus_broker.address``."""
     yield from _broker_for(request, "_streambus_shared", kafka=False)
 
 

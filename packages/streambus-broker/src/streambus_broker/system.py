@@ -7,11 +7,11 @@ from importlib.util import find_spec
 from streambus_broker.errors import UnsupportedSystemError
 
 _UNIX_MODULES = ("fcntl", "resource")
-"""For the lock on the data directory, and for the limit on open files."""
+"""Unix-only modules, needed to lock the data directory and to set the open file limit."""
 
 
 def require_supported_system() -> None:
-    """Return if a broker can run here.
+    """Check that a broker can run on this operating system.
 
     Raises:
         UnsupportedSystemError: The system is not Unix.

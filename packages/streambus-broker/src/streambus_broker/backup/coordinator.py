@@ -143,7 +143,7 @@ class BackupCoordinator:
         return True
 
     def _forget_checks(self) -> None:
-        """Drop the times and the findings of a backup that is not continued."""
+        """Reset the timestamps and check results of a discontinued backup."""
         self._unchecked, self._failed, self._unreadable = [], {}, None
         self.last_ms = self.exact_ms = self.verified_ms = -1
         self._restore_tests = RestoreTests(self._node, self._url)

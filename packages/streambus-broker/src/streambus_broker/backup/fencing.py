@@ -47,7 +47,7 @@ class Writer:
         self._drawn_for: tuple[int, dict[int, int]] = (-1, {})  # a volume, and leader epochs
 
     async def check(self, url: str, ledger: Ledger) -> None:
-        """Check that the last manifest comes from this cluster's own past.
+        """Check that this cluster, and not a clone of it, wrote the last manifest.
 
         Raises:
             BackupError: Another copy of the cluster has written it, or this broker cannot tell now.

@@ -241,7 +241,7 @@ async def _import(
 async def _for_each(
     partitions: Iterable[PartitionRestore], ask: Callable[[PartitionRestore], Awaitable[None]]
 ) -> None:
-    """Create a request for each partition, a limited number at a time."""
+    """Run ``ask`` for each partition, with limited concurrency."""
     waiting = iter(partitions)
 
     async def work() -> None:

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     Append = Callable[[bytes, int], Awaitable[None]]
 
 REQUEST_BYTES_MAX = 1020 * 1024
-"""Below 1 MiB the encoder reuses its buffer."""
+"""The size limit of a request; below 1 MiB the encoder reuses its buffer."""
 _QUEUED_BYTES_MAX = 16 * 1024 * 1024
 _REQUESTS_MAX = 64
 

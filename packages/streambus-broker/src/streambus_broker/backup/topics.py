@@ -38,7 +38,8 @@ def choose(pattern: str, target: str, names: Iterable[str]) -> dict[str, str]:
 
     Args:
         pattern: A name, in which ``*`` stands for anything: ``orders.*``.
-        target: The name in the target, where ``*`` stands for the same; empty for the same name.
+        target: The name in the target, where ``*`` stands for the matched text; empty to keep the
+            name.
         names: The topics in the backup; internal topics are never chosen.
 
     Raises:
@@ -81,7 +82,7 @@ async def revoked_later(repository: Repository, plan: Plan) -> list[str]:
 
 
 async def with_revocations(repository: Repository, plan: Plan) -> tuple[Plan, list[str]]:
-    """Remove later revoked access from a plan; also describe each difference."""
+    """Remove access that was revoked after the restore point, and describe each removal."""
     saved = ClusterState()
     saved.load(plan.metadata)
     newest, _ = await _latest_restore_point(repository, plan)

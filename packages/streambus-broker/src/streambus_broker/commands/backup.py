@@ -252,7 +252,7 @@ def _admin(brokers: str, timeout_s: float) -> Admin:
 
 
 def _expanded(url: str) -> str:
-    """Create a path that starts with ``~`` or ``.`` absolute; a bare name may be a bucket's."""
+    """Make a path that starts with ``~`` or ``.`` absolute; a bare name may be a bucket's."""
     return os.path.abspath(options.path(url)) if url.startswith(("~", ".")) else url
 
 

@@ -7,7 +7,7 @@ from typing import NoReturn
 
 
 class _Layout(argparse.HelpFormatter):
-    """Names in one column, help in the next, each a sentence."""
+    """Formats help in two columns: flag names, and their descriptions as sentences."""
 
     def __init__(self, prog: str) -> None:
         super().__init__(prog, max_help_position=34)

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from streambus_broker.backup.repository import Repository
 
 _TIMEOUT_MS = 600_000
-"""The process has the lowest priority, and a busy machine leaves it little time."""
+"""A long timeout: the process has the lowest priority, and gets little CPU on a busy machine."""
 _ROOM_FACTOR, _ROOM_BYTES = 3, 256 * 1024**2
 """A restore test needs free space of this factor times its records, plus this many bytes."""
 

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 EXIT_FAILED, EXIT_USAGE, EXIT_EXISTS, EXIT_CHECK_FAILED = 1, 2, 6, 8
 _HERE = ("localhost", "127.0.0.1", "::1")
 _DRAFT = ".streambus-init-draft"
-"""`init` deletes any folder with this name, so an operator must be unlikely to choose it."""
+"""The staging folder's name. `init` deletes any such folder, so the name must be unusual."""
 _OWN_PROFILE = ".own-profile"
 """A file in the draft with a copy of its profile's certificate. Other profiles may share the CA."""
 

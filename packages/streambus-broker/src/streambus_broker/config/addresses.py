@@ -1,4 +1,4 @@
-"""Listening addresses as text: ``host:port``, ``[::1]:port``, or ``off`` where none is wanted."""
+"""Parses listener addresses: ``host:port``, ``[::1]:port``, or ``off`` to disable a listener."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ def split_address(text: str) -> tuple[str, int]:
     """Split ``host:port`` (brackets around an IPv6 host) into its two parts.
 
     Raises:
-        ValueError: It is not of that form, or the port is not within 0 to 65535.
+        ValueError: The address is malformed, or the port is not within 0 to 65535.
     """
     host, colon, port_text = text.rpartition(":")
     if not colon or not host:
@@ -66,7 +66,7 @@ def parse_voters(text: str) -> dict[int, tuple[str, int]]:
     """Read ``1@HOST:PORT,2@HOST:PORT,...``: node id → address.
 
     Raises:
-        ValueError: It is not of that form, or names a node or an address twice.
+        ValueError: The list is malformed, or names a node or an address twice.
     """
     voters: dict[int, tuple[str, int]] = {}
     for part in text.split(","):

@@ -12,11 +12,11 @@ if TYPE_CHECKING:
 
 
 def check_advertised(config: BrokerConfig) -> None:
-    """Refuse to tell clients an address such as ``0.0.0.0``: it would lead them to themselves.
+    """Refuse to advertise a wildcard such as ``0.0.0.0``: clients would connect to themselves.
 
     Raises:
-        ConfigError: `listen` or `kafka_listen` means every address of the machine, and none is
-            advertised in its place.
+        ConfigError: `listen` or `kafka_listen` is a wildcard address, and no advertised address is
+            set.
     """
     told = {
         "advertise": config.advertise or config.listen,

@@ -91,7 +91,7 @@ def _check_path(text: str) -> str:
 @accept_renamed_settings
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BrokerConfig(ConfigAliases):
-    """The configuration of one broker; an object that exists is valid.
+    """The configuration of one broker, validated on construction.
 
     Raises:
         ConfigError: A value is wrong, or a non-loopback bind is asked for with neither

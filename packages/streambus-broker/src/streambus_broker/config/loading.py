@@ -22,12 +22,12 @@ CONFIG_BYTES_MAX = 1024 * 1024
 
 
 class LoadedConfig(NamedTuple):
-    """A valid configuration and where each value that is not a default came from.
+    """A valid configuration, and the source of each non-default value.
 
     Attributes:
         config: The configuration.
         sources: Setting → ``file PATH``, ``environment NAME`` or ``flag --name``.
-        warnings: Things that look like mistakes and are not errors.
+        warnings: Likely mistakes that do not make the configuration invalid.
     """
 
     config: BrokerConfig
@@ -84,9 +84,10 @@ def load_config(
 
 
 def find_security(data_dir: str) -> str:
-    """Name the folder with certificates in a data directory; empty where there is none.
+    """Return the certificate folder of a data directory; empty if there is none.
 
-    One of its files is enough: a broker that has lost the others must not start without logins.
+    One of its files is enough: a broker that has lost the others must not start without
+    authentication.
     """
     folder = f"{expand_path(data_dir)}/security"
     for name in ("broker.crt", "broker.key", "ca.crt", "ca.key"):
@@ -104,7 +105,7 @@ def read_config_file(path: str) -> dict[str, object]:
     """Read a TOML file of settings.
 
     Raises:
-        ConfigError: It cannot be read, is larger than 1 MiB or is not TOML.
+        ConfigError: The file cannot be read, is larger than 1 MiB or is not TOML.
     """
     from streambus_client.inputs.documents import parse_toml
     from streambus_client.inputs.text import read_text

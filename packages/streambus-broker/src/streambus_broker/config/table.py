@@ -3,7 +3,7 @@
 Rules:
 
 - A settings class is a frozen dataclass; every field is made by `setting`.
-- `check_settings` runs in ``__post_init__``: an object that exists is valid.
+- `check_settings` runs in ``__post_init__``, so every instance is valid.
 - Text from a file, the environment or a flag becomes a typed value by `parse_setting`, and only
   there. Sizes and durations are read by ``streambus_client.inputs.quantities``.
 - A wrong value gives a `SettingError` that names key, value, source and remedy.
@@ -39,10 +39,10 @@ class Facts(NamedTuple):
 
     Attributes:
         help: One sentence for ``--help`` and the reference.
-        minimum: Smallest allowed integer, inclusive; None where it is not an integer.
+        minimum: Smallest allowed integer, inclusive; None if the setting is not an integer.
         maximum: Largest allowed integer, inclusive.
-        choices: The allowed words; empty where any text will do.
-        unlimited: True where -1 stands for "no limit" although it lies below ``minimum``.
+        choices: The allowed words; empty if any text is allowed.
+        unlimited: True if -1 stands for "no limit" although it lies below ``minimum``.
         check: Further check of a text; returns the problem, or an empty string.
     """
 
@@ -79,7 +79,7 @@ def settings_of(table: type) -> dict[str, tuple[type, Any, Facts]]:
 
 
 def parse_setting(table: type, key: str, value: object, source: str = "") -> int | bool | str:
-    """Turn what a user wrote for ``key`` into its typed value.
+    """Parse the user's input for ``key`` into a typed value.
 
     Args:
         table: The settings class.
@@ -110,7 +110,7 @@ def check_value(key: str, value: object, kind: type, facts: Facts, source: str =
     """Check an already typed value against its range, choices and form.
 
     Raises:
-        SettingError: It does not fit.
+        SettingError: The value is invalid.
     """
     if kind is int:
         if not isinstance(value, int) or isinstance(value, bool):

@@ -36,7 +36,7 @@ MAX_MESSAGE_BYTES_MAX = 15 * MIB  # leaves room for the rest of a 16 MiB request
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TopicSettings:
-    """The effective settings of one topic; an object that exists is valid.
+    """The effective settings of one topic, validated on construction.
 
     Raises:
         ConfigError: A value is out of its range.
@@ -134,7 +134,7 @@ class TopicSettings:
 
     @property
     def moved_to(self) -> str:
-        """The address of the cluster for which a link has closed the topic; else empty."""
+        """The address of the cluster to which a link promotion moved the topic; else empty."""
         return self.imported_from.partition(MOVED_TO)[2]
 
     def overridden(self, overrides: Mapping[str, object]) -> Self:

@@ -62,9 +62,9 @@ def _show(command: Any) -> str:
 def _kind(number: int, *, level: int = 1) -> Callable[[type[_CommandT]], type[_CommandT]]:
     """Make a class a command: an immutable record with this number in the log.
 
-    The type checker keeps it immutable. `dataclass` would write six methods for each class, and all
-    commands together would take a twentieth of a broker's start. So the commands share these
-    methods.
+    Only the type checker enforces immutability. `dataclass` would generate six methods for each
+    class, and all commands together would take a twentieth of a broker's start. So the commands
+    share these methods.
 
     Args:
         number: The number that identifies this kind of command.

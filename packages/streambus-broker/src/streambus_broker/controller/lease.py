@@ -46,7 +46,7 @@ class Lease:
             self.until_s = max(self.until_s, asked_s + lasts_s * (1 - DRIFT))
 
     def shortened(self, now_s: float, left_s: float) -> None:
-        """Cap the lease at ``left_s`` from now: this broker needs a controller's shorter lease."""
+        """Cap the lease at ``left_s`` from now, because a controller's lease is shorter."""
         self.until_s = min(self.until_s, now_s + left_s * (1 - DRIFT))
 
     def ended(self) -> None:

@@ -233,10 +233,10 @@ class ClusterState:
         return broker
 
     def broker_asking(self, broker_id: int, epoch: int, incarnation: bytes) -> BrokerRecord:
-        """The broker that made a request, if that names its current registration.
+        """Return the broker that sent a request, if the request has its current epoch.
 
         Raises:
-            RefusedError: The registration has ended (STALE_BROKER_EPOCH), or not known here yet
+            RefusedError: The registration has ended (STALE_BROKER_EPOCH), or is not known here yet
                 (OFFSET_NOT_AVAILABLE). In the second case the broker has to retry: registering
                 again would cost it its leaderships.
         """

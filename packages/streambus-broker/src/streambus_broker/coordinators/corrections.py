@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from streambus_broker.coordinators.shard import Shard
 
 _ENTRIES_MAX = 500
-"""This many entries fit into one batch, even with the longest names."""
+"""Entries per batch; this many fit even with the longest names."""
 
 
 def corrections(shard: Shard, ends: Mapping[int, int], now_ms: int) -> list[Entry]:

@@ -72,7 +72,7 @@ class Group:
         return not (self.value or self.members or self.claims or self.classic)
 
     def is_read(self, partition_id: int) -> bool:
-        """Whether a member owns a partition."""
+        """Whether any current member owns the partition."""
         claim = self.claims.get(partition_id)
         return claim is not None and claim.owner in self.members
 
@@ -171,7 +171,7 @@ class Shard:
 
     @property
     def first_needed(self) -> int:
-        """Everything before this offset has been written again, or was deleted."""
+        """The oldest offset still needed; all earlier entries were rewritten or deleted."""
         oldest = next(iter(self._written.values()), None)
         return self.next_offset if oldest is None else oldest // _SIZES
 

@@ -51,7 +51,7 @@ if TYPE_CHECKING:
 _TELL_S = 10.0
 _TURN_S = 0.002
 _FORGOTTEN_AT_ONCE = 1_000
-"""This many entries fit into one batch, even with the longest names."""
+"""Deletions per batch; this many fit even with the longest names."""
 
 
 class Transactor:
@@ -197,7 +197,7 @@ class Transactor:
             self._store(entries)
 
     def recover(self, asked: OpenTransaction) -> State:
-        """Apply `transactions.recover`; the result is valid once the state is committed.
+        """Apply `txn.state.recover`; the result is valid once the state is committed.
 
         Raises:
             RefusedError: The decision could not be stored.

@@ -26,8 +26,7 @@ _FORM_TIMEOUT_S = 60.0
 _POLL_S = 0.02
 _PORTS = range(10_000, 32_768)
 _PATIENT = ("--broker-timeout-ms", "6000")
-"""A busy machine must not look like a dead broker. A killed process is detected by its closed
-connections instead."""
+"""A long timeout for busy machines; a killed broker is detected by its closed connections."""
 
 
 class ClusterProcesses:
@@ -36,16 +35,16 @@ class ClusterProcesses:
     Args:
         directory: Where data and logs go.
         addresses: The brokers' addresses, 3 or more; see `local_addresses`.
-        topic: Whose leaders decide which broker is killed.
-        flags: Further flags, for each.
+        topic: The topic whose leaders decide which broker is killed.
+        flags: Extra flags for every broker.
         own_flags: Further flags, by node id.
         prefixes: The prefix of each broker's command, by node id.
         security: How to log in at brokers that have certificates.
 
     Attributes:
-        address: Every broker's, comma-separated.
+        address: The addresses of all brokers, comma-separated.
         started_s: When the brokers were started, or one was killed, on the monotonic clock.
-        killed_node: Which was killed; 0 for none.
+        killed_node: The id of the killed broker; 0 for none.
         servers: The processes by node id.
     """
 
@@ -85,10 +84,10 @@ class ClusterProcesses:
         }
 
     def start(self) -> None:
-        """Start all and wait until they have formed; after a kill, wait for new leaders.
+        """Start all brokers and wait for the cluster to form; after a kill, wait for new leaders.
 
         Raises:
-            BrokerDiedError: One ended instead, or they do not come to agree.
+            BrokerDiedError: A broker exited, or the wait timed out.
         """
         if self.killed_node:
             self._wait("a new leader for every partition", self._is_led)
@@ -101,7 +100,7 @@ class ClusterProcesses:
         self._wait("all brokers", self._is_formed)
 
     def kill(self) -> None:
-        """End the broker that leads most partitions of the topic with SIGKILL."""
+        """Send SIGKILL to the broker that leads the most partitions of the topic."""
         with Admin(self.address, security=self._security) as admin:
             leaders = Counter(one.leader for one in admin.describe_topic(self._topic).partitions)
         self.killed_node = leaders.most_common(1)[0][0]
@@ -109,7 +108,7 @@ class ClusterProcesses:
         self.servers[self.killed_node].kill()
 
     def bring_back(self) -> bool:
-        """Start the killed broker again; whether every replica gets in sync again."""
+        """Restart the killed broker; return whether all replicas rejoined the ISR."""
         self.servers[self.killed_node].start()
         try:
             self.wait_in_sync()
@@ -121,7 +120,7 @@ class ClusterProcesses:
         """Wait until every replica is in sync.
 
         Raises:
-            BrokerDiedError: That does not come to be.
+            BrokerDiedError: The replicas did not catch up.
         """
         self._wait("all replicas in sync", self._is_in_sync, timeout_s)
 
@@ -174,10 +173,10 @@ class ClusterProcesses:
 
 
 def local_addresses(count: int) -> list[str]:
-    """Addresses on this machine that nobody listens on.
+    """Return local addresses with free ports.
 
-    Their ports lie below the range that outgoing connections take theirs from (Linux: 32768 and
-    up). So none is lost to a connection before its broker has started, or while it restarts.
+    Their ports lie below the ephemeral port range (Linux: 32768 and
+    up). So no outgoing connection takes a port before its broker has started, or while it restarts.
     For a minute, no other call on this machine gives the same ports.
     """
     choice = random.SystemRandom()

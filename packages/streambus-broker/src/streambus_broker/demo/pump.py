@@ -29,12 +29,12 @@ class Pump:
     """Sends every line exactly once, across a kill of the broker.
 
     Args:
-        address: The broker, or several.
-        topic: Where to.
+        address: The bootstrap addresses.
+        topic: The destination topic.
 
     Attributes:
-        records: Lines handed over.
-        bytes_sent: Their bytes.
+        records: The number of lines passed to the producer.
+        bytes_sent: The total size of those lines.
         latencies_s: How long each single acknowledged send took.
     """
 
@@ -49,7 +49,7 @@ class Pump:
         """Send a line and wait until it is durable.
 
         Raises:
-            ClientError: It was not acknowledged.
+            ClientError: The line was not acknowledged.
         """
         began_s = time.perf_counter()
         self._producer.send(self._topic, line, key=key, partition=partition)
@@ -57,10 +57,10 @@ class Pump:
         self._count([line])
 
     def send_many(self, partition: int, key: bytes, lines: list[bytes]) -> None:
-        """Hand lines over; waits only for room.
+        """Queue lines for sending; block only while the producer's buffer is full.
 
         Raises:
-            ClientError: Lines handed over before were refused.
+            ClientError: Previously queued lines were refused.
         """
         future = self._producer.submit_many(
             self._topic, lines, [key] * len(lines), partition=partition
@@ -78,7 +78,7 @@ class Pump:
         """Wait until everything is acknowledged.
 
         Raises:
-            ClientError: Something was refused.
+            ClientError: A record was refused.
         """
         self._producer.flush()
         while self._under_way:

@@ -2,10 +2,10 @@
 
     python -m streambus_broker.demo.reader ADDRESS TOPIC
 
-It reads along while the topic is written, across the broker's death and return. A line on its
-standard input tells the number of records there will be. It then makes sure that nothing follows,
-reads everything once more at full speed, and writes one JSON object as its last line. Earlier lines
-count the records read so far.
+The process consumes while the topic is written, across the broker's kill and restart. A line on
+stdin gives the expected record count. The process then checks that no more records follow, reads
+everything once more at full speed, and writes one JSON object as its last line. Earlier lines count
+the records read so far.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class Reading:
         self._next: dict[int, int] = {}
 
     def take(self, columns: Any) -> None:
-        """Take a batch: its values continue what its keys had before."""
+        """Add a batch's values to the digests of their keys."""
         values, offsets = columns.values, columns.offsets
         if offsets[0] != self._next.get(columns.partition, 0):
             self.gaps += 1
@@ -54,12 +54,12 @@ class Reading:
         self.records += len(values)
 
     def digests(self) -> dict[str, str]:
-        """Give the digest of each key's values, by the key in hexadecimal."""
+        """Return the digest of each key's values, by the key in hexadecimal."""
         return {key.hex(): digest.hexdigest() for key, digest in self._digests.items()}
 
 
 def read_along(address: str, topic: str, expected: list[int]) -> Reading:
-    """Read until as many records have come as ``expected`` will say, and nothing follows."""
+    """Read until the record count from ``expected`` is reached, and no more records follow."""
     reading = Reading()
     reported_s = 0.0
     with Consumer(address, topic, start="earliest", fetch_wait_ms=100) as consumer:

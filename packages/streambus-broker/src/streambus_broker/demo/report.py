@@ -1,4 +1,4 @@
-"""The demo's results as a table: figures, and for each check whether it held."""
+"""The demo's results as a table: measurements, and the outcome of each check."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True)
 class Report:
-    """Measured figures and checks; seconds and bytes unless said.
+    """Measurements and checks; units are seconds and bytes unless stated otherwise.
 
     Attributes:
         checks: Each check with the problem that it found; empty if it passed.
@@ -34,15 +34,15 @@ class Report:
 
     @property
     def held(self) -> bool:
-        """Whether every check held, and there were some."""
+        """Whether at least one check ran, and all checks passed."""
         return bool(self.checks) and not any(problem for _, problem in self.checks)
 
     def check(self, what: str, holds: bool, problem: str) -> None:
-        """Note a check."""
+        """Record the result of a check."""
         self.checks.append((what, "" if holds else problem))
 
     def table(self) -> Table:
-        """Write everything as a table."""
+        """Format the report as a table."""
         table = Table(title="streambus demo", show_header=False)
         table.add_column("what")
         table.add_column("figure", justify="right")

@@ -35,7 +35,7 @@ _READER_TIMEOUT_S = 120.0
 
 
 class Reader:
-    """The second process, and a thread here that follows its progress."""
+    """The consumer process, and a local thread that tracks its progress."""
 
     def __init__(self, topic: str, progress: Progress, bar: TaskID) -> None:
         self.result: dict[str, Any] = {}
@@ -46,7 +46,7 @@ class Reader:
         self._follower = threading.Thread(target=self._follow, daemon=True)
 
     def start(self, address: str) -> None:
-        """Start it and wait until it is connected, so that it sees the broker die and return."""
+        """Start the consumer and wait until it connects, so that it sees the broker's restart."""
         command = [*RUN_MODULE, "streambus_broker.demo.reader", address, self._topic]
         self._process = subprocess.Popen(  # noqa: S603 - our own interpreter and module
             command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
@@ -55,7 +55,7 @@ class Reader:
         self._ready.wait(_READER_TIMEOUT_S)
 
     def finish(self, total: int) -> None:
-        """Tell how many records there are and wait for the result."""
+        """Send the expected record count to the consumer, and wait for its result."""
         assert self._process is not None
         assert self._process.stdin is not None
         self._process.stdin.write(f"{total}\n")
@@ -63,7 +63,7 @@ class Reader:
         self._follower.join(_READER_TIMEOUT_S)
 
     def close(self) -> None:
-        """End the process, if it has not ended."""
+        """Stop the process if it is still running."""
         if self._process is None:
             return
         if self._process.poll() is None:
@@ -87,7 +87,7 @@ class Reader:
 
 
 class Demo:
-    """One run; `report` fills while it goes."""
+    """One run of the demo, which collects its results in `report`."""
 
     def __init__(
         self, sources: Sequence[Source], directory: str, progress: Progress, brokers: int = 1
@@ -106,11 +106,11 @@ class Demo:
         self._first_acknowledged: Callable[[], None]
 
     def run(self) -> None:
-        """Run it.
+        """Run all steps of the demo.
 
         Raises:
-            BrokerDiedError: The broker ended although nobody killed it.
-            ClientError: A request failed that should not have.
+            BrokerDiedError: The broker exited unexpectedly.
+            ClientError: A request failed unexpectedly.
         """
         sent_bar = self._progress.add_task("sent", total=None)
         read_bar = self._progress.add_task("read by the second process", total=None)
@@ -237,7 +237,7 @@ class Demo:
 
 
 def run_demo(files: Sequence[str], brokers: int = 1) -> bool:
-    """Run the demo and print its table; True if everything held.
+    """Run the demo and print its table; return whether all checks passed.
 
     Args:
         files: The files to stream.

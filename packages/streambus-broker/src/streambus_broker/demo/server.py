@@ -53,10 +53,10 @@ class ServerProcess:
         self._process: subprocess.Popen[str] | None = None
 
     def start(self) -> None:
-        """Start, or start again; returns when it listens.
+        """Start or restart the broker, and wait until it listens.
 
         Raises:
-            BrokerDiedError: It ended instead.
+            BrokerDiedError: The broker exited during startup.
         """
         self.launch()
         self.wait_listening()
@@ -73,7 +73,7 @@ class ServerProcess:
             )
 
     def wait_listening(self) -> None:
-        """Wait until it listens; raises as `start`."""
+        """Wait until the broker listens; raises as `start`."""
         process = self._running()
         assert process.stdout is not None
         line = process.stdout.readline()
@@ -89,7 +89,7 @@ class ServerProcess:
         self._reap(process)
 
     def end(self) -> None:
-        """Send SIGKILL, without waiting for the end; from any thread."""
+        """Send SIGKILL without waiting for the exit; callable from any thread."""
         if self._process is not None:
             self._process.kill()
 
@@ -98,17 +98,17 @@ class ServerProcess:
         self._running().send_signal(signal.SIGSTOP)
 
     def resume(self) -> None:
-        """Let it continue after `pause`."""
+        """Resume the process after `pause`."""
         self._running().send_signal(signal.SIGCONT)
 
     def ask_to_stop(self) -> None:
-        """Send SIGTERM, without waiting for the end."""
+        """Send SIGTERM, without waiting for the exit."""
         if self._process is not None and not self._asked:
             self._asked = True  # a second signal would end it at once
             self._process.terminate()
 
     def stop(self) -> None:
-        """End it with SIGTERM and wait; a process that is gone already is fine."""
+        """Send SIGTERM and wait for the exit, unless the process has already exited."""
         process = self._process
         if process is None:
             return
@@ -126,10 +126,10 @@ class ServerProcess:
         self.stop()
 
     def wait_ended(self, timeout_s: float) -> int:
-        """Wait until it ends by itself; its exit code.
+        """Wait until the process exits; return its exit code.
 
         Raises:
-            TimeoutError: It does not.
+            TimeoutError: The process did not exit in time.
         """
         try:
             return self._running().wait(timeout_s)
@@ -142,7 +142,7 @@ class ServerProcess:
         return self._running().pid
 
     def memory_bytes(self) -> int | None:
-        """Resident memory, or None where the system does not tell."""
+        """Resident memory, or None if the system does not report it."""
         try:
             with open(f"/proc/{self._running().pid}/status", encoding="ascii") as status:
                 for line in status:
@@ -153,10 +153,10 @@ class ServerProcess:
         return None
 
     def check(self) -> None:
-        """Notice an unexpected end.
+        """Check that the broker has not exited unexpectedly.
 
         Raises:
-            BrokerDiedError: It has ended.
+            BrokerDiedError: The process has exited.
         """
         if self._running().poll() is not None:
             raise BrokerDiedError(f"the broker ended by itself:\n{self._log_end()}")

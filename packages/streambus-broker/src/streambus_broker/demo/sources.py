@@ -26,12 +26,12 @@ _CHUNK_BYTES = 256 * 1024
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """One file whose lines are sent; its key is what the user calls it.
+    """An input file; its name, as the user gave it, is the key of its records.
 
     Attributes:
         key: The records' key.
-        path: Where the bytes are.
-        size_bytes: How many there are.
+        path: The file to read.
+        size_bytes: The file's size.
     """
 
     key: bytes
@@ -40,7 +40,7 @@ class Source:
 
 
 def find_sources(files: Sequence[str], stdin: BinaryIO, spool_directory: str) -> list[Source]:
-    """Turn what the user gave into sources; without files, take those around the program.
+    """Turn the user's paths into sources; without paths, use `default_files`.
 
     Args:
         files: Paths, ``-`` for standard input; a path given twice is sent twice.
@@ -69,7 +69,7 @@ def find_sources(files: Sequence[str], stdin: BinaryIO, spool_directory: str) ->
 
 
 def default_files() -> list[str]:
-    """List the source files around the program: the repository's, or the installed packages'."""
+    """List the project's source files, from the repository or the installed packages."""
     here = os.path.dirname(os.path.abspath(streambus_broker.__file__))
     repository = os.path.abspath(os.path.join(here, *[os.pardir] * 4))
     if os.path.isdir(os.path.join(repository, "packages", "streambus-broker")):

@@ -1,4 +1,4 @@
-"""A worker of the demo's group: count lines, each exactly once, until somebody ends it.
+"""A worker of the demo's consumer group: counts each line exactly once, until it is stopped.
 
     python -m streambus_broker.demo.worker ADDRESS TOPIC RESULTS
 

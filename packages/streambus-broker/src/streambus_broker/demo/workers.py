@@ -22,7 +22,7 @@ _QUIET_S = 0.5  # how long nothing may come after the last result
 
 
 class Counted(NamedTuple):
-    """One result: how many bytes the lines at some offsets of a partition have."""
+    """One worker result: the total size of the lines in an offset range of a partition."""
 
     partition: int
     start: int

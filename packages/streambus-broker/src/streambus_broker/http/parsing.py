@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 HEAD_BYTES_MAX = 64 * 1024
 """The size limit for a request line with its headers, for a chunk header, and for trailers."""
 _PIECES_MAX, _PIECE_BYTES_MAX = 16, 4096
-"""In one turn of the event loop: blank lines or tiny chunks must not hold up the data port."""
+"""Limits per event loop iteration, so that blank lines or tiny chunks cannot block the loop."""
 _BLANK_LINE = b"\r\n\r\n"
 _SEAM_BYTES = len(_BLANK_LINE) - 1
 

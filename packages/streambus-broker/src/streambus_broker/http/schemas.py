@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 MEDIA_TYPE = "application/vnd.schemaregistry.v1+json"
 BODY_BYTES_MAX = 8 * 1024 * 1024
-"""JSON escaping can make a 1 MiB schema six times as large."""
+"""The size limit of a request body: JSON escaping can make a 1 MiB schema six times as large."""
 _PART_CHARACTERS = 64 * 1024
 _CONTENT_TYPE = (b"content-type", MEDIA_TYPE.encode())
 _json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode

@@ -83,7 +83,7 @@ class BrokerView(Protocol):
 
     @property
     def logs_dropped(self) -> int:
-        """Events that were not logged."""
+        """The number of dropped log events."""
 
     def health(self) -> Health:
         """Assess the broker's health."""

@@ -56,10 +56,10 @@ _IN_FLIGHT_MAX = 100
 _ENTRIES_MAX = 100_000
 """The limit on topics, partitions and groups per request; most handlers do not yield."""
 _ENTRIES_PER_PARTITION = 5
-"""A larger cluster allows more: a reassignment names a topic, a partition and three replicas."""
+"""Entries allowed per partition: a reassignment names a topic, a partition and three replicas."""
 
 _RECORD_APIS = (ApiKey.PRODUCE, ApiKey.FETCH)
-"""Their responses name only the topics of the request."""
+"""APIs whose responses name only the topics of the request."""
 
 
 class KafkaCall(Call):
@@ -109,7 +109,7 @@ class KafkaCall(Call):
         self.connection.server.dirty.append(self.connection)
 
     def refusal(self, code: int, detail: str) -> bytes:
-        """Build a response with the same error forevery item of the request."""
+        """Build a response with the same error for every item of the request."""
         found = self.translation.refused(ErrorCode(code), detail)
         return self._frame(self.translation.answer(found, self.throttle_ms))
 

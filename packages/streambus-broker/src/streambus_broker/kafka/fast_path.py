@@ -47,11 +47,11 @@ _LENGTH_BYTES = 4
 _LAST_TAGS = b"\0\0\0"
 """In flexible versions, the empty tags of the last partition, its topic, and the message."""
 _FRAME_BYTES_MAX = 16 * 1024
-"""Larger requests gain nothing, and an invalid batch in them would be checked twice."""
+"""The size limit: larger requests gain nothing, and an invalid batch would be checked twice."""
 _KEPT_BYTES_MAX = 1024
 """The limit on cached request bytes, excluding the batch; no memory budget counts them."""
 _VERSION_MIN = 5
-"""Responses of older versions lack the log start offset."""
+"""The oldest version with a fast path; older responses lack the log start offset."""
 _new_tuple = tuple.__new__
 
 

@@ -39,7 +39,7 @@ _LEADERS_FROM = 16
 _CONTROL = int(BatchFlags.CONTROL)
 _NO_ERROR = KafkaErrorCode.NONE
 _CODES = {KafkaErrorCode.LEADER_NOT_AVAILABLE: KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION}
-"""For a topic that this broker does not know. Java's consumer raises on the first code."""
+"""Replaces the error for an unknown topic: Java's consumer raises on LEADER_NOT_AVAILABLE."""
 
 
 class FetchTranslation(Translation):

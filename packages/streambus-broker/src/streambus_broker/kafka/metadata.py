@@ -135,7 +135,7 @@ class MetadataTranslation(Translation):
         return TopicInfo(0, name, topic.topic_id, partitions)
 
     def failed(self, code: ErrorCode) -> MetadataResponse:
-        """Return the error forevery topic; the broker addresses remain valid.
+        """Return the error for every topic; the broker addresses remain valid.
 
         A caller that may not see a topic does not learn its name by its id, nor whether it exists.
         """

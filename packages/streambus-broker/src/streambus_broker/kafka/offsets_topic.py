@@ -47,7 +47,7 @@ _NAME_FIELDS = frozenset({
     "resource_name_filter",
 })  # fmt: skip
 _NO_TOPICS = (JoinGroupRequestProtocol, ScramCredentialDeletion, ScramCredentialUpsertion, UserName)
-"""Their ``name`` is a protocol's or a user's."""
+"""Messages whose ``name`` field names a protocol or a user, not a topic."""
 _ANY_RESOURCE, _TOPIC_RESOURCE = 1, 2
 _OFFSET_KEY, _GROUP_KEY, _OFFSET_VALUE = b"\0\1", b"\0\2", b"\0\3"
 _TEXT_BYTES_MAX = 2**15 - 1

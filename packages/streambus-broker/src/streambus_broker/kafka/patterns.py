@@ -6,7 +6,7 @@ RE2 matches in linear time. Python's `re` backtracks, so one pattern could block
 from __future__ import annotations
 
 LENGTH_MAX = 20_000
-"""Characters of a pattern."""
+"""The maximum length of a pattern, in characters."""
 _MEMORY_BYTES_MAX = 1 << 20
 
 

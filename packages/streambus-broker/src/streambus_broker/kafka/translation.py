@@ -76,7 +76,7 @@ class Translation:
         raise NotImplementedError
 
     def refused(self, code: ErrorCode, detail: str) -> Any:
-        """Build a native response with the same error forevery item of the request."""
+        """Build a native response with the same error for every item of the request."""
         raise NotImplementedError
 
 

@@ -29,7 +29,7 @@ def kubernetes() -> None:
 
 
 def manifests(given: dict[str, Any], name: str, namespace: str) -> list[dict[str, Any]]:
-    """Every document with these values in it.
+    """Render all manifests with the given values.
 
     Raises:
         UnknownValueError: There is no such value.

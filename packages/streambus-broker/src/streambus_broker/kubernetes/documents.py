@@ -15,7 +15,7 @@ CERTIFICATES = "/etc/streambus/certificates"
 STOP_S = 60
 LABELS = {"app.kubernetes.io/name": "streambus", "app.kubernetes.io/instance": NAME}
 EACH = {"app.kubernetes.io/component": "brokers"}
-"""Marks the service through which each broker is reached by its name. Monitors use that one."""
+"""Marks the service that gives each broker a DNS name; monitors select this service."""
 
 START = """\
 # Starts the broker that this pod is; pod NAME-0 is broker 1.
@@ -89,7 +89,7 @@ def _service(name: str, more: dict[str, Any], labels: dict[str, str]) -> dict[st
 
 
 def _disruptions() -> dict[str, Any]:
-    """One broker at a time: a pod counts again once its replicas are in sync (`_probes`)."""
+    """Allow one disrupted broker at a time; a pod is available once it is in sync (`_probes`)."""
     spec = {"maxUnavailable": 1, "selector": {"matchLabels": LABELS}}
     return _named("PodDisruptionBudget", "policy/v1", NAME, spec)
 

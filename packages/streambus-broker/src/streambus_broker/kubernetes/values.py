@@ -19,7 +19,7 @@ class InvalidValueError(BrokerError):
 
 
 class ValueType(NamedTuple):
-    """What a value may be. Kubernetes validates the contents of maps and lists.
+    """The type of a chart value. Kubernetes validates the contents of maps and lists.
 
     Attributes:
         description: The type in words, for error messages.
@@ -148,8 +148,8 @@ def chosen(given: dict[str, Any]) -> dict[str, Any]:
     """Merge the given values over the defaults; maps merge key by key, as in Helm.
 
     Raises:
-        UnknownValueError: One of them does not exist.
-        InvalidValueError: One has the wrong type, or there are fewer replicas than voters.
+        UnknownValueError: A value's name is unknown.
+        InvalidValueError: A value has the wrong type, or there are fewer replicas than voters.
     """
     for name, value in given.items():
         if name not in CHOICES:

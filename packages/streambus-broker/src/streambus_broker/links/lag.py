@@ -17,7 +17,7 @@ class Lag:
     """Tracks how far one partition's copy is behind its source.
 
     Args:
-        complete_s: An estimate of when the copy was complete last, on the steady clock.
+        complete_s: An estimate of when the copy was last caught up, on the monotonic clock.
 
     Attributes:
         behind_bytes: Bytes that the source had not sent at its last response; UNKNOWN before one.

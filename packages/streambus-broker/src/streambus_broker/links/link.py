@@ -125,7 +125,7 @@ class RunningLink:
         return None
 
     async def _keep(self, work: Work) -> None:
-        """Repeat a piece of work until it is cancelled. No failure of a link ends the broker."""
+        """Repeat a task until it is cancelled. A link's failure never stops the broker."""
         while True:
             try:
                 await work()

@@ -60,7 +60,7 @@ if TYPE_CHECKING:
 CLOSE_LAG_MS_MAX = 10_000
 """A promotion closes the source only when no copy is further behind."""
 _OFFSETS_MAX = 1_000
-"""Offsets in one request to a coordinator: all of them may exceed the limits of a request."""
+"""The most offsets per request to a coordinator, to stay within the request limits."""
 
 
 def plan_for(node: Node, link: Link, listing: Listing) -> Plan:
@@ -125,7 +125,7 @@ class Reconciliation:
         """Bring topics and groups in line with the source, and continue with a promotion.
 
         Returns:
-            How many groups the source has shown; -1 where it was not asked.
+            How many groups the source reported; -1 if it was not asked.
         """
         node, link = self._node, self._link
         brokers = tuple(sorted(listing.addresses.values()))
@@ -215,7 +215,7 @@ class Reconciliation:
             raise _waits(self._schemas.problem)
 
     async def _close(self, client: AsyncLinkClient, topics: Sequence[SourceTopic]) -> None:
-        """Create the source refuse producers, and tell them where the topics have moved."""
+        """Make the source refuse producers, and tell them where the topics have moved."""
         here = f"{address_text(*self._node.advertised)} (id {self._node.state.cluster.cluster_id})"
         settings: dict[str, str | None] = {"importing": "true", "imported_from": MOVED_TO + here}
         changes = tuple(TopicAlteration(each.name, -1, settings) for each in topics)

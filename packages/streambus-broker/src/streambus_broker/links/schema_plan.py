@@ -1,4 +1,4 @@
-"""Which schemas a link copies, and which ids the copying cluster keeps for itself. Pure.
+"""Which schemas a link copies, and which ids the copying cluster reserves. Pure.
 
 Rules:
     1. A schema has the same id in both clusters, because records carry ids.

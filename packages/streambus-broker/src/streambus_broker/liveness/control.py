@@ -83,7 +83,7 @@ class Control:
         return self._quorum.is_alone and len(self._node.state.brokers) <= 1
 
     async def confirm(self) -> float | None:
-        """Return when a majority last confirmed this controller; None if it does not."""
+        """Return when a majority last confirmed this controller; None without confirmation."""
         node, quorum = self._node, self._quorum
         try:
             term = quorum.term
@@ -229,7 +229,7 @@ class Control:
             self.living.suspect(broker_id, now_s, self.leadership.own_lease_s)
 
     def _watch_removed(self, now_s: float) -> None:
-        """Note since when removed brokers have not been heard from."""
+        """Track how long each removed broker has been silent."""
         status = self._quorum.server.metrics().status
         away = {
             each
@@ -287,7 +287,7 @@ class Control:
             await asyncio.gather(*map(propose, commands[:_GROWN_MAX]))
 
     async def _balance(self) -> None:
-        """Give partitions back to their preferred leaders where those are in sync again."""
+        """Move leadership back to the preferred leaders that are in sync again."""
         able = self._node.state.able
         due = tuple(
             (topic.name, number)

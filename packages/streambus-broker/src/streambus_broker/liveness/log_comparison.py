@@ -130,7 +130,7 @@ async def ask_ends(
 async def tell_ends(
     node: Node, quorum: MetadataQuorum, request: ReplicaEndsRequest
 ) -> ReplicaEndsResponse:
-    """REPLICA_ENDS. With the sender's metadata applied, no replica follows a deposed leader."""
+    """Handle REPLICA_ENDS. With the sender's metadata applied, no deposed leader is followed."""
     if node.state.index < request.metadata_index and not await quorum.catch_up(REQUEST_TIMEOUT_S):
         return ReplicaEndsResponse(ErrorCode.NO_QUORUM, quorum.why_no_quorum(), (), ())
     if node.storage.is_final:

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 LOOK_S = 1.0
 WAIT_S_MAX = 5.0
-"""Elections and restarts take less than this, and should raise no alert."""
+"""Shorter outages, such as elections and restarts, are not logged."""
 
 
 def why_apart(node: Node, quorum: MetadataQuorum) -> str | None:

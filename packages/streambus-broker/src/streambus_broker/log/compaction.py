@@ -218,9 +218,9 @@ class Copies:
 
 
 class Aged:
-    """Earlier ends of logs; the delay lets a backup save records before compaction removes them.
+    """Tracks past log end offsets, so that a backup can save records before they are compacted.
 
-    The monotonic clock counts, because producers may give records any timestamp.
+    The monotonic clock is used, because producers may give records any timestamp.
 
     Args:
         lag_s: The delay in seconds.

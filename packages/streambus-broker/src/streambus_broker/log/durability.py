@@ -1,4 +1,4 @@
-"""Tell callers on the event loop when their writes are durable: one sync for all that wait.
+"""Group commit: notifies callers on the event loop when a shared sync makes their writes durable.
 
 Further waiters gather during a sync. When it ends, the waiters that it covered are called in order.
 One more sync is requested for the rest. So there is at most one request to the tree at a time,
@@ -66,7 +66,7 @@ class DurabilityQueue:
 
         Args:
             sequence: The write's sequence number; never lower than in the call before.
-            call: Gets None, or why it will never be durable.
+            call: Receives None on success, or the error that prevents the sync.
         """
         self._waiting.append((sequence, call))
         if self._idle:
@@ -76,7 +76,7 @@ class DurabilityQueue:
         """Wait until everything up to ``sequence`` is durable; see `when_durable`.
 
         Raises:
-            StorageError: It will never be durable.
+            StorageError: The write will never be durable.
         """
         synced: asyncio.Future[Exception | None] = self._loop.create_future()
 

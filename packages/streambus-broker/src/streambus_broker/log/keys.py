@@ -66,7 +66,7 @@ STAMP_KEY = KEY.pack(0, 2**64 - 2)
 METADATA_END_KEY = KEY.pack(0, 2**64 - 3)
 CLEAN_STOP_KEY = KEY.pack(0, 2**64 - 4)
 ALL_PARTITIONS = 0
-"""Stands forevery partition in `repaired_key`."""
+"""Stands for every partition in `repaired_key`."""
 
 
 def batch_key(partition_id: int, base_offset: int) -> bytes:

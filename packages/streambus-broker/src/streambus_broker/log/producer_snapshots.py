@@ -1,6 +1,6 @@
 """Checkpoint a partition's producer state beside its log, so that recovery is fast.
 
-The snapshot, or *mark* (`streambus_broker.log.keys`) holds the high watermark, the producer states
+The snapshot, or *mark* (`streambus_broker.log.keys`), holds the high watermark, the producer states
 and the transactions as they were at some offset. It is written periodically. The state beyond that
 offset is rebuilt from the batch headers. So an old or missing snapshot only slows recovery.
 

@@ -221,7 +221,7 @@ class ProducerStates:
         self._limits.count -= 1
 
     def expire(self, rounds_max: int) -> int:
-        """Forget producers that wrote nothing since ``rounds_max`` calls; return how many.
+        """Forget producers that were idle for ``rounds_max`` calls; return how many.
 
         Call this at regular intervals. Expiry then depends on neither a clock nor the producers'
         timestamps.

@@ -29,7 +29,7 @@ CONTROL = int(BatchFlags.CONTROL)
 _MARKER = TRANSACTIONAL | CONTROL
 _COMMITTED = 1
 _REUSED = 2
-"""Other transactions may follow under this id: Kafka clients keep theirs."""
+"""A marker flag: later transactions may reuse this id, as Kafka clients do."""
 
 
 class Ended(NamedTuple):

@@ -38,7 +38,7 @@ class Coalescing:
         self._counted: dict[Route, int] = {}
 
     def look(self, routes: Iterable[Route]) -> None:
-        """Once a tick: decide for each route whether its requests wait."""
+        """Decide for each route whether to batch its requests; called once per tick."""
         for route in routes:
             if not route.is_urgent:
                 count = route.stats.requests

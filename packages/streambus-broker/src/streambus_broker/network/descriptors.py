@@ -1,4 +1,4 @@
-"""Share the process's file descriptors: connections must leave some to files and to logs."""
+"""The file descriptor budget: connections must leave descriptors for data files and logs."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def raise_descriptor_limit() -> None:
 
 
 def descriptors_for_connections() -> int:
-    """Return how many descriptors connections may take: half of all."""
+    """Return how many descriptors connections may use: half of the process's limit."""
     import resource  # Unix only
 
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)

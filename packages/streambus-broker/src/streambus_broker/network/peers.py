@@ -46,7 +46,7 @@ _ERROR = int(FrameFlags.ERROR)
 _ResponseT = TypeVar("_ResponseT", bound=tuple[Any, ...])
 _QUEUED_BYTES_MAX = 64 * 1024 * 1024
 _RESOLVE_S = 15.0
-"""A resolver waits 5 s for each dead name server, and has three at most."""
+"""The DNS timeout: a resolver waits 5 s for each of up to three unreachable name servers."""
 _BETWEEN_BROKERS = (
     ApiKey.RAFT_MESSAGES,
     ApiKey.KEEPALIVE,
@@ -79,7 +79,7 @@ class SupersededError(PeerError):
 
 
 class OutdatedPeerError(PeerError):
-    """Another broker runs release d22ac96, whose metadata log differs; restart it with this one."""
+    """A peer runs release d22ac96, whose metadata log differs; restart it with this release."""
 
 
 class PeerConnection(asyncio.Protocol):

@@ -54,7 +54,7 @@ class DataServer:
         due: Delayed fetches that became ready while requests were served.
         dirty: Connections with buffered responses to flush.
         logins: The number of completed logins, by outcome.
-        credentials: The certificates forevery port; None if TLS is disabled.
+        credentials: The certificates for every port; None if TLS is disabled.
         handshakes: Limits concurrent TLS handshakes, over all ports.
         turn_queue: Long requests wait here for their next turn: see `calls.Turn`.
         audit: The audit log; None if callers are not authenticated.

@@ -170,7 +170,7 @@ def append_own(node: Node, replica: Replica, batch: bytes) -> int:
 
     Raises:
         RefusedError: This broker does not lead the partition now.
-        StorageError: The write failed. Nothing is appended after any of these errors.
+        StorageError: The write failed. Neither error leaves a batch in the log.
     """
     _, stored = leading_of(node, replica)
     header = read_batch_header(batch)

@@ -27,7 +27,7 @@ SLICE_BYTES = 64 * 1024
 PIECE_BYTES = 1 << 20
 """Bytes that the scrubber asks for in one request. Larger requests are read in large slices."""
 _PACED_BYTES_PER_S_MAX = 8 << 20
-"""Faster scrubbing has no time for a sleep after each small slice."""
+"""Above this rate, the scrubber cannot afford to sleep after each small slice."""
 
 
 async def digest_of(

@@ -20,7 +20,7 @@ _REQUEST_BYTES = 32 << 20
 """The most that one request reads. The next request continues where this one has stopped."""
 _SLICE_BYTES = 1 << 20
 _BATCH_BYTES_MIN = 1 << 10
-"""A smaller batch takes as long to read as one of this size."""
+"""The minimum cost of a batch, in bytes: smaller batches take just as long to read."""
 
 
 def known_markers(log: PartitionLog, query: MarkerQuery) -> int:

@@ -105,7 +105,7 @@ class Node:
             listener.
         closing: True from the beginning of the shutdown.
         leads_until_s: When this broker's lease ends, on the clock of `steady_s`.
-        steady_s: A clock that never jumps.
+        steady_s: The monotonic clock.
         common_time: The wall-clock time that a majority of brokers agrees on.
         fetch_sessions: The fetch sessions of this broker's followers.
         fetchers: The tasks that replicate from other leaders.
@@ -210,7 +210,7 @@ class Node:
     def lapsed(self) -> bool:
         """Whether this broker's lease has expired, so that others may lead its partitions.
 
-        Checked forevery request: the process may have been paused since the previous one.
+        Checked for every request: the process may have been paused since the previous one.
         """
         return self.leads_until_s != math.inf and self.steady_s() >= self.leads_until_s
 
@@ -382,7 +382,7 @@ class Node:
     def _news(self, topic: TopicRecord) -> Iterable[tuple[int, PartitionRecord]]:
         """The partitions of a topic that changed since it was adopted last.
 
-        A topic has up to 10,000 of them, and most changes are of a few.
+        A topic has up to 10,000 partitions, and most changes affect only a few.
         """
         before, self._adopted[topic.name] = self._adopted.get(topic.name), topic
         numbered = enumerate(topic.partitions)
@@ -466,7 +466,7 @@ class Node:
         watermark_moved(self, replica)
 
     def _rewind(self, replica: Replica, topic: TopicRecord) -> bool:
-        """Truncate what a link's reversal has voided; False while the replica still holds it."""
+        """Truncate the records discarded by a link reversal; return False if they remain."""
         cut = None if topic.copy is None else topic.copy.cuts.get(replica.partition)
         try:
             if cut is not None:
@@ -604,7 +604,7 @@ def call_when_committed(
 
 
 def synced_later(node: Node, replica: Replica, sequence: int) -> None:
-    """Count a leader's own writes once they are durable."""
+    """Advance the leader's own durable offset once its writes are synced."""
     written, leading = replica.stored.written(), replica.leading
 
     def synced(error: Exception | None) -> None:

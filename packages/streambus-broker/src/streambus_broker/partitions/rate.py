@@ -29,7 +29,7 @@ class Rate:
             self._taken.append((now_s, size_bytes))
 
     def bytes_per_s(self, now_s: float) -> int:
-        """The mean over the window, or since the beginning where that is shorter."""
+        """The mean over the window, or since the beginning if that is shorter."""
         self._forget(now_s)
         if not self._taken:
             return 0

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 _ANSWER_S = 3.0
 _CONNECT_S = 1.0
-"""A broker that has just started may be live before this one has connected to it."""
+"""How long to wait for a connection: a broker that has just started may not be connected yet."""
 
 
 async def fullest_replicas(

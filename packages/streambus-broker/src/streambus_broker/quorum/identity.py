@@ -74,11 +74,12 @@ def load_identity(
 
     Args:
         meta: The metadata tree.
-        data: The tree of the records.
+        data: The data tree.
         path: The directory, for errors.
         node_id: This broker.
         random: Generates the storage id of a new directory.
-        repaired: Whether `storage repair` has changed ``data``, which may have cost its storage id.
+        repaired: Whether `storage repair` has changed ``data``, and may have dropped its storage
+            id.
 
     Raises:
         StoredStateError: The directory is another broker's, incomplete, of another format, has
@@ -126,7 +127,7 @@ def check_no_records(data: LSMTree | None, path: str) -> None:
     The storage id alone is left by a first start that was interrupted between two writes.
 
     Raises:
-        StoredStateError: It holds anything else.
+        StoredStateError: The data tree holds more than the storage id.
     """
     ends = () if data is None else (data.first(), data.last())
     if any(end is not None and end[0] != _DATA_KEY for end in ends):
@@ -236,7 +237,7 @@ def note_repair(meta: LSMTree, data: LSMTree, damaged: list[str], scrubbed_ms: i
 
     Args:
         meta: The metadata tree.
-        data: The tree of the records.
+        data: The data tree.
         damaged: The names of the damaged files that repairs have left in that tree.
         scrubbed_ms: A time of the last scrub that makes the next one due.
 

@@ -86,7 +86,7 @@ def _is_member(node: Node, quorum: MetadataQuorum) -> bool:
 
 
 def _is_forgotten(node: Node, quorum: MetadataQuorum, found: DescribeClusterResponse) -> bool:
-    """Whether the cluster does not list this broker, which knows no controller either."""
+    """Whether this broker is missing from the cluster's members and knows no controller."""
     known = any(each.broker_id == node.config.node_id for each in found.members)
     return quorum.controller is None and found.controller >= 0 and not known
 

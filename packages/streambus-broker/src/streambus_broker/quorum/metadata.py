@@ -73,7 +73,7 @@ _GREET_S = 2.0
 _FOUNDING_BYTES = 1024 * 1024
 """The bootstrap command lies within this many bytes of the start of the log."""
 _ANSWER_S = 10.0
-"""A leader that was cut off learns the outcome of its proposals only when it is back, if ever."""
+"""The proposal timeout: an isolated leader learns an outcome only after reconnecting, if ever."""
 _SHORT_LOG = (
     "this broker's metadata log has lost entries: it votes only for a broker that has them;"
     " start all voters"

@@ -10,7 +10,7 @@ import asyncio
 from typing import Any
 
 _DELAY_S_MIN = 0.001
-"""uvloop rounds a shorter delay to none, and the timer would spin."""
+"""The minimum timer delay: uvloop rounds a shorter delay to zero, and the timer would spin."""
 
 
 class SharedTimeout:

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from streambus_broker.telemetry.logs import Logger
 
 RENEW_S = 590.0
-"""With the ten seconds between two calls of `Renewal.tend`, this makes ten minutes."""
+"""The renewal check interval: ten minutes, less the ten seconds between `Renewal.tend` calls."""
 _SIGN_S = 10.0
 
 

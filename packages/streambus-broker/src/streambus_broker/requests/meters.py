@@ -26,7 +26,7 @@ _PER_S = {BYTES_IN: 1.0, BYTES_OUT: 1.0, HANDLER: 0.01, CHANGES: 1 / 60}
 """The amount per second that a limit of 1 allows: bytes, seconds of a core, changes."""
 _AT_ONCE_S = {BYTES_IN: 1.0, BYTES_OUT: 1.0, HANDLER: 1.0, CHANGES: 60.0}
 _CREDIT_S = 10.0
-"""The debt of bytes out up to which a user still gets records."""
+"""How far a user may exceed its fetch quota, in seconds, and still receive records."""
 
 
 class Meter:

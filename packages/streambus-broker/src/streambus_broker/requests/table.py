@@ -58,7 +58,7 @@ if TYPE_CHECKING:
     from streambus_broker.status.reporter import StatusReporter
 
 _lazy = partial(Row, is_urgent=False)
-"""Makes the row of an API whose requests may wait for a moment, and come seconds apart."""
+"""Builds the row of an API whose requests are infrequent and tolerate a short delay."""
 
 
 class Handlers(NamedTuple):
@@ -231,7 +231,7 @@ def _as_handler(handle: Callable[[Any], Any]) -> Callable[[Any, Any], Any]:
 
 
 def _alteration(request: Any) -> Operation:
-    """ACLs distinguish adding partitions from changing settings."""
+    """Return the operation to authorize; ACLs distinguish new partitions from new settings."""
     if all(each.partitions == -1 for each in request.topics):
         return Operation.ALTER_CONFIGS
     return Operation.MANAGE if any(each.config for each in request.topics) else Operation.ALTER
@@ -272,7 +272,7 @@ def _grants(_: Any) -> Iterable[Resource]:
 
 
 def _access(request: Any) -> Iterable[Resource]:
-    """The grants; for the requests of Kafka clients, the ACLs."""
+    """The resource to authorize: grants for native requests, ACLs for Kafka requests."""
     return (GRANTS,) if isinstance(request, AlterGrantsRequest) else (ACLS,)
 
 
@@ -326,7 +326,7 @@ def _cluster(_: Any) -> Iterable[Resource]:
 
 
 def _broker(request: Any) -> Iterable[Resource]:
-    """The broker that a request between brokers says it comes from."""
+    """The broker that an inter-broker request names as its sender."""
     return (Resource("broker", str(request.broker_id)),)
 
 

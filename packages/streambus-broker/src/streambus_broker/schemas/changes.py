@@ -1,4 +1,4 @@
-"""Changes of the registry: the current schemas and a request in, a `ChangeSchemas` out. Pure.
+"""Computes a `ChangeSchemas` command from the current schemas and a request. Pure.
 
 A soft deletion hides a version. A permanent deletion needs a hidden version that no schema refers
 to. Even then the id stays taken: the same schema gets it back, and old records are readable again.
@@ -34,7 +34,7 @@ DIRECTIONS = {
     "NONE": "", "BACKWARD": "B", "FORWARD": "F", "FULL": "BF", "BACKWARD_TRANSITIVE": "B",
     "FORWARD_TRANSITIVE": "F", "FULL_TRANSITIVE": "BF",
 }  # fmt: skip
-"""Directions: with ``B`` the new schema reads older records, with ``F`` older ones read new."""
+"""The checks of each rule: ``B`` for backward compatibility, ``F`` for forward compatibility."""
 IMPORT, READONLY = "IMPORT", "READONLY"
 MODES = (READWRITE, READONLY, IMPORT, "READONLY_OVERRIDE")
 SIZE_BYTES_MAX = 256 * 1024 * 1024

@@ -78,7 +78,7 @@ class ParsedSchema(NamedTuple):
         """Check that the schema may be added without an import.
 
         Raises:
-            SchemaError: The operation is not permitted.
+            SchemaError: The schema is invalid, and is accepted only by an import.
         """
         if self.objection:
             raise SchemaError(42201, f"Invalid schema: {self.objection}")

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 LOAD_S = 60.0
-"""Libraries are loaded once for each process, which takes long on a busy machine."""
+"""The timeout for loading libraries, which happens once per process and is slow under load."""
 IDLE_S = 300.0
 _CHECK_S = 1.0
 """How often the deadline is checked: a timer for each request would cost more."""

@@ -275,7 +275,7 @@ def write_files(folder: Path, files: dict[str, bytes]) -> None:
 
 
 def _inherit_access(descriptor: int, replaced: Path) -> None:
-    """Return a private file the owner and mode of the file that it replaces.
+    """Give a private file the owner and mode of the file that it replaces.
 
     So the broker's account can read what root writes for it. A file that replaces none gets only
     the owner of the folder's ``ca.crt``. A key stays private if everybody could read the old one.

@@ -44,7 +44,7 @@ class Principal(NamedTuple):
 
 
 def user_of(caller: Principal | None) -> str:
-    """The name of a user; empty for a broker, and where the broker does not authenticate."""
+    """The name of a user; empty for a broker, or if authentication is disabled."""
     return caller.name if caller is not None and caller.kind == USER else ""
 
 

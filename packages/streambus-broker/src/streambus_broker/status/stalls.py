@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 LOOK_S = 2.0
 STALL_S = 5.0
-"""Commits, failovers and the loading of a coordinator normally take much less."""
+"""The stall threshold; commits, failovers and coordinator loading normally take much less."""
 LONG_TRANSACTION_S = 15.0
 _ABORT_S = 10.0
 """The time for an expired transaction to be aborted, and for its markers to be committed."""

@@ -16,30 +16,30 @@ if TYPE_CHECKING:
 LOOP_LAG_BAD_S = 1.0
 RECORDS = "records"
 _BESIDE_SERVING = (RECORDS, "backup", "links")
-"""These may fail while the broker serves all other requests."""
+"""Components that may fail while the broker still serves all other requests."""
 
 
 class Facts(NamedTuple):
     """The facts from which a broker's health is judged.
 
     Attributes:
-        uptime_ms: Since the data port opened.
+        uptime_ms: Time since the data port opened.
         serving: Whether the data port is open.
         closing: Whether the shutdown has begun.
-        storage_error: The last failed write, None where writes work.
-        storage_is_final: Whether only a restart can end that.
-        damage: Stored bytes that no other broker could replace, with the way out; None for none.
-        loop_lag_s: The longest time that a turn of the event loop was late in the last seconds.
-        loop_turned_s_ago: Since the loop last turned.
+        storage_error: The last write error; None if writes succeed.
+        storage_is_final: Whether only a restart can clear the storage error.
+        damage: Corruption that no other broker could repair, with the remedy; or None.
+        loop_lag_s: The maximum event loop lag of the last few seconds.
+        loop_turned_s_ago: Time since the event loop was last seen running.
         connections: Open connections.
-        connections_max: Their limit.
+        connections_max: The connection limit.
         offline_partitions: Partitions without a leader.
-        cluster_problem: Why the broker cannot take its part in the cluster; None where it can.
-        untold: Which partition has not heard for long how a transaction has ended; None for none.
-        failing_jobs: Background work that does not succeed at present → why.
+        cluster_problem: Why the broker cannot participate in the cluster, or None.
+        untold: Describes a partition whose transaction marker is overdue, or None.
+        failing_jobs: The error of each failing background job, by name.
         security_problems: Problems with certificates and the audit log.
-        backup_problem: Why the backup that this broker directs is blocked; None for no reason.
-        link_problem: Why this broker's part of a link does not go on; None for no reason.
+        backup_problem: Why the backup that this broker coordinates is blocked, or None.
+        link_problem: Why a link is stalled on this broker, or None.
     """
 
     uptime_ms: int

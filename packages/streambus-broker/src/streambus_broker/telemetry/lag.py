@@ -11,19 +11,19 @@ if TYPE_CHECKING:
 
 _BUSY_S, _CALM_S = 0.1, 1.0
 _CALM_BYTES_PER_S = 16 * 1024
-"""Three idle brokers send each other less than this."""
+"""The request rate below which a broker is idle; three idle brokers exchange less than this."""
 _RECENT_S = 10.0
 
 
 class LoopLag:
-    """Measures by a timer: of 100 ms, or of a second while hardly any requests come.
+    """Measures event loop lag with a timer that fires every 100 ms, or every second when idle.
 
-    Plain numbers, read when metrics are scraped.
+    The attributes are plain numbers, read when metrics are scraped.
 
     Attributes:
-        turns: Timers that fired.
-        total_s: Their lateness together, in seconds.
-        recent_max_s: The largest lateness of the last ten to twenty seconds.
+        turns: How often the timer has fired.
+        total_s: The total lag, in seconds.
+        recent_max_s: The maximum lag of the last ten to twenty seconds.
     """
 
     def __init__(self) -> None:
@@ -40,10 +40,10 @@ class LoopLag:
     async def watch(
         self, received_bytes: Callable[[], int], each_second: Callable[[], None]
     ) -> None:
-        """Measure, for ever.
+        """Measure the lag until cancelled.
 
         Args:
-            received_bytes: Gives how many bytes of requests have come so far.
+            received_bytes: Returns the total request bytes received so far.
             each_second: Called about once a second.
         """
         loop = asyncio.get_running_loop()

@@ -48,8 +48,8 @@ class Logger:
     def error(self, operation: str, event: str, *, category: str, **facts: Any) -> None:
         """Log a failure with its category.
 
-        ``storage``, ``network``, ``cluster``, ``config`` or ``internal``; the milder levels may
-        name one, too.
+        The category is ``storage``, ``network``, ``cluster``, ``config`` or ``internal``. It is
+        optional at lower log levels.
         """
         self._log("error", operation, event, {"category": category, **facts})
 
@@ -115,7 +115,7 @@ class LogSink:
             self.dropped += 1
 
     def tick(self) -> None:
-        """Allow further sparse events; call once a second."""
+        """Reset the rate limit of ``sparse`` events; call once a second."""
         self._sparse_left = _SPARSE_PER_TICK
 
 

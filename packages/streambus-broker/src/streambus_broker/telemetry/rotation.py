@@ -20,17 +20,17 @@ class RotatingLog(io.TextIOBase):
     Args:
         path: The file; its directory must exist.
         bytes_max: Size at which it is rotated.
-        files_max: How many older ones stay.
+        files_max: The number of rotated files to keep.
 
     Raises:
-        OSError: It cannot be opened (here); a line cannot be written (from `write`).
+        OSError: The file cannot be opened, or `write` fails.
     """
 
     def __init__(self, path: str, bytes_max: int, files_max: int) -> None:
         self._handler = _Lines(path, maxBytes=bytes_max, backupCount=files_max, encoding="utf-8")
 
     def write(self, text: str) -> int:
-        """Write one line, whole, into one file."""
+        """Write one line; a line is never split across files."""
         line = text.removesuffix("\n")
         self._handler.emit(logging.LogRecord("", logging.INFO, "", 0, line, None, None))
         return len(text)

@@ -1,11 +1,11 @@
 """OpenTelemetry spans of requests, exported by OTLP over HTTP as the ``OTEL_*`` variables say.
 
-A request whose frame carries a trace context continues that trace; any other begins one of its own,
-if the sampler wants it (``OTEL_TRACES_SAMPLER``). A span covers the handler: waiting for records or
-for durability is not in it. Spans are exported in batches by a thread of the SDK, and dropped where
-the collector does not keep up. Tracing never holds up a request.
+A request whose frame carries a trace context continues that trace; any other request starts a new
+trace, if it is sampled (``OTEL_TRACES_SAMPLER``). A span covers the handler: waiting for records or
+for durability is excluded. Spans are exported in batches by a thread of the SDK, and dropped if the
+collector does not keep up. Tracing never holds up a request.
 
-Needs the extra ``streambus-broker[tracing]``; imported only where tracing is on.
+Needs the extra ``streambus-broker[tracing]``; imported only if tracing is on.
 """
 
 from __future__ import annotations

@@ -49,7 +49,7 @@ class Machine:
     """The simulated machine of one broker, with its disk.
 
     Args:
-        simulation: The world.
+        simulation: The simulation that the machine belongs to.
         node_id: The node id of its broker.
         bucket: The store for all backups, regardless of their URL; None creates one.
         subnet: The first three numbers of its address.

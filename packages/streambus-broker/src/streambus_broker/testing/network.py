@@ -355,9 +355,9 @@ class SimulatedNetwork:
     """Hosts, listeners, connections and the faults between them.
 
     Attributes:
-        trouble_probability: How often something happens to a write.
-        blocked: The ways through which nothing passes, and how often each was blocked.
-        slowed: The ways that take longer at the moment, and by how much.
+        trouble_probability: The probability that a write gets a fault.
+        blocked: The blocked routes, and how often each was blocked.
+        slowed: The extra delay of each slowed route.
     """
 
     def __init__(self, simulation: World, faults: Faults | None = None) -> None:
@@ -422,7 +422,7 @@ class SimulatedNetwork:
         self.simulation.trace("slow", source, target, seconds)
 
     def heal(self) -> None:
-        """Remove every block and slowness; held-back data arrives now."""
+        """Remove every block and extra delay; held-back data arrives now."""
         self.slowed.clear()
         self.no_route.clear()
         self.blocked = dict.fromkeys(self.blocked, 1)
@@ -511,7 +511,7 @@ class SimulatedNetwork:
         Raises:
             ConnectionRefusedError: The host is up and nobody listens.
             TimeoutError: The host is down or cannot be reached.
-            OSError: A router says so (EHOSTUNREACH).
+            OSError: A router reports the host as unreachable (EHOSTUNREACH).
         """
         process = current_process.get()
         source = process.host if process is not None else "127.0.0.1"

@@ -213,7 +213,7 @@ class Catalogue:
 def fits(pattern: str, name: str) -> bool:
     """Whether a name matches a pattern in which ``*`` stands for any characters, also none.
 
-    Cost: O(length of the name), forevery pattern: there is no backtracking (KIP-848 needs RE2).
+    Cost: O(length of the name), for every pattern: there is no backtracking (KIP-848 needs RE2).
     """
     first, *others = pattern.split("*")
     if not others:

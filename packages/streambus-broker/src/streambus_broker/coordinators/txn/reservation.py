@@ -32,7 +32,7 @@ LEVEL = 2
 BUSY_S = 0.5
 """A producer is busy if it commits again within this time. A reservation lasts as long."""
 PARTITIONS_MAX = 16
-"""A larger transaction gains little, and its successor seldom has the same partitions."""
+"""The partition limit of a reservation: larger transactions gain little, and seldom repeat."""
 
 
 def next_transaction(transaction_id: int) -> int | None:

@@ -37,13 +37,13 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence
 
 PARTITIONS_MAX = 1_000
-"""Partitions that one transaction may write to."""
+"""The maximum number of partitions that one transaction may write to."""
 OPEN_MAX = 10_000
-"""Open transactions of one writer at one coordinator; see `limits`."""
+"""The limit on one writer's open transactions at one coordinator; see `limits`."""
 KEEP_MS = 3600 * 1000
 """How long the outcome of a producer's last transaction is kept."""
 KEEP_ABORTED_MS = 7 * 24 * KEEP_MS
-"""How long that outcome is kept if it is an imposed abort, of which the producer may not know.
+"""How long an imposed abort is remembered; its producer may not know of it.
 
 Once it is forgotten, a batch would open the transaction again, and a commit would cover only the
 later records. So clients refuse to commit a transaction of nearly that age.
@@ -185,11 +185,11 @@ class Transactions:
         }
 
     def latest_of(self, transaction_id: int) -> int:
-        """The last transaction of the same producer; -1 where none is known."""
+        """The last transaction of the same producer; -1 if none is known."""
         return self._latest.get(transaction_producer(transaction_id), -1)
 
     def reserved_of(self, transaction_id: int) -> int:
-        """The last reserved transaction of the same producer; -1 where there is none."""
+        """The last reserved transaction of the same producer; -1 if there is none."""
         return self._reserved.get(transaction_producer(transaction_id), -1)
 
 

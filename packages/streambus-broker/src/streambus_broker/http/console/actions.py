@@ -1,8 +1,8 @@
 """The changes that the console can make, once ``console_writes`` allows it.
 
-An action has a dry run first (`Act` with ``sure`` false): it describes its effect and changes
-nothing. Every request passes the pipeline in the caller's name, so that permissions and the audit
-log hold here as on the data port.
+An action has a dry run first (`Action.act` with ``sure`` false): it describes its effect and
+changes nothing. Every request passes the pipeline in the caller's name, so that permissions and the
+audit log hold here as on the data port.
 """
 
 from __future__ import annotations

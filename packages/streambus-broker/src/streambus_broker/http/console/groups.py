@@ -44,11 +44,11 @@ BEHIND_MS = 15_000
 RESTART_MS = 600_000
 """How long an empty group is assumed to be restarting; Kubernetes backs off up to 5 minutes."""
 _SKIPPED_MAX = 8
-"""Fetches that may bring only markers and aborted records before the first waiting record."""
+"""The most fetches spent skipping markers and aborted records to find the first waiting record."""
 _AGES_MAX = 64
-"""Partitions whose first waiting record is read for one page."""
+"""The most partitions whose first waiting record is read for one page."""
 _NO_RECORD = (-1, -1)
-"""Stands for the first waiting record where only markers and aborted records are left."""
+"""A placeholder for the first waiting record if only markers and aborted records are left."""
 
 
 class Progress(NamedTuple):
@@ -145,7 +145,7 @@ class Group(NamedTuple):
 
     @property
     def stalled(self) -> tuple[GroupMember, ...]:
-        """Members that have been at one record for long."""
+        """Members that have spent `STALLED_MS` on one record."""
         return tuple(each for each in self.known.members if each.busy_ms >= STALLED_MS)
 
     @property
@@ -255,7 +255,7 @@ def _marker_queries(known: GroupPartition, extent: Extent) -> tuple[MarkerQuery,
 async def _markers(
     visit: Visit, partitions: Iterable[GroupPartition], ends: dict[tuple[str, int], Extent]
 ) -> dict[MarkerQuery, int]:
-    """Have the leaders count markers; those of earlier releases cannot."""
+    """Ask the leaders to count transaction markers; earlier releases do not support this."""
     by_leader: dict[int, list[MarkerQuery]] = {}
     for each in partitions:
         extent = ends.get((each.topic, each.partition))

@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
 EACH_S = 1.0
 _STREAMS_MAX = 30
-"""The port serves a hundred connections; scrapers and probes need theirs."""
+"""The limit on live streams; scrapers and probes need some of the port's 100 connections."""
 _LASTS_S = 600.0
 """After this time the browser reconnects, and so authenticates again."""
 _SILENCE_S = 15.0
@@ -53,7 +53,7 @@ _LOOKS_MAX = 3
 """The most polls for one range of new records. The rest is skipped, so the stream catches up."""
 _SKIPPED = "Records came faster than Follow reads them, and some were skipped. Search finds them."
 _UNNAMED = "unnamed"
-"""Stands for the positions of too many partitions; ``console.js`` knows the word, too."""
+"""Replaces the positions if there are too many partitions; ``console.js`` uses the same value."""
 _INTERRUPTED = "Follow was interrupted, and records of that time may be missing. Search finds them."
 _REPLACED = "The topic was deleted and created again. Reload the page."
 

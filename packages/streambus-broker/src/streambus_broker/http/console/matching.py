@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 _NOTHING: Any = object()
 _REACHED_MAX = 1000
 _PLAIN = re.compile(r"[A-Za-z0-9_.:@ -]+")
-"""JSON writes these as they are, unless somebody has escaped a letter on purpose."""
+"""Text that JSON encoders do not normally escape."""
 _NO_ESCAPE = re.compile(r'\\(?!["/bfnrt]|u[0-9a-fA-F]{4})')
 _LENIENT = json.JSONDecoder(strict=False)
 

@@ -15,7 +15,7 @@ from streambus_protocol import NamedTuple
 _DIGITS = "0123456789abcdefghijklmnopqrstuvwxyz"
 _NUMBER = re.compile("[0-9a-z]{1,13}")
 LENGTH_MAX = 30_000
-"""Characters of positions that are read from a link."""
+"""The maximum length of the positions in a URL, in characters."""
 NAMED_MAX = 500
 """The most partitions to list in a URL, because proxies reject long URLs."""
 

@@ -86,7 +86,7 @@ class Reader:
 
     Attributes:
         began_ms: When it was created, in milliseconds since 1970.
-        lost_s: Time spent waiting for other brokers in vain; waits that overlap count once.
+        lost_s: Time spent on unanswered requests to brokers; overlapping waits count once.
     """
 
     def __init__(self, broker: BrokerView, connection: LocalConnection) -> None:

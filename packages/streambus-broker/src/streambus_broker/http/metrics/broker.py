@@ -224,7 +224,7 @@ def _requests(broker: BrokerView) -> Iterator[Metric]:
 
 
 def _buckets(stats: ApiStats) -> list[tuple[str, float]]:
-    """Cumulate the power-of-two buckets; bucket n counts what took less than 2**n ns."""
+    """Make the power-of-two buckets cumulative; bucket n counts durations below 2**n ns."""
     cumulated = sum(stats.buckets[:_FIRST_BUCKET_BIT])
     rows: list[tuple[str, float]] = []
     for bit in range(_FIRST_BUCKET_BIT, _LAST_BUCKET_BIT + 1):

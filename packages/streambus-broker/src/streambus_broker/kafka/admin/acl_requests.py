@@ -94,7 +94,7 @@ class _AclRequest(GroupRequest):
         return self.said(code, None)
 
     def said(self, code: KafkaErrorCode, detail: str | None) -> Any:
-        """Build a response with the same result forevery item of the request."""
+        """Build a response with the same result for every item of the request."""
         raise NotImplementedError
 
 

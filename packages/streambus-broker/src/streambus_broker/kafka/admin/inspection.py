@@ -140,7 +140,7 @@ class AlterReplicaLogDirs(GroupRequest):
         return KafkaErrorCode.NONE if is_here else KafkaErrorCode.REPLICA_NOT_AVAILABLE
 
     def failed(self, code: KafkaErrorCode) -> Any:
-        """Build the response with this error forevery replica, or with its own outcome."""
+        """Build the response with ``code`` for every replica; if 0, with each replica's result."""
         row = alter_replica_log_dirs.AlterReplicaLogDirPartitionResult
         results = tuple(
             alter_replica_log_dirs.AlterReplicaLogDirTopicResult(

@@ -148,7 +148,7 @@ class AlterScramUsers(GroupRequest):
         return AlterUserScramCredentialsResponse(0, results)
 
     def refused(self, code: ErrorCode, detail: str) -> Any:
-        """Return the same error and message forevery user."""
+        """Return the same error and message for every user."""
         results = tuple(
             AlterUserScramCredentialsResult(name, _code(code), detail) for name in self._names
         )

@@ -139,7 +139,7 @@ class DescribeTransactions(_Inquiry):
         )
 
     def failed(self, code: KafkaErrorCode) -> Any:
-        """Build the response with the same error forevery id."""
+        """Build the response with the same error for every id."""
         names = self.request.transactional_ids
         states = tuple(describe_transactions.TransactionState(code, name) for name in names)
         return describe_transactions.DescribeTransactionsResponse(0, states)

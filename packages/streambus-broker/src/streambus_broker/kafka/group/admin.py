@@ -79,7 +79,7 @@ class DescribeGroups(GroupRequest):
         )
 
     def failed(self, code: KafkaErrorCode) -> Any:
-        """Build a response with the same error forevery group."""
+        """Build a response with the same error for every group."""
         groups = tuple(
             describe_groups.DescribedGroup(code, group_id=one) for one in self.request.groups
         )
@@ -163,7 +163,7 @@ class DeleteGroups(GroupRequest):
         await coordinator.committed()
 
     def failed(self, code: KafkaErrorCode) -> Any:
-        """Build a response with the same error forevery group."""
+        """Build a response with the same error for every group."""
         names = self.request.groups_names
         results = tuple(delete_groups.DeletableGroupResult(name, code) for name in names)
         return delete_groups.DeleteGroupsResponse(results=results)

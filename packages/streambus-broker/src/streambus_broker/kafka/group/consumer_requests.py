@@ -261,7 +261,7 @@ class DescribeConsumerGroups(GroupRequest):
         )  # fmt: skip
 
     def failed(self, code: KafkaErrorCode) -> Any:
-        """Build a response with the same error forevery group."""
+        """Build a response with the same error for every group."""
         kind = consumer_group_describe.DescribedGroup
         groups = tuple(kind(code, group_id=name) for name in self.request.group_ids)
         return consumer_group_describe.ConsumerGroupDescribeResponse(groups=groups)

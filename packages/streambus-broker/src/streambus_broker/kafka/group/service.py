@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
 
 SESSION_S = 45.0
-"""Kafka's default session timeout: its programs pause for longer than StreamBus's."""
+"""Kafka's default session timeout; Kafka applications pause for longer than native ones."""
 BROKEN_S = 6.0
 """The time allowed to reconnect; clients do so at the next heartbeat, with backoff."""
 _PATTERNS_MAX = 1_000
@@ -168,7 +168,7 @@ class KafkaGroups:
     # --- members of KIP-848 --------------------------------------------------------------------
 
     def assignment(self, group: KafkaGroup, member_id: str) -> MemberAssignment:
-        """A member's claims; after a change of coordinator, those that the log gives it."""
+        """Return a member's claims, restored from the log after a coordinator change."""
         known = self._assignments.setdefault(group.coordinator, {})
         assignment = known.get((group.name, member_id))
         if assignment is None:

@@ -61,7 +61,7 @@ def _quoted(text: str | bytes) -> str:
 
 
 def _options(options: Any, extra: Iterable[str] = ()) -> list[str]:
-    """Write options as ``name = value``; ``extra`` are some that descriptors keep elsewhere."""
+    """Format options as ``name = value``; ``extra`` has those stored in other descriptor fields."""
     found = list(extra)
     for field, value in options.ListFields():
         name = f"(.{field.full_name})" if field.is_extension else field.name
