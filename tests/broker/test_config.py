@@ -34,7 +34,7 @@ def test_every_topic_setting_has_a_default_in_the_broker_table() -> None:
     assert {f"default_{key}" for key in shared} <= names
 
 
-def test_file_environment_and_flags_grow_in_strength(tmp_path: Path) -> None:
+def test_flags_override_environment_which_overrides_file(tmp_path: Path) -> None:
     file = tmp_path / "broker.toml"
     file.write_text('listen = "127.0.0.1:1"\nlog_level = "debug"\nnode_id = 7\n')
     loaded = load_config(
@@ -151,7 +151,7 @@ def test_clients_are_never_told_an_address_that_leads_to_themselves(
         assert broker.address
 
 
-def test_a_number_that_belongs_to_another_voters_address_is_refused() -> None:
+def test_node_id_of_another_voters_address_is_refused() -> None:
     voters = "1@127.0.0.1:9500,2@127.0.0.1:9502"
     with pytest.raises(ConfigError, match="node_id = 1"):
         BrokerConfig(node_id=2, listen="127.0.0.1:9500", voters=voters)

@@ -75,7 +75,7 @@ def test_records_keep_their_offsets_and_gaps(
     assert (ends.earliest, ends.latest) == (1_000, 1_020)
 
 
-def test_an_import_is_the_only_way_in_until_it_is_ended(
+def test_topic_accepts_only_imports_until_the_import_ends(
     broker: EmbeddedBroker, admin: Admin, importer: Importer
 ) -> None:
     importer.append(COPY, batch(5, b"a"), start=0, end=9)
@@ -119,7 +119,7 @@ def test_an_import_that_does_not_fit_is_refused(
     assert len(read(broker)) == 5
 
 
-def test_a_topic_created_anew_is_not_taken_for_the_old_one(
+def test_recreated_topic_is_not_mistaken_for_the_old_topic(
     admin: Admin, importer: Importer
 ) -> None:
     known = importer.append(COPY, batch(0, b"a"), start=0, end=1)

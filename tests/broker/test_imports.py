@@ -48,7 +48,7 @@ asyncio.run(main())
 """
 
 
-def test_a_lone_broker_starts_without_what_its_first_clients_do_not_need(tmp_path: Path) -> None:
+def test_single_broker_defers_unneeded_imports(tmp_path: Path) -> None:
     command = [sys.executable, "-c", PROGRAM, str(tmp_path)]
     result = subprocess.run(command, capture_output=True, text=True, check=True)
     loaded = set(result.stdout.split())

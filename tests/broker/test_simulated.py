@@ -8,7 +8,7 @@ from tests.broker.scenario import Scenario
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_nothing_acknowledged_is_lost_doubled_or_reordered(seed: int) -> None:
+def test_acknowledged_records_are_not_lost_duplicated_or_reordered(seed: int) -> None:
     outcome = Scenario(seed, 5.0).run()
     assert outcome.acknowledged > 20
     assert outcome.consumed > 0

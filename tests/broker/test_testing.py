@@ -53,7 +53,7 @@ def test_the_same_seed_gives_the_same_run() -> None:
     assert transfer(3, acks="all") == transfer(3, acks="all") != transfer(4, acks="all")
 
 
-def test_random_trouble_loses_nothing() -> None:
+def test_random_faults_lose_nothing() -> None:
     cluster = SimulatedCluster(5)
 
     async def program() -> None:

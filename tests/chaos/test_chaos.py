@@ -47,7 +47,7 @@ def test_nothing_is_lost_in_a_few_seconds_of_chaos(tmp_path: Path) -> None:
 
 
 @pytest.mark.timeout(600)  # as above
-def test_a_run_that_is_interrupted_judges_what_it_has(tmp_path: Path) -> None:
+def test_interrupted_run_checks_its_partial_results(tmp_path: Path) -> None:
     result = tmp_path / "result.json"
     command = [sys.executable, "-m", "tests.chaos", "--minutes", "60", "--every", "0.5", "--rate",
                "200", "--pause-max", "300", "--patience", "4", "--seed", "2", "--faults", "pause",
@@ -84,7 +84,7 @@ def test_an_unknown_fault_is_refused() -> None:
         ([0, 1, 2, 4, 3], "changed their order"),
     ],
 )
-def test_the_judgement_notices_what_is_wrong(log: list[int], problem: str | None) -> None:
+def test_checker_detects_violations(log: list[int], problem: str | None) -> None:
     sender = Sender(0, 0.0, offsets=array("q", [0, 1, 2, UNKNOWN, UNKNOWN]))
     found = judge(sender, array("q", log))
     if problem is None:
@@ -96,12 +96,12 @@ def test_the_judgement_notices_what_is_wrong(log: list[int], problem: str | None
 @pytest.mark.parametrize(
     ("value", "number"), [(b"1-23", 23), (b"11-23", UNKNOWN), (b"", UNKNOWN), (None, UNKNOWN)]
 )
-def test_a_record_tells_its_number(value: bytes | None, number: int) -> None:
+def test_record_encodes_its_number(value: bytes | None, number: int) -> None:
     assert number_of(value, b"1-") == number
 
 
 @pytest.mark.skipif(bool(disk.missing()), reason=disk.missing() or "there are small disks")
-def test_a_power_cut_takes_what_was_not_synced_and_nothing_else(tmp_path: Path) -> None:
+def test_power_cut_loses_only_unsynced_data(tmp_path: Path) -> None:
     small = disk.SmallDisk(tmp_path / "disk", 16 << 20)
     try:
         with (tmp_path / "disk" / "synced").open("wb") as file:
@@ -154,7 +154,7 @@ def test_system_calls_of_a_process_fail_while_asked_for(tmp_path: Path) -> None:
         process.stdin.close()
 
 
-def test_what_no_worker_has_handled_is_named() -> None:
+def test_unhandled_records_are_reported() -> None:
     sender = Sender(1, 1.0, array("q", [0, 1, UNKNOWN, 3, 4]))
     times = crew.count(["1 0 2", "0 0 9", "1 1 4"])[1]
     assert list(times) == [1, 2, 1, 1]

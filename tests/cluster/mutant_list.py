@@ -334,7 +334,7 @@ _ELECTION = [
         "set(record.adding) <= set(record.in_sync):",
         "set(record.adding) <= set(record.replicas):",
         "those that leave are dropped before the added ones have caught up",
-        "tests/cluster/controller/test_state.py::test_a_move_adds_waits_for_them_and_drops_the_others",
+        "tests/cluster/controller/test_state.py::test_move_adds_replicas_waits_and_drops_the_old_replicas",
     ),
 ]
 

@@ -114,7 +114,7 @@ MOVES = [
         "moved = election.with_in_sync(moved, record.in_sync)",
         "moved = election.with_in_sync(moved, (*record.in_sync, *adding))",
         "a replica counts as in sync from the moment that it is added",
-        "tests/cluster/controller/test_state.py::test_a_move_adds_waits_for_them_and_drops_the_others",
+        "tests/cluster/controller/test_state.py::test_move_adds_replicas_waits_and_drops_the_old_replicas",
     ),
     Mutant(
         "moves-leave-too-few",

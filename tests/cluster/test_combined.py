@@ -10,7 +10,7 @@ from tests.cluster.mutant_planting import changed_functions
 from tests.cluster.mutants_combined import FREQUENT, RARE, first_failure
 
 
-def test_every_course_of_a_run_holds():
+def test_every_run_variant_passes():
     work = sum((CombinedScenario(seed).run().work for seed in (0, 2, 3, 7)), Counter())
     assert work["transactions committed"] >= 4
     assert work["compactions"]

@@ -10,7 +10,7 @@ from tests.cluster.calm import CalmCluster
 _RATE = 2_000  # bytes per second
 
 
-def test_a_follower_whose_next_records_were_deleted_follows_on() -> None:
+def test_follower_continues_after_its_next_records_are_deleted() -> None:
     """It got nothing any more of any partition of this leader, until the one was written to."""
     cluster = CalmCluster(5)
     hosts = cluster.hosts

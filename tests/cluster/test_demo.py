@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 @pytest.mark.timeout(600)  # three processes more, on a machine that may be busy
-def test_the_demo_holds_on_three_brokers(tmp_path: Path) -> None:
+def test_demo_succeeds_on_three_brokers(tmp_path: Path) -> None:
     path = tmp_path / "lines"
     path.write_bytes(b"".join(b"line %d\n" % number for number in range(20_000)))
     assert run_demo([str(path)], brokers=3)

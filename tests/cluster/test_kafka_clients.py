@@ -163,7 +163,7 @@ def ask_coordinator(cluster: Cluster, request: tuple[Any, ...], version: int) ->
     return answers[-1]
 
 
-def test_member_goes_on_at_another_coordinator(kafka_cluster: Cluster) -> None:
+def test_member_continues_with_another_coordinator(kafka_cluster: Cluster) -> None:
     """As with Kafka: otherwise each lost broker stops all members of its groups for a while."""
     cluster = kafka_cluster
     protocols = (join_group.JoinGroupRequestProtocol("range", b"meta"),)

@@ -21,7 +21,7 @@ _LONG_S = 20.0
 _AWAY_S = 5.0  # two changes have been tried in vain meanwhile, one after the other
 
 
-def test_a_change_whose_time_is_over_is_not_made() -> None:
+def test_expired_change_is_not_applied() -> None:
     """Found by reading: the change was applied when the quorum returned, and undid later ones."""
     cluster = CalmCluster(6)
     hosts = cluster.hosts

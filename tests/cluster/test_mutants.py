@@ -30,7 +30,7 @@ def test_names_are_unique() -> None:
     assert len(MUTANTS) >= 40
 
 
-def test_a_place_that_is_gone_is_reported() -> None:
+def test_missing_mutation_site_is_reported() -> None:
     leading = "LeaderReplication.lost"
     with pytest.raises(LookupError, match="found 0 times"):
         changed_functions(Mutant("gone", "partitions.leader", leading, "no such code", "", ""))
@@ -38,7 +38,7 @@ def test_a_place_that_is_gone_is_reported() -> None:
         changed_functions(Mutant("none", "partitions.leader", "lost", "known", "unknown", ""))
 
 
-def test_a_record_is_shared_and_goes_on(tmp_path: Path) -> None:
+def test_attempt_record_is_shared_and_resumed(tmp_path: Path) -> None:
     one, other = MUTANTS[:2]
     path = tmp_path / "tries.json"
     mine, theirs = Record(path, MUTANTS), Record(path, MUTANTS)
@@ -60,7 +60,7 @@ def test_tries_of_another_change_do_not_count(tmp_path: Path) -> None:
     assert not changed.tried[one.name].tries
 
 
-def test_a_try_finds_and_leaves_this_process_alone() -> None:
+def test_attempt_finds_the_bug_without_changing_this_process() -> None:
     (mutant,) = (each for each in MUTANTS if each.name == "records-not-synced")
     before = [function.__code__ for function, _ in changed_functions(mutant)]
     outcome = attempt(mutant, 1, 60.0)

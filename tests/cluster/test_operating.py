@@ -105,7 +105,7 @@ def test_a_dead_broker_shows_in_the_check(cluster: Cluster) -> None:
     assert away in json.loads(output)["problems"]
 
 
-def test_the_metrics_tell_of_replication(cluster: Cluster) -> None:
+def test_metrics_report_replication(cluster: Cluster) -> None:
     from streambus_broker.http.metrics.broker import Metrics
 
     with Admin(cluster.bootstrap) as admin:
@@ -124,7 +124,7 @@ def test_the_metrics_tell_of_replication(cluster: Cluster) -> None:
     assert 'kafka_topic_partition_replicas{partition="0",topic="t"} 3.0' in kafka
 
 
-def test_a_broker_on_its_own_is_all_of_its_cluster() -> None:
+def test_single_broker_is_a_complete_cluster() -> None:
     with EmbeddedBroker() as broker, Admin(broker.address) as admin:
         admin.create_topic("t", partitions=3)
         described = admin.describe_cluster()
@@ -176,7 +176,7 @@ def test_a_broker_takes_everything_over_from_a_dead_one(cluster: Cluster) -> Non
     assert "was removed from this cluster" in str(ended)
 
 
-def test_a_replacement_is_planned_and_called_off(cluster: Cluster) -> None:
+def test_replacement_is_planned_and_cancelled(cluster: Cluster) -> None:
     joined(cluster)
     where = ("-b", cluster.bootstrap)
     with Admin(cluster.bootstrap) as admin, Producer(cluster.bootstrap) as producer:

@@ -41,7 +41,7 @@ def leader_of(address: str, topic: str) -> int:
         return -1
 
 
-def test_a_leader_that_wakes_up_answers_nothing_that_waited_for_it(tmp_path: Path) -> None:
+def test_resumed_leader_acknowledges_no_pending_request(tmp_path: Path) -> None:
     flags = ("--broker-timeout-ms", str(SESSION_MS))
     cluster = ClusterProcesses(str(tmp_path), local_addresses(3), "t", flags=flags)
     with ExitStack() as stack:

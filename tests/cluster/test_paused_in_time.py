@@ -114,7 +114,7 @@ class Paused:
 
 
 @pytest.mark.parametrize("controls", [False, True], ids=["a-broker", "the-controller"])
-def test_clients_are_with_the_successor_of_a_paused_leader_in_three_seconds(
+def test_clients_fail_over_from_a_paused_leader_in_three_seconds(
     controls: bool,
 ) -> None:
     for seed in range(1, 5):

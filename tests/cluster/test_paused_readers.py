@@ -144,9 +144,7 @@ def test_a_consumer_goes_on_when_the_broker_that_it_reads_from_is_paused(
 
 
 @pytest.mark.parametrize("shell", ["blocking", "asyncio"])
-def test_metadata_and_offsets_are_had_from_others_than_a_paused_broker(
-    shell: str, brokers: Brokers
-) -> None:
+def test_metadata_and_offset_requests_avoid_a_paused_broker(shell: str, brokers: Brokers) -> None:
     topic = f"ask-{shell}"
     leader = brokers.make_topic(topic)
     send(brokers.address, topic, b"1")
@@ -171,9 +169,7 @@ def test_metadata_and_offsets_are_had_from_others_than_a_paused_broker(
 
 
 @pytest.mark.parametrize("shell", ["blocking", "asyncio"])
-def test_a_producer_sends_again_to_whoever_leads_when_its_leader_is_paused(
-    shell: str, brokers: Brokers
-) -> None:
+def test_producer_retries_on_the_successor_of_a_paused_leader(shell: str, brokers: Brokers) -> None:
     """Alone or in a batch, on a connection that goes on to look alive; each is written once."""
     topic = f"write-{shell}"
     leader = brokers.make_topic(topic)

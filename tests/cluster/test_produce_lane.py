@@ -65,7 +65,7 @@ def batches(rng: random.Random, producers: list[int]) -> list[bytes]:
     return made
 
 
-def test_the_lane_answers_as_the_general_path(tmp_path: Path) -> None:
+def test_fast_path_responds_like_the_general_path(tmp_path: Path) -> None:
     seed = random.randrange(2**32)
     print(f"seed {seed}")
     rng = random.Random(seed)
@@ -107,7 +107,7 @@ def leads(cluster: Cluster, node_id: int) -> bool:
     return log is not None and log.leads
 
 
-def test_a_lane_ends_with_the_leadership(cluster: Cluster) -> None:
+def test_fast_path_ends_with_leadership(cluster: Cluster) -> None:
     batch = encode_batch([b"x"], base_timestamp_ms=1)
     with Admin(cluster.bootstrap) as admin:
         admin.create_topic("t", partitions=1, replication_factor=3)

@@ -91,7 +91,7 @@ def test_a_second_voter_with_a_node_id_is_refused(cluster: Cluster, untouched: U
     assert "a node id and a data directory of its own" in str(error)
 
 
-def test_a_copy_of_a_living_brokers_directory_is_refused(
+def test_copy_of_a_live_brokers_directory_is_refused(
     cluster: Cluster, untouched: Untouched
 ) -> None:
     copy = cluster.path / "other-3"
@@ -101,9 +101,7 @@ def test_a_copy_of_a_living_brokers_directory_is_refused(
     assert f"at {cluster.addresses[2]}" in str(error)
 
 
-def test_a_broker_that_joins_with_a_living_ones_id_is_refused(
-    cluster: Cluster, untouched: Untouched
-) -> None:
+def test_join_with_a_live_brokers_id_is_refused(cluster: Cluster, untouched: Untouched) -> None:
     with pytest.raises(JoinError, match="has a live broker 3 already; choose another node id"):
         EmbeddedBroker(joining(cluster, 3, cluster.addresses[0])).start()
 
@@ -209,7 +207,7 @@ sys.exit(run_arguments(sys.argv[1:]))
     ],
     ids=["metadata", "wire"],
 )
-def test_a_release_too_far_away_is_refused(
+def test_incompatible_release_is_refused(
     cluster: Cluster, untouched: Untouched, release: str, reason: str
 ) -> None:
     (port,) = free_ports(1)
@@ -232,7 +230,7 @@ def test_a_release_too_far_away_is_refused(
 # --- half a directory ----------------------------------------------------------------------------
 
 
-def test_a_directory_that_is_not_whole_is_refused_and_an_empty_one_rebuilt(
+def test_incomplete_directory_is_refused_and_an_empty_one_rebuilt(
     cluster: Cluster,
 ) -> None:
     with Admin(cluster.bootstrap) as admin, Producer(cluster.bootstrap) as producer:

@@ -61,7 +61,7 @@ def test_the_commands_of_an_upgrade_fail_no_send(tmp_path: Path) -> None:
         ((), 1, "this broker is embedded in another program; only that program can restart it"),
     ],
 )
-def test_a_restart_that_cannot_be_ends_with_the_reason(
+def test_impossible_restart_fails_with_the_reason(
     options: tuple[str, ...], code: int, problem: str
 ) -> None:
     with EmbeddedBroker() as running:

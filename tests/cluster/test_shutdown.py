@@ -11,7 +11,7 @@ from tests.cluster.calm import CalmCluster
 _SOON_S = 0.5  # half of the shutdown_timeout_ms of simulated brokers
 
 
-def test_followers_of_what_it_leads_do_not_hold_it_up() -> None:
+def test_followers_do_not_delay_shutdown() -> None:
     """Found by trying: their long polls, one after the other, took its whole shutdown timeout."""
     cluster = CalmCluster(3)
     hosts = cluster.hosts

@@ -8,7 +8,7 @@ from tests.cluster.scenario import Scenario
 
 
 @pytest.mark.parametrize("first", range(0, 24, 6))
-def test_nothing_acknowledged_is_lost_doubled_or_reordered(first: int) -> None:
+def test_acknowledged_records_are_not_lost_duplicated_or_reordered(first: int) -> None:
     outcomes = [Scenario(seed).run() for seed in range(first, first + 6)]
     assert sum(outcome.acknowledged for outcome in outcomes) > 100
     assert sum(outcome.consumed for outcome in outcomes) > 100
@@ -21,7 +21,7 @@ def test_a_seed_repeats_exactly_and_another_differs() -> None:
     assert one.digest != other.digest
 
 
-def test_a_kept_trace_changes_nothing_and_has_the_words_of_the_brokers() -> None:
+def test_tracing_changes_nothing_and_includes_broker_logs() -> None:
     silent, told = Scenario(7, 2.0).run(), Scenario(7, 2.0, keep_trace=True).run()
     assert silent.digest == told.digest
     assert any("broker registered" in line for line in told.lines)

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 TOPIC = "t"
 
 
-def test_a_leader_that_does_not_know_its_producers_hands_over_until_it_does() -> None:
+def test_leader_steps_down_until_it_has_its_producer_state() -> None:
     cluster = CalmCluster(12)
     bootstrap, hosts = cluster.hosts.bootstrap, cluster.hosts.hosts
 

@@ -15,7 +15,7 @@ from tests.cluster.hosts import PORT
 _LATE_S = 0.15
 
 
-def test_operators_hear_of_what_was_acknowledged_before_wherever_they_ask() -> None:
+def test_admin_reads_on_any_broker_see_acknowledged_changes() -> None:
     cluster = CalmCluster(4)
     hosts, network = cluster.hosts, cluster.simulation.network
 
@@ -48,7 +48,7 @@ def _creating(seed: int) -> CalmCluster:
     return cluster
 
 
-def test_topics_that_are_asked_for_without_a_quorum_wait_in_a_queue_with_an_end() -> None:
+def test_topic_requests_without_a_quorum_wait_in_a_bounded_queue() -> None:
     """Found by reading: a client's retries made the queue grow without limit."""
     cluster = _creating(10)
     hosts = cluster.hosts
@@ -73,7 +73,7 @@ def test_topics_that_are_asked_for_without_a_quorum_wait_in_a_queue_with_an_end(
     cluster.run(script)
 
 
-def test_who_cannot_know_says_so_whatever_others_ask_meanwhile() -> None:
+def test_broker_without_a_quorum_reports_it_despite_concurrent_requests() -> None:
     """Found by reading: requests that overlapped wrote over what the others were to be told."""
     cluster = _creating(9)
     hosts = cluster.hosts

@@ -14,7 +14,7 @@ from tests.support.history import CheckFailedError, Reader
 TOPIC = "t"
 
 
-def test_what_was_given_was_committed_though_who_knew_it_is_gone() -> None:
+def test_delivered_record_counts_as_committed_after_its_broker_is_gone() -> None:
     """A move ended, or the leader died, while the answer was on its way: none knows it any more."""
     cluster = CalmCluster(4)
     bootstrap, hosts = cluster.hosts.bootstrap, cluster.hosts

@@ -28,7 +28,7 @@ def changed(**changes: Any) -> PartitionRecord:
         changed(replicas=(4, 1, 2, 3), adding=(4,), removing=(3,)),
     ],
 )
-def test_what_may_be(after: PartitionRecord) -> None:
+def test_valid_transitions_are_accepted(after: PartitionRecord) -> None:
     assert judge(RECORD, after, BROKERS, BROKERS) is None
     assert judge(None, after, BROKERS, BROKERS) is None
 
@@ -48,7 +48,7 @@ def test_what_may_be(after: PartitionRecord) -> None:
         ),
     ],
 )
-def test_what_may_not_be(after: PartitionRecord, problem: str) -> None:
+def test_invalid_transitions_are_detected(after: PartitionRecord, problem: str) -> None:
     assert problem in str(judge(RECORD, after, BROKERS, BROKERS))
 
 
@@ -59,7 +59,7 @@ def test_a_move_ends_when_the_added_have_caught_up() -> None:
     assert "to be added" in str(judge(under_way, done._replace(in_sync=(1, 2)), BROKERS, BROKERS))
 
 
-def test_who_leads_is_registered_and_a_new_registration_is_a_new_epoch() -> None:
+def test_leader_is_registered_and_reregistration_starts_a_new_epoch() -> None:
     fenced = BROKERS | {1: BROKERS[1]._replace(fenced=True)}
     assert "not registered" in str(judge(RECORD, RECORD, BROKERS, fenced))
     anew = BROKERS | {1: BROKERS[1]._replace(epoch=9)}
@@ -67,7 +67,7 @@ def test_who_leads_is_registered_and_a_new_registration_is_a_new_epoch() -> None
     assert judge(RECORD, changed(leader_epoch=5), BROKERS, anew) is None
 
 
-def test_another_disk_is_in_sync_with_nobody() -> None:
+def test_replaced_disk_is_in_no_in_sync_set() -> None:
     lost = BROKERS | {3: BROKERS[3]._replace(epoch=9, storage_id=b"other")}
     assert "other disks" in str(judge(RECORD, RECORD, BROKERS, lost))
     assert judge(RECORD, changed(in_sync=(1, 2)), BROKERS, lost) is None

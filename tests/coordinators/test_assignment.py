@@ -42,7 +42,7 @@ cases = st.tuples(
 
 @given(cases)
 @settings(max_examples=300, deadline=None)
-def test_everything_wanted_is_read_and_nobody_could_relieve_another(
+def test_assignment_is_complete_and_balanced(
     case: tuple[list[Reader], list[int], list[int]],
 ) -> None:
     several, counts, before = case
@@ -69,7 +69,7 @@ def test_everything_wanted_is_read_and_nobody_could_relieve_another(
     assert assign(members, placed, result) == result, "an even assignment moves"
 
 
-def test_relief_goes_by_way_of_others() -> None:
+def test_balancing_moves_partitions_through_other_members() -> None:
     wanted = {"one": "a", "two": "ab", "three": "b"}
     members = {name: Reader(frozenset(topics)) for name, topics in wanted.items()}
     placed = partitions(a=5, b=4)
@@ -104,7 +104,7 @@ def test_a_large_group_is_assigned_in_bounded_time() -> None:
     assert took_s < 2
 
 
-def test_a_large_group_with_many_wishes_is_assigned_in_bounded_time() -> None:
+def test_large_group_with_many_subscriptions_is_assigned_in_bounded_time() -> None:
     placed = partitions(a=2500, b=2500, c=2500, d=2500)
     members = {
         f"m{number:03}": Reader(frozenset(TOPICS[: 1 + number % 4])) for number in range(200)

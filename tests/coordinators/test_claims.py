@@ -71,7 +71,7 @@ def test_the_loss_of_one_partition_spoils_no_other_commit() -> None:
     assert offsets(coordinator) == [7, NO_OFFSET, 9]
 
 
-def test_an_offset_goes_back_only_by_order() -> None:
+def test_offset_rewinds_only_on_explicit_request() -> None:
     coordinator = group_of(1)
     (epoch,) = joined(coordinator, "me")
     commit(coordinator, "me", at(epoch, 10))
@@ -81,7 +81,7 @@ def test_an_offset_goes_back_only_by_order() -> None:
     assert offsets(coordinator) == [4]
 
 
-def test_finished_ranges_have_to_make_sense() -> None:
+def test_finished_ranges_are_validated() -> None:
     coordinator = group_of(1)
     (epoch,) = joined(coordinator, "me")
     wrong = [((5, 6),), ((9, 9),), ((7, 9), (8, 10)), tuple((n, n + 1) for n in range(7, 9000, 2))]
@@ -113,7 +113,7 @@ def test_a_commit_beyond_the_end_of_the_log_is_refused_where_that_is_known() -> 
     assert result.error == ErrorCode.INVALID_REQUEST
 
 
-def test_strangers_cannot_commit() -> None:
+def test_non_members_cannot_commit() -> None:
     coordinator = group_of(1)
     joined(coordinator, "me")
     with pytest.raises(RefusedError, match="must rejoin") as refused:
@@ -146,7 +146,7 @@ def test_a_group_may_be_given_offsets_before_it_exists() -> None:
     assert offsets(coordinator) == [NO_OFFSET, 40]
 
 
-def test_a_group_reads_everything_of_partitions_that_are_younger() -> None:
+def test_group_reads_newer_partitions_from_the_start() -> None:
     coordinator = group_of(2)
     joined(coordinator, "me")
     placed = coordinator.catalogue.topics["t"]
@@ -172,7 +172,7 @@ def test_offsets_expire_by_the_time_without_members() -> None:
     assert GROUP not in coordinator.shard.groups
 
 
-def test_a_named_member_comes_back_to_what_it_had() -> None:
+def test_static_member_regains_its_assignment() -> None:
     coordinator = group_of(4)
     mine = joined(coordinator, "one", "left")
     joined(coordinator, "other", "right")
@@ -186,7 +186,7 @@ def test_a_named_member_comes_back_to_what_it_had() -> None:
         commit(coordinator, "one", at(mine[0], 9))
 
 
-def test_a_second_living_member_of_one_name_is_refused() -> None:
+def test_duplicate_live_static_member_is_refused() -> None:
     coordinator = group_of(1)
     joined(coordinator, "one", "left")
     assert coordinator.heartbeat(beat("two", name="left"), 1.0) is ErrorCode.DUPLICATE_MEMBER
@@ -217,6 +217,6 @@ def test_internal_topics_match_by_name_only() -> None:
 
 
 @pytest.mark.parametrize("name", ["", "x" * 250, "a\nb"])
-def test_names_that_are_none(name: str) -> None:
+def test_invalid_names_are_refused(name: str) -> None:
     with pytest.raises(RefusedError, match="printable"):
         membership.check_name(name)

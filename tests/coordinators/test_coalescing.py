@@ -69,7 +69,7 @@ def delayed(joined: Joined, monkeypatch: pytest.MonkeyPatch) -> Joined:
     return joined
 
 
-def test_batches_begin_and_end_with_the_crowd(
+def test_batching_starts_and_stops_with_load(
     joined: Joined, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(coalescing, "CROWD", 5)

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     import pytest
 
 
-def test_an_expelled_member_leaves_no_line(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_expelled_member_leaves_no_pending_heartbeat(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sessions, "DEFAULT_TIMEOUTS", sessions.MemberTimeouts(session_s=0.1))
     joining = beat("m")._replace(wait_max_ms=0)
     with EmbeddedBroker() as embedded, RawClient(embedded.address) as client:

@@ -40,7 +40,7 @@ def test_joining_costs_the_same_in_a_large_group(tmp_path: Path) -> None:
     assert large < 30 * small, f"ten times the members took {large / small:.0f} times as long"
 
 
-def test_a_broker_that_stood_still_takes_nobody_for_dead() -> None:
+def test_stalled_broker_expires_no_member() -> None:
     cluster = SimulatedCluster(brokers=1, seed=3)
     handled: list[int] = []
     ids: set[str] = set()

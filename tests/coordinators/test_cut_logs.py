@@ -22,7 +22,7 @@ WAIT_S_MAX = 60.0
 
 
 @pytest.mark.parametrize("out_of_range", ["error", "earliest"])
-def test_a_group_goes_on_where_a_cut_log_is_what_it_was(
+def test_group_resumes_at_the_divergence_point_of_a_truncated_log(
     tmp_path: Path, out_of_range: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     judge = claims._problem

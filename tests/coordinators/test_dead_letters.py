@@ -75,11 +75,11 @@ async def _handle(record: Record) -> None:
         raise ValueError(record.offset)
 
 
-def test_a_record_that_is_buried_does_not_come_again() -> None:
+def test_dead_lettered_record_is_not_redelivered() -> None:
     assert sorted(Burials(1, None).run()) == [b"3", b"4", b"7"]  # type: ignore[type-var]  # bytes
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_a_worker_killed_at_any_moment_buries_each_record_once(seed: int) -> None:
+def test_killed_worker_dead_letters_each_record_once(seed: int) -> None:
     lives_s = 0.02 + 0.015 * seed + Random(seed).random() * 0.02
     assert sorted(Burials(seed, lives_s).run()) == [b"3", b"4", b"7"]  # type: ignore[type-var]  # bytes

@@ -62,10 +62,10 @@ def claims_by_batch(path: Path) -> list[int]:
         return [count for count in found if count]
 
 
-def test_all_partitions_are_given_out_with_one_batch(tmp_path: Path) -> None:
+def test_all_partitions_are_assigned_in_one_batch(tmp_path: Path) -> None:
     assert claims_by_batch(tmp_path) == [PARTITIONS]
 
 
-def test_half_a_decision_would_be_seen(tmp_path: Path) -> None:
+def test_partial_decision_is_detected(tmp_path: Path) -> None:
     with planted(MUTANT), pytest.raises(AssertionError):
         assert claims_by_batch(tmp_path) == [PARTITIONS]

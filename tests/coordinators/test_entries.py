@@ -44,7 +44,7 @@ def test_the_documented_example_is_what_is_written() -> None:
         Entry(Key(Kind.MEMBER, "g", "m"), MemberValue(None, "c", "h", None, ("a", "b*"))),
     ],
 )
-def test_entries_come_back_as_they_were(entry: Entry) -> None:
+def test_entries_round_trip(entry: Entry) -> None:
     assert decode_entry(*encode_entry(entry)) == entry
 
 
@@ -57,6 +57,6 @@ def test_later_releases_may_add_fields_and_kinds() -> None:
 
 
 @pytest.mark.parametrize("key", [b"", b"\xc1", b"\x01", msgpack.packb(["c", "g"])])
-def test_what_is_no_entry_is_refused(key: bytes) -> None:
+def test_invalid_entry_is_refused(key: bytes) -> None:
     with pytest.raises(ValueError, match="not an entry"):
         decode_entry(key, b"\x90")

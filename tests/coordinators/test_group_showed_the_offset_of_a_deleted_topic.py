@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-def test_a_new_topic_of_an_old_name_has_no_offset_from_the_first_moment(tmp_path: Path) -> None:
+def test_recreated_topic_never_shows_the_old_offset(tmp_path: Path) -> None:
     names = ("again", "stays")
     with EmbeddedBroker(config_for(tmp_path)) as embedded, Admin(embedded.address) as admin:
         with Producer(embedded.address) as producer:

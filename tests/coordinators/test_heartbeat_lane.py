@@ -81,7 +81,7 @@ def member(monkeypatch: pytest.MonkeyPatch, repeats: list[bool]) -> Iterator[Mem
         yield Member(embedded, client, repeats)
 
 
-def test_a_run_with_faults_is_the_same_without_the_lane(repeats: list[bool]) -> None:
+def test_run_with_faults_is_the_same_without_the_fast_path(repeats: list[bool]) -> None:
     outcomes = [GroupScenario(seed, 3.0, short=True).run() for seed in (0, 10)]
     assert sum(repeats) > 3
     with planted(NO_LANE):
@@ -103,6 +103,6 @@ def test_unusual_heartbeats_go_through_the_pipeline(member: Member) -> None:
     assert member.beat().error == ErrorCode.UNKNOWN_MEMBER
 
 
-def test_a_changed_rule_holds_at_once(member: Member) -> None:
+def test_rule_change_applies_immediately(member: Member) -> None:
     member.broker.pipeline.use_rules(Stage("authorise"))
     assert member.beat().detail == "refused to authorise"

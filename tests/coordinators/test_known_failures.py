@@ -42,7 +42,7 @@ def test_a_commit_counts_though_the_group_has_changed_meanwhile() -> None:
     assert commit(coordinator, "one", at(given, 7)) == [ErrorCode.CLAIM_LOST]
 
 
-def test_who_never_gives_a_partition_back_loses_it_after_a_bounded_time() -> None:
+def test_unreleased_partition_is_revoked_after_a_timeout() -> None:
     """Its last commit may hang, or its program: the group does not wait for it."""
     coordinator = group_of(2)
     mine = tuple(joined(coordinator, "one"))
@@ -58,7 +58,7 @@ def test_who_never_gives_a_partition_back_loses_it_after_a_bounded_time() -> Non
     assert len(coordinator.group.owned["one"]) == 1, "it keeps the other one"
 
 
-def test_a_late_answer_to_an_earlier_membership_changes_nothing() -> None:
+def test_late_response_to_an_earlier_membership_changes_nothing() -> None:
     world = joined_world(1, 2)
     (member,) = world.members
     request = member.request(world.now)
@@ -71,7 +71,7 @@ def test_a_late_answer_to_an_earlier_membership_changes_nothing() -> None:
     assert (member.joined, member.claims, member.member_id) == (False, {}, anew.member_id)
 
 
-def test_a_named_member_that_came_back_is_known_to_the_next_coordinator() -> None:
+def test_rejoined_static_member_is_known_to_the_next_coordinator() -> None:
     coordinator = group_of(2)
     before = joined(coordinator, "one", "left")
     coordinator.sessions.present["one"].broken_s = 1.0
@@ -98,7 +98,7 @@ def test_reading_the_log_ends_at_a_large_batch_and_in_a_gap(replica: ReplicaLog)
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_entries_stand_alone_whatever_is_gone_before_them(seed: int) -> None:
+def test_entries_do_not_depend_on_deleted_earlier_entries(seed: int) -> None:
     """Any older entry of a key may be missing: none builds on it."""
     coordinator = random_run(seed).coordinator
     last = {key: place for place, (key, _) in enumerate(coordinator.log)}
@@ -143,7 +143,7 @@ def test_a_coordinator_that_cannot_write_knows_what_its_log_says() -> None:
     cluster.run(program)
 
 
-def test_a_coordinator_that_reads_its_log_shows_no_half_of_it() -> None:
+def test_loading_coordinator_exposes_no_partial_state() -> None:
     """It is asked from its first moment on, and has more to read than it reads at once."""
     cluster = SimulatedCluster(brokers=1, seed=5)
     offsets = {TopicPartition("t", number): number for number in range(100)}

@@ -32,7 +32,7 @@ def form(client: KafkaClient, group: str, size_bytes: int) -> int:
     return int(client.ask(request._replace(assignments=parts), 3).error_code)
 
 
-def test_the_log_is_shortened(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_log_start_offset_advances(monkeypatch: pytest.MonkeyPatch) -> None:
     names = (name for name in map(str, count()) if coordination_partition(name) == 0)
     with EmbeddedBroker(kafka=True) as broker, connect(broker) as client:
         for name in islice(names, 3):

@@ -47,7 +47,7 @@ def watch_turns(running: EmbeddedBroker) -> list[int]:
         (describe_transactions.DescribeTransactionsRequest, 0),
     ],
 )
-def test_the_loop_turns_while_kafkas_request_is_served(kind: Any, version: int) -> None:
+def test_event_loop_runs_during_a_kafka_request(kind: Any, version: int) -> None:
     with EmbeddedBroker(kafka=True) as running, KafkaClient(running.kafka_address or "") as client:
         client.create("t")  # large frames are taken from now on
         turns = watch_turns(running)
@@ -56,7 +56,7 @@ def test_the_loop_turns_while_kafkas_request_is_served(kind: Any, version: int) 
     assert len(turns) > 3
 
 
-def test_the_loop_turns_while_a_native_request_is_served() -> None:
+def test_event_loop_runs_during_a_native_request() -> None:
     with EmbeddedBroker() as running, RawClient(running.address) as client:
         turns = watch_turns(running)
         answer = client.call(DescribeGroupsRequest(NAMES, False))

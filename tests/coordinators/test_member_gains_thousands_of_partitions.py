@@ -11,7 +11,7 @@ from streambus_protocol import GroupClaim, GroupHeartbeatResponse
 PARTITIONS = 1000
 
 
-def test_the_comparisons_grow_like_the_partitions() -> None:
+def test_comparisons_grow_linearly_with_partitions() -> None:
     comparisons = 0
 
     class Number(int):

@@ -43,7 +43,7 @@ def played(playback: Replay) -> list[str]:
     return sorted(playback.shard.groups)
 
 
-def test_only_what_is_committed_is_played(replica: ReplicaLog) -> None:
+def test_only_committed_entries_are_replayed(replica: ReplicaLog) -> None:
     log = replica.log
     playback = Replay(replica.store, log)
     for name in ("a", "b", "c"):
@@ -57,7 +57,7 @@ def test_only_what_is_committed_is_played(replica: ReplicaLog) -> None:
     assert played(playback) == ["a", "b", "d"]
 
 
-def test_what_was_taken_back_is_played_anew(replica: ReplicaLog) -> None:
+def test_truncation_invalidates_the_replay(replica: ReplicaLog) -> None:
     log = replica.log
     playback = Replay(replica.store, log)
     follow(replica, "a")
@@ -71,7 +71,7 @@ def test_what_was_taken_back_is_played_anew(replica: ReplicaLog) -> None:
     assert played(Replay(replica.store, log)) == ["a", "c"]
 
 
-def test_who_missed_a_deletion_begins_anew(replica: ReplicaLog) -> None:
+def test_missed_deletion_invalidates_the_replay(replica: ReplicaLog) -> None:
     log = replica.log
     playback = Replay(replica.store, log)
     follow(replica, "a")
@@ -85,7 +85,7 @@ def test_who_missed_a_deletion_begins_anew(replica: ReplicaLog) -> None:
     assert played(Replay(replica.store, log)) == ["b"]
 
 
-def test_playing_what_is_not_committed_would_be_seen(replica: ReplicaLog) -> None:
+def test_replay_of_uncommitted_entries_is_detected(replica: ReplicaLog) -> None:
     mutant = Mutant(
         "plays-uncommitted",
         "coordinators.replay",
@@ -95,4 +95,4 @@ def test_playing_what_is_not_committed_would_be_seen(replica: ReplicaLog) -> Non
         "a follower keeps what was truncated",
     )
     with planted(mutant), pytest.raises(AssertionError):
-        test_only_what_is_committed_is_played(replica)
+        test_only_committed_entries_are_replayed(replica)

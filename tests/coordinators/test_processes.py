@@ -110,7 +110,7 @@ def test_workers_and_a_coordinator_die_and_every_record_is_handled(tmp_path: Pat
         wait_until(lambda: admin.describe_group(GROUP).lag <= 2, "the commits", WAIT_S_MAX)
 
 
-def test_a_worker_pool_lives_through_a_rolling_restart_of_all_brokers(tmp_path: Path) -> None:
+def test_worker_pool_survives_a_rolling_restart(tmp_path: Path) -> None:
     cluster = ClusterProcesses(str(tmp_path), local_addresses(3), "orders")
     handled: list[int] = []
     with ExitStack() as stack:

@@ -131,7 +131,7 @@ async def all_brokers_are_restarted(crew: Crew) -> None:
     ],
     ids=lambda value: getattr(value, "__name__", ""),
 )
-def test_partitions_are_read_on_soon(
+def test_partitions_get_their_next_reader_promptly(
     trouble: Callable[[Crew], Awaitable[None]], after_s: float, limit_s: float
 ) -> None:
     waited_s = Crew(seed=1).run(trouble, after_s)

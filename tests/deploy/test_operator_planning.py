@@ -127,7 +127,7 @@ def test_the_operator_acts(case: str) -> None:
 
 
 @pytest.mark.parametrize("case", HALTS)
-def test_the_operator_holds_still_and_says_why(case: str) -> None:
+def test_operator_waits_and_reports_the_reason(case: str) -> None:
     observed, why = HALTS[case]
     step = next_step(observed)
     assert step.action is Action.NONE

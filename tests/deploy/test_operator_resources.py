@@ -64,13 +64,13 @@ def test_an_adopted_topic_keeps_its_retention(admin: Admin) -> None:
     assert admin.describe_topic("Old_Topic").config["retention_ms"] == "-1"
 
 
-def test_the_oldest_living_resource_manages_a_name() -> None:
+def test_oldest_live_resource_manages_a_name() -> None:
     old, new = resource("z", "2025", name="a"), resource("a")
     assert (rival_of(old, [old, new]), rival_of(new, [old, new])) == (None, "z")
     assert rival_of(deleted(old), [deleted(old), new]) == "a"
 
 
-def test_a_right_lasts_while_any_grant_names_it(admin: Admin) -> None:
+def test_permission_lasts_while_any_grant_names_it(admin: Admin) -> None:
     admin.alter_grants("ann", add=["admin"])
     one = resource("one", to="ann", rights=["read topic:a", "write a"])
     two = resource("two", to="ann", rights=["read a"])
@@ -81,7 +81,7 @@ def test_a_right_lasts_while_any_grant_names_it(admin: Admin) -> None:
 
 
 @pytest.mark.parametrize("invalid", ["fly a", "role:missing"])
-def test_an_invalid_right_delays_no_revocation(admin: Admin, invalid: str) -> None:
+def test_invalid_permission_delays_no_revocation(admin: Admin, invalid: str) -> None:
     admin.alter_grants("bob", add=["write a"])
     grant = resource("bob", to="bob", rights=[invalid, "read a"])
     assert grants.reconcile(admin, grant, [grant]).reason == BLOCKED

@@ -115,7 +115,7 @@ def test_old_librdkafka_compresses(site: Site) -> None:
         assert client.read("output")[0].header.codec == Codec.SNAPPY
 
 
-def test_java_and_librdkafka_go_on_when_they_were_forgotten(site: Site) -> None:
+def test_java_and_librdkafka_continue_after_producer_expiry(site: Site) -> None:
     asked = describe_producers.DescribeProducersRequest(
         (describe_producers.TopicRequest("idle", (0,)),)
     )

@@ -34,7 +34,7 @@ def in_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
 
 
-def test_the_way_there_and_back() -> None:
+def test_failover_and_failback() -> None:
     with EmbeddedBroker(EAST) as east, EmbeddedBroker(WEST) as west:
         printed = []
         for line in (each for each in LINES if " -b $" in each):

@@ -33,7 +33,7 @@ async def test_the_promoted_copy_has_lost_a_common_record(east: Site, west: Site
 
 
 @two_sites()
-async def test_a_batch_that_compaction_has_thinned_is_no_loss(east: Site, west: Site) -> None:
+async def test_compacted_batch_is_not_a_loss(east: Site, west: Site) -> None:
     await linked(east, west)
     keys = (b"superseded", b"kept")
     await asyncio.gather(*(east.write(b"old", key=key) for key in keys))  # one batch

@@ -34,7 +34,7 @@ def listed(admin, query=""):
     return admin.schema_registry("GET", "/schemas" + query)
 
 
-def test_schemas_follow_there_and_back(sites):
+def test_schemas_follow_failover_and_failback(sites):
     east, west, east_address, west_address = sites
     register(east, "parts-value", "Part")
     register(east, "other-value", "Other")

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 @pytest.mark.timeout(600)
-def test_sites_change_places_under_faults() -> None:
+def test_sites_swap_roles_under_faults() -> None:
     assert Scenario(seed=0, duration_s=3.0).run().acknowledged > 10
 
 

@@ -29,7 +29,7 @@ async def reverse(old: Site, new: Site) -> list[bytes]:
 
 
 @two_sites()
-async def test_there_and_back_twice_loses_nothing(east: Site, west: Site) -> None:
+async def test_repeated_failover_and_failback_loses_nothing(east: Site, west: Site) -> None:
     await linked(east, west)
     for count, (old, new) in enumerate([(east, west), (west, east)] * 2, 1):
         await old.write(b"%d" % count)
@@ -80,7 +80,7 @@ async def test_a_lagging_promotion_leaves_the_source_open(east: Site, west: Site
 
 
 @two_sites(3)
-async def test_a_reversal_cuts_every_replica_and_keeps_the_tail(east: Site, west: Site) -> None:
+async def test_reversal_truncates_replicas_and_saves_tail(east: Site, west: Site) -> None:
     await linked(east, west, b"a")
     await east.disconnect(west)
     await east.write(b"x", b"y", b"z")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.moves.scenario import MovesScenario
 
 
-def test_transactions_count_as_told_while_partitions_move() -> None:
+def test_transaction_outcomes_hold_while_partitions_move() -> None:
     outcomes = [MovesScenario(seed).run() for seed in range(2)]
     assert sum(outcome.acknowledged for outcome in outcomes) > 20
     assert sum(outcome.counts["move"] for outcome in outcomes) > 20

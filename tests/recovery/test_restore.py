@@ -32,7 +32,7 @@ def test_a_chain_of_restores_leaves_schema_ids():
     assert state.schemas.next_id < ID_MAX - 10_000_000
 
 
-def test_only_the_access_of_both_moments_is_restored_and_each_difference_is_named():
+def test_only_access_valid_at_both_times_is_restored_and_differences_are_listed():
     read, write, role = map(parse_grant, ("read t", "write t", "role:r"))
     saved = ClusterState(
         users=Users(b"", {"ann": {"m": "leaked"}, "left": {}}),

@@ -294,7 +294,7 @@ def test_a_broker_that_ran_after_the_survey_is_not_rewritten():
         await site.start(1)
 
 
-def test_a_power_cut_at_any_write_is_finished_by_a_repetition():
+def test_recovery_can_be_rerun_after_a_power_cut_at_any_write():
     site, cuts = Site(), []
 
     @site.play

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-def test_broker_and_check_advise_a_rotation_before_the_authority_ends(tmp_path: Path) -> None:
+def test_broker_and_check_advise_rotation_before_the_ca_expires(tmp_path: Path) -> None:
     words = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 10"
     words += " -subj /CN=Root -keyout ca.key -out ca.crt"
     subprocess.run(words.split(), cwd=tmp_path, capture_output=True, check=True, timeout=60)
@@ -34,7 +34,7 @@ def test_broker_and_check_advise_a_rotation_before_the_authority_ends(tmp_path: 
     assert not Credentials(certificates.broker(1), 1).problem(now_ms)
 
 
-def test_an_authority_that_has_ended_signs_nothing(tmp_path: Path) -> None:
+def test_expired_ca_signs_nothing(tmp_path: Path) -> None:
     certificates = Certificates(tmp_path, ago=dt.timedelta(days=-AUTHORITY_DAYS - 1))
     with pytest.raises(AuthorityError, match="streambus security rotate"):
         certificates.user("admin")

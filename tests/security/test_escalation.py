@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from tests.security.conftest import Target
 
 
-def test_each_topic_of_a_request_is_judged(target: Target) -> None:
+def test_each_topic_of_a_request_is_authorized(target: Target) -> None:
     target.grant("write mine", "read mine")
     batch, names = encode_batch([b"v"], base_timestamp_ms=1_000), ("mine", "secret")
     with target.raw() as client:
@@ -63,7 +63,7 @@ def test_each_topic_of_a_request_is_judged(target: Target) -> None:
             assert getattr(client.call(request), "error", 0) == ErrorCode.NOT_ALLOWED
 
 
-def test_settings_are_not_looked_at_before_the_grant(target: Target) -> None:
+def test_authorization_precedes_settings_validation(target: Target) -> None:
     request = CreateTopicsRequest((NewTopic("new", 1, -1, {"retention_ms": "x"}),), 1_000, True)
     with target.raw() as client:
         target.grant()
@@ -83,7 +83,7 @@ def test_a_refused_batch_of_kafka_leaves_nothing_behind(target: Target) -> None:
         assert owner.produce("secret", batch(5)).error_code == 0
 
 
-def test_no_verdict_is_kept_for_a_name_of_megabytes(target: Target) -> None:
+def test_decision_for_a_huge_name_is_not_cached(target: Target) -> None:
     assert target.embedded.broker is not None
     target.grant("read mine*")
     with target.raw() as client:
@@ -105,7 +105,7 @@ def test_a_grant_is_no_regular_expression() -> None:
     assert not parse_grant("read group:a").allows("read", "group", ".*")
 
 
-def test_a_search_is_no_program() -> None:
+def test_search_is_not_executed_as_code() -> None:
     for word in ("6*7", "__import__"):
         found = parse(f"value.a = {word}", 0)
         assert isinstance(found, Compare)
@@ -136,7 +136,7 @@ def test_a_user_without_grants_does_not_stop_an_idle_producer(target: Target) ->
         assert (theirs.send("secret", b"theirs").error, theirs.end(commit=True)) == (0, 0)
 
 
-def test_a_batch_of_a_named_transaction_needs_the_grant_for_the_name(target: Target) -> None:
+def test_batch_needs_the_grant_for_its_transactional_id(target: Target) -> None:
     with KafkaClient(target.kafka_address, target.root.context()) as owner:
 
         def stamp() -> ProducerStamp | None:
@@ -175,7 +175,7 @@ def test_an_administrators_password_is_not_set_among_others(target: Target) -> N
     assert "admin" not in [each.name for each in target.admin.list_users()]
 
 
-def test_the_answer_to_a_change_shows_only_users_that_the_caller_manages(target: Target) -> None:
+def test_change_response_shows_only_users_that_the_caller_manages(target: Target) -> None:
     target.grant("manage user:shop-*")
     for name in ("shop-1", "shop-2", "bank"):
         target.admin.add_user(name, "password")
@@ -208,7 +208,7 @@ def test_an_operator_does_not_copy_the_records_away(target: Target, tmp_path: Pa
     assert not list(tmp_path.iterdir())
 
 
-def test_a_restore_brings_nobody_more_grants(target: Target) -> None:
+def test_restore_does_not_escalate_privileges(target: Target) -> None:
     target.grant("operate", "manage *", "write *", "manage user:*")
     forged = ClusterState(grants={"bob": (parse_grant("admin"),)}).encode()
     with (

@@ -43,7 +43,7 @@ def company(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def test_it_is_refused_without_its_root(company: Path) -> None:
+def test_intermediate_ca_is_refused_without_its_root(company: Path) -> None:
     with pytest.raises(AuthorityError, match="up to the root"):
         found_authority(company / "mid.crt", company / "mid.key")
 
@@ -62,7 +62,7 @@ def test_a_rotation_cuts_nobody_off(company: Path) -> None:
         assert admin.list_topics() == []
 
 
-def test_its_end_is_announced_although_its_root_lasts(company: Path) -> None:
+def test_intermediate_ca_expiry_is_reported_despite_a_valid_root(company: Path) -> None:
     certificates = Certificates(company / "certificates")
     certificates.authority = found_authority(company / "chain.crt", company / "mid.key")
     later_ms = int(time.time() + 20.5 * 86_400) * 1000  # openssl gives it 30 days

@@ -9,7 +9,7 @@ from tests.support.kafka_client import KafkaClient
 USERS = 20_000
 
 
-def test_the_loop_turns_while_they_are_altered() -> None:
+def test_event_loop_runs_while_users_are_altered() -> None:
     deletions = tuple(scram.ScramCredentialDeletion(f"user-{each}", 1) for each in range(USERS))
     with EmbeddedBroker(kafka=True) as running, KafkaClient(running.kafka_address or "") as client:
         client.create("t")  # large frames are taken from now on

@@ -26,7 +26,7 @@ def role_of(admin: Admin, broker_id: int) -> str | None:
 
 
 @pytest.mark.parametrize("way", ["remove", "replace"])
-def test_its_certificate_is_revoked(tmp_path: Path, way: str) -> None:
+def test_removed_brokers_certificate_is_revoked(tmp_path: Path, way: str) -> None:
     certificates = Certificates(tmp_path / "certificates", ago=dt.timedelta(minutes=1))
     stolen = certificates.broker_as_client(2)
     with (

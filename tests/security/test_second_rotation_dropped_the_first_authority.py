@@ -31,7 +31,7 @@ def test_the_former_authority_has_to_be_dropped_first(
     rotate(tmp_path)
 
 
-def test_a_former_authority_that_has_ended_is_no_obstacle(
+def test_expired_former_ca_does_not_block_rotation(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     folder = tmp_path / "security"

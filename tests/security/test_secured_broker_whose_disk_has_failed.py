@@ -54,7 +54,7 @@ def failed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Failed]:
         cluster.stop_all()
 
 
-def test_it_restarts_for_the_controller_alone(failed: Failed) -> None:
+def test_broker_restarts_only_for_the_controller(failed: Failed) -> None:
     restarted = threading.Event()
     failed.node.restart = restarted.set
     with RawClient(failed.address, tls=failed.root.context()) as direct:

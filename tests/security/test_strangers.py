@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from tests.security.conftest import Target
 
 
-def test_half_a_login_counts_against_the_budget(target: Target) -> None:
+def test_incomplete_login_counts_against_the_budget(target: Target) -> None:
     assert target.embedded.broker is not None
     server = target.embedded.broker.node.server
     with RawClient(target.address, tls=target.stranger.context()) as client:
@@ -40,7 +40,7 @@ def test_half_a_login_counts_against_the_budget(target: Target) -> None:
     wait_until(lambda: server.held_bytes == 0)
 
 
-def test_a_second_greeting_is_no_login(target: Target) -> None:
+def test_second_handshake_is_not_a_login(target: Target) -> None:
     with RawClient(target.address, tls=target.stranger.context()) as client:
         assert not client.call(HandshakeRequest("again", "0", None)).error
         assert client.call(MetadataRequest(None)).error == ErrorCode.NOT_AUTHENTICATED
@@ -54,7 +54,7 @@ def test_a_broker_checks_its_peers_certificate_before_it_speaks(target: Target) 
         anyio.run(partial(reach, expect=3))
 
 
-def test_damaged_tls_greetings_stop_no_port(target: Target) -> None:
+def test_corrupt_tls_hellos_stop_no_port(target: Target) -> None:
     sent = ssl.MemoryBIO()
     with suppress(ssl.SSLWantReadError):
         target.stranger.context().wrap_bio(ssl.MemoryBIO(), sent, False, "localhost").do_handshake()
@@ -114,7 +114,7 @@ def test_a_dropped_authority_ends_the_connections_that_it_let_in(tmp_path: Path)
 
 
 @pytest.mark.parametrize("shell", ["blocking", "async"])
-def test_a_running_client_takes_renewed_files_over(target: Target, shell: str) -> None:
+def test_running_client_reloads_renewed_files(target: Target, shell: str) -> None:
     certificates = target.certificates
     security = certificates.user(shell)
     target.admin.revoke_certificates(shell)

@@ -120,7 +120,7 @@ def test_large_requests_do_not_push_entries_out_of_the_audit_log(target: Target)
     assert sum(each.stat().st_size for each in folder.iterdir()) - before < 50_000
 
 
-def test_names_of_nothing_hide_no_deleted_topic(target: Target) -> None:
+def test_nonexistent_names_hide_no_deleted_topic(target: Target) -> None:
     target.admin.create_topic("mine-too")
     target.grant("manage mine*")
     names = (*(f"mine-{number}" for number in range(200)), "mine-too")

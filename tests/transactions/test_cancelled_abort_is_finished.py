@@ -13,7 +13,7 @@ from streambus_client import AsyncProducer, Consumer
 from tests.client.stage import Stage, until
 
 
-def test_readers_go_on() -> None:
+def test_readers_are_not_blocked() -> None:
     async def transact(producer: AsyncProducer) -> None:
         async with producer.transaction() as transaction:
             for _ in range(2):

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-def test_its_records_stay_hidden_when_it_is_aborted(tmp_path: Path) -> None:
+def test_records_stay_hidden_after_the_abort(tmp_path: Path) -> None:
     config = config_for(tmp_path, kafka_listen="127.0.0.1:0", retention_check_ms=10)
     with (
         EmbeddedBroker(config) as running,

@@ -175,7 +175,7 @@ def test_a_marker_before_its_decision_is_found() -> None:
 @pytest.mark.parametrize(
     ("mutant", "test"),
     [
-        (LOSER, test_offsets.test_who_lost_a_partition_commits_nothing),
+        (LOSER, test_offsets.test_member_that_lost_a_partition_commits_nothing),
         (WITHOUT_OUTCOME, test_offsets.test_an_abort_that_names_offsets_commits_none),
         (UNKNOWN, test_offsets.test_a_transaction_that_wrote_and_is_not_known_commits_no_offsets),
     ],
@@ -190,8 +190,8 @@ def test_a_seeded_bug_of_offsets_is_found(
 @pytest.mark.parametrize(
     ("mutant", "test"),
     [
-        (LATE_ABORT, test_serving.test_an_end_is_an_end),
-        (STUCK, test_serving.test_a_fetch_of_aborted_records_alone_says_where_to_go_on),
+        (LATE_ABORT, test_serving.test_transaction_outcome_is_final),
+        (STUCK, test_serving.test_fetch_of_only_aborted_records_returns_the_next_offset),
     ],
 )
 def test_a_seeded_bug_of_serving_is_found(

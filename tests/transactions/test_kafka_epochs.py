@@ -122,7 +122,7 @@ def test_feature_is_announced(writer: Writer) -> None:
     assert ("transaction.version", 2, 2) in answer.finalized_features
 
 
-def test_a_commit_waits_while_a_backup_notes_a_moment(
+def test_commit_waits_while_a_backup_records_a_restore_point(
     broker: EmbeddedBroker, writer: Writer
 ) -> None:
     assert writer.send(b"whole", 0) == 0
@@ -214,7 +214,7 @@ def test_without_v2_late_offsets_are_refused(writer: Writer) -> None:
     assert writer.commit_offset(0, version=3) == 0
 
 
-def test_partitions_are_added_all_or_none(writer: Writer) -> None:
+def test_partitions_are_added_atomically(writer: Writer) -> None:
     assert writer.add(writer.name, 0, 1) == [
         Code.OPERATION_NOT_ATTEMPTED, Code.UNKNOWN_TOPIC_OR_PARTITION
     ]  # fmt: skip

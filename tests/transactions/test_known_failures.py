@@ -87,7 +87,7 @@ def test_numbers_outlive_metadata(client: RawClient) -> None:
     assert read(client, "t", committed=False) == [b"0", b"1", b"2", b"3"]
 
 
-def test_after_a_transaction_that_took_too_long_the_next_one_works(client: RawClient) -> None:
+def test_transaction_succeeds_after_the_previous_one_timed_out(client: RawClient) -> None:
     host, port = client.socket.getpeername()
     address = f"{host}:{port}"
     with Producer(address, batch_bytes_max=100) as producer, Admin(address) as admin:

@@ -47,7 +47,7 @@ def test_markers_in_a_loop_wait_for_the_next_append_within_their_limits() -> Non
     assert found == pytest.approx([0, LINGER_S_MAX, SOON_S + 2 * LINGER_S, LINGER_S])
 
 
-def test_markers_rest_after_two_waits_in_vain() -> None:
+def test_markers_stop_lingering_after_two_useless_waits() -> None:
     soon, late = (SOON_S, SOON_S), (LATE_S, SOON_S)
     found = waits([soon, late, soon, late, *[soon] * (REST_MARKERS + 1)])
     assert found == pytest.approx([0, LINGER_S, 0, LINGER_S, *[0] * REST_MARKERS, 2 * SOON_S])

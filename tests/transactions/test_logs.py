@@ -155,7 +155,7 @@ def run(seed: int) -> int:
 
 
 @pytest.mark.parametrize("first", range(0, 20, 10))
-def test_a_log_knows_its_transactions_as_a_look_at_all_of_it_does(first: int) -> None:
+def test_transaction_state_matches_a_full_log_scan(first: int) -> None:
     assert sum(run(seed) for seed in range(first, first + 10)) > 100
 
 

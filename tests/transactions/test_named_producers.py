@@ -60,7 +60,7 @@ def log() -> Log:
     return log
 
 
-def test_an_id_is_used_for_one_transaction_after_the_other(log: Log) -> None:
+def test_id_is_reused_for_consecutive_transactions(log: Log) -> None:
     for commit in (True, False, True):
         log.enlist(OLD)
         assert log.known.by_id[OLD].state is State.OPEN
@@ -72,7 +72,7 @@ def test_an_id_is_used_for_one_transaction_after_the_other(log: Log) -> None:
         log.write(state.told(log.known, OLD, {1}))
 
 
-def test_a_successor_ends_what_is_open_and_fences(log: Log) -> None:
+def test_successor_ends_the_open_transaction_and_fences(log: Log) -> None:
     log.enlist(OLD)
     log.write(transactional_ids.initialize(log.known, "copier", None, NEW, 1000, 0))
     assert log.known.by_id[OLD].state is State.ABORTED
@@ -84,7 +84,9 @@ def test_a_successor_ends_what_is_open_and_fences(log: Log) -> None:
 
 
 @pytest.mark.parametrize("timed_out", [False, True])
-def test_a_name_gets_a_new_id_after_its_last_epoch(log: Log, timed_out: bool) -> None:
+def test_transactional_id_gets_a_new_producer_id_after_its_last_epoch(
+    log: Log, timed_out: bool
+) -> None:
     last = transactional_ids.EPOCHS_END - 1
     log.write([Entry(Key(Kind.PRODUCER, "copier", ""), ProducerValue(OLD, last, 1000, 0))])
     log.enlist(OLD, last)
@@ -100,7 +102,7 @@ def test_a_name_gets_a_new_id_after_its_last_epoch(log: Log, timed_out: bool) ->
     assert log.known.by_id[OLD].state is State.ABORTED
 
 
-def test_a_producer_hears_that_its_transaction_was_aborted_without_it(log: Log) -> None:
+def test_producer_learns_that_its_transaction_was_aborted(log: Log) -> None:
     log.enlist(OLD)
     log.write(state.abort(log.known, OLD, 0))
     log.write(state.told(log.known, OLD, {1}))
@@ -121,7 +123,7 @@ def test_offsets_are_held_until_the_end_and_survive_the_coordinator(log: Log) ->
     assert state.held_for(log.known, OLD, 1) == {}
 
 
-def test_a_name_is_kept_while_it_is_used(log: Log) -> None:
+def test_transactional_id_is_kept_while_in_use(log: Log) -> None:
     log.enlist(OLD)
     log.end(OLD, commit=True)
     log.write(state.forget(log.known, state.KEEP_NAME_MS))

@@ -52,7 +52,7 @@ def worker(tmp_path: Path) -> Iterator[Worker]:
         yield Worker(client)
 
 
-def test_offsets_and_records_count_together(worker: Worker) -> None:
+def test_offsets_and_records_commit_together(worker: Worker) -> None:
     one, two = worker.claims
     transaction = worker.producer.begin()
     transaction.send("t", b"a")
@@ -63,7 +63,7 @@ def test_offsets_and_records_count_together(worker: Worker) -> None:
     wait_until(lambda: read(worker.client, "t", committed=True) == [b"a"], "the record", WAIT_S_MAX)
 
 
-def test_who_lost_a_partition_commits_nothing(worker: Worker) -> None:
+def test_member_that_lost_a_partition_commits_nothing(worker: Worker) -> None:
     one, _ = worker.claims
     transaction = worker.producer.begin()
     transaction.send("t", b"a")

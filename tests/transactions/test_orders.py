@@ -42,7 +42,7 @@ def random_run(seed: int, events: int = 60) -> World:
     return world
 
 
-def test_a_calm_world_commits_everything() -> None:
+def test_run_without_faults_commits_everything() -> None:
     world = World()
     world.calm_down()
     assert list(world.answered.values()) == [State.COMMITTED, State.COMMITTED]

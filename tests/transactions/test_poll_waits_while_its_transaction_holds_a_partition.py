@@ -13,7 +13,7 @@ from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer
 from tests.cluster.calm import CalmCluster
 
 
-def test_the_partition_is_no_news_until_the_transaction_ends() -> None:
+def test_held_partition_wakes_no_poll_until_the_transaction_ends() -> None:
     cluster = CalmCluster(3)
     address = cluster.hosts.bootstrap
 

@@ -57,7 +57,7 @@ def random_run(seed: int) -> World:
     return world
 
 
-def test_partitions_are_enlisted_in_a_reserved_transaction_without_a_write() -> None:
+def test_partitions_are_added_to_a_reserved_transaction_without_a_write() -> None:
     world = reserved()
     third = next_transaction(world.current)
     while not all(each.holds(third or 0) for each in world.partitions):

@@ -64,7 +64,7 @@ def test_aborted_records_are_left_out_and_passed(client: RawClient) -> None:
     assert read(client, "t", committed=False) == [b"0", b"1", b"2"]
 
 
-def test_a_fetch_of_aborted_records_alone_says_where_to_go_on(client: RawClient) -> None:
+def test_fetch_of_only_aborted_records_returns_the_next_offset(client: RawClient) -> None:
     transaction = Transactor(client).begin()
     transaction.send("t", b"a")
     assert transaction.end(commit=False) is ErrorCode.NONE
@@ -74,7 +74,7 @@ def test_a_fetch_of_aborted_records_alone_says_where_to_go_on(client: RawClient)
     assert (answer.batches, answer.next_offset) == (b"", 1)
 
 
-def test_an_end_is_an_end(client: RawClient) -> None:
+def test_transaction_outcome_is_final(client: RawClient) -> None:
     producer = Transactor(client)
     transaction = producer.begin()
     transaction.send("t", b"a")

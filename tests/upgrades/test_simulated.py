@@ -41,7 +41,7 @@ MUTANTS = [
 
 
 @pytest.mark.parametrize("seed", EARLIER_LEVELS)  # one from each level
-def test_an_upgrade_and_its_way_back_hold_under_faults(seed: int) -> None:
+def test_upgrade_and_rollback_succeed_under_faults(seed: int) -> None:
     outcome = UpgradeScenario(seed, 10.0).run()
     assert outcome.counts["back"] > 0
     assert outcome.acknowledged > 20

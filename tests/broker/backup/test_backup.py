@@ -93,7 +93,7 @@ def fill(broker: EmbeddedBroker) -> None:
         consumer.commit()
 
 
-def test_a_cluster_comes_back_byte_for_byte(url: str, tmp_path: Path) -> None:
+def test_cluster_is_restored_byte_for_byte(url: str, tmp_path: Path) -> None:
     with EmbeddedBroker(config_for(tmp_path / "old")) as old:
         ran(old, "backup", "start", url, "--keep", "30d")
         fill(old)
@@ -120,7 +120,7 @@ def test_a_cluster_comes_back_byte_for_byte(url: str, tmp_path: Path) -> None:
         assert b"empty data directories" in again.stderr
 
 
-def test_a_topic_comes_back_beside_the_other(tmp_path: Path) -> None:
+def test_topic_is_restored_beside_the_existing_topic(tmp_path: Path) -> None:
     folder = tmp_path / "backup"
     folder.mkdir()
     with EmbeddedBroker(config_for(tmp_path / "data")) as broker:
@@ -188,7 +188,7 @@ def test_a_refusal_says_what_to_do(
     assert said in done.stderr.decode()
 
 
-def test_a_time_without_a_moment_is_refused(broker: EmbeddedBroker, tmp_path: Path) -> None:
+def test_time_without_a_restore_point_is_refused(broker: EmbeddedBroker, tmp_path: Path) -> None:
     folder = tmp_path / "backup"
     folder.mkdir()
     ran(broker, "backup", "start", str(folder))
@@ -199,7 +199,7 @@ def test_a_time_without_a_moment_is_refused(broker: EmbeddedBroker, tmp_path: Pa
         assert re.search(rb"choose one from \S+ \S+ " + until, done.stderr)
 
 
-def test_the_guide_does_what_it_says(tmp_path: Path) -> None:
+def test_guide_commands_work(tmp_path: Path) -> None:
     folder = tmp_path / "prod"
     folder.mkdir()
     lines = [
@@ -220,7 +220,7 @@ def test_the_guide_does_what_it_says(tmp_path: Path) -> None:
             run_line(line, (new if line in whole else old).address)
 
 
-def test_a_backup_without_a_moment_does_not_verify(tmp_path: Path) -> None:
+def test_backup_without_a_restore_point_fails_verification(tmp_path: Path) -> None:
     """It was once called "as written", with exit code 0."""
     asyncio.run(opener("", None)(str(tmp_path)).claim("a cluster"))
     done = streambus("backup", "verify", str(tmp_path), address="127.0.0.1:1")

@@ -46,7 +46,7 @@ async def moments(place: Repository) -> list[int]:
     return [each.time_ms async for manifest, _ in history(place) for each in manifest.moments]
 
 
-def test_each_moment_has_all_keys(tmp_path: Path) -> None:
+def test_each_restore_point_has_all_keys(tmp_path: Path) -> None:
     folder, value = tmp_path / "backup", random.randbytes(1_000)
     folder.mkdir()
     config = config_for(tmp_path / "data", retention_check_ms=100)

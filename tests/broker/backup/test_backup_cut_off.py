@@ -54,7 +54,7 @@ def begin(url: str, address: str, *, whole: bool) -> Plan:
 
 
 @pytest.mark.parametrize("whole", [True, False], ids=["cluster", "topic"])
-def test_moments_are_not_mixed(tmp_path: Path, whole: bool) -> None:
+def test_restore_points_are_not_mixed(tmp_path: Path, whole: bool) -> None:
     folder = tmp_path / "backup"
     folder.mkdir()
     with EmbeddedBroker(config_for(tmp_path / "old")) as old, Producer(old.address) as producer:

@@ -50,7 +50,7 @@ async def write_history(place: Repository, count: int) -> None:
         ledger.created(manifest, await place.create_manifest(manifest))
 
 
-def test_what_a_moment_needs_is_never_deleted() -> None:
+def test_data_needed_by_a_restore_point_is_never_deleted() -> None:
     bucket = SimulatedBucket(Random(1))
     bucket.answers_s = 0
     place = Repository("s3://b", bucket, None)
@@ -101,7 +101,7 @@ def test_a_missing_volume_before_the_horizon_is_found() -> None:
     assert "the offsets 0 to 127 of t[0] are missing from the backup" in problem
 
 
-def test_a_rehearsal_plans_with_the_newest_volumes_alone() -> None:
+def test_restore_test_plans_with_only_the_newest_volumes() -> None:
     bucket = SimulatedBucket(Random(1))
     bucket.answers_s = 0
     place, count = Repository("s3://b", bucket, None), 2 * STANDING_EVERY + 5

@@ -24,7 +24,7 @@ async def start_again(site: Site) -> None:
 
 
 @restores(b"a", b"c", brokers=1)
-async def test_the_place_is_emptied_between_stop_and_start(site: Site, *_: Site) -> None:
+async def test_repository_is_emptied_between_stop_and_start(site: Site, *_: Site) -> None:
     await save_one(site)
     await site.admin.stop_backup()
     site.bucket.objects.clear()
@@ -32,7 +32,7 @@ async def test_the_place_is_emptied_between_stop_and_start(site: Site, *_: Site)
 
 
 @restores(b"a", b"c", brokers=1)
-async def test_the_place_is_emptied_under_a_running_backup(site: Site, *_: Site) -> None:
+async def test_repository_is_emptied_during_a_backup(site: Site, *_: Site) -> None:
     await save_one(site)
     site.bucket.objects.clear()
     await asyncio.sleep(CHECK_S)

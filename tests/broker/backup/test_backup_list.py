@@ -31,7 +31,9 @@ def folder(tmp_path: Path) -> Path:
 
 
 @pytest.mark.parametrize("is_missing", [False, True], ids=["damaged", "missing"])
-def test_the_moments_before_a_damaged_manifest_are_listed(folder: Path, is_missing: bool) -> None:
+def test_restore_points_before_a_damaged_manifest_are_listed(
+    folder: Path, is_missing: bool
+) -> None:
     (folder / manifest_name(2)).write_bytes(b"damaged")
     if is_missing:
         (folder / manifest_name(2)).unlink()
@@ -45,7 +47,7 @@ def test_the_moments_before_a_damaged_manifest_are_listed(folder: Path, is_missi
     assert planned.returncode == 0, planned.stderr
 
 
-def test_bytes_before_the_first_moment_count_as_saved(tmp_path: Path) -> None:
+def test_bytes_before_the_first_restore_point_count_as_saved(tmp_path: Path) -> None:
     place = opener("", None)(str(tmp_path))
 
     async def begin() -> None:

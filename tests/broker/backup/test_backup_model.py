@@ -137,5 +137,5 @@ class Model:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_each_kept_moment_restores_the_records_of_its_time(seed: int) -> None:
+def test_each_retained_restore_point_restores_its_records(seed: int) -> None:
     asyncio.run(Model(seed).run())

@@ -35,7 +35,7 @@ def note(ledger: Ledger, time_ms: int, objects: tuple[SavedObject, ...] = ()) ->
         ledger.created(manifest, b"")
 
 
-def test_records_that_retention_deleted_unsaved_do_not_hold_later_moments() -> None:
+def test_unsaved_expired_records_do_not_block_later_restore_points() -> None:
     ledger = Ledger()
     ledger.heard([ends(1, 0, 10), ends(2, 0, 0)])
     note(ledger, 1_000)  # the store is away: nothing is saved
@@ -57,7 +57,7 @@ def test_a_clock_that_is_set_back_does_not_end_the_backup() -> None:
     assert ledger.draft(()) is None
 
 
-def test_nobody_is_told_that_all_is_saved_before_all_leaders_have_spoken() -> None:
+def test_backup_is_not_reported_complete_before_all_leaders_report() -> None:
     ledger = Ledger()
     topics = {1: "t", 2: "t", 3: "u"}
     assert behind(ledger, topics) == {"t": -1, "u": -1}
@@ -75,7 +75,7 @@ def test_a_piece_of_a_log_that_was_replaced_meanwhile_does_not_count() -> None:
     assert ledger.missing() == {1: (0, 8)}
 
 
-def test_the_moment_before_the_deletion_of_a_saved_topic_is_kept() -> None:
+def test_restore_point_before_a_topic_deletion_is_kept() -> None:
     ledger = Ledger()
     ledger.heard([ends(1, 0, 5), ends(2, 0, 0)])
     note(ledger, 1_000)
@@ -97,7 +97,7 @@ def test_a_new_leader_knows_all_commits_once_it_has_committed_what_it_inherited(
     assert ledger.knows_commits(elected)
 
 
-def test_the_mark_of_a_moment_is_stored_where_an_earlier_release_ignores_it() -> None:
+def test_restore_point_mark_is_ignored_by_an_earlier_release() -> None:
     moments = (
         RestorePoint(1, {1: End(0, 0, 5)}, b"state", is_exact=False),
         RestorePoint(2, {}, b""),

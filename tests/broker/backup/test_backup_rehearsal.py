@@ -35,7 +35,7 @@ def status_when(admin: Admin, holds: Callable[[BackupStatus], object]) -> Backup
     return status
 
 
-def test_a_rehearsal_restores_the_newest_moment_and_notices_a_lost_object(tmp_path: Path) -> None:
+def test_restore_test_uses_the_newest_point_and_detects_a_lost_object(tmp_path: Path) -> None:
     folder, key = tmp_path / "backup", tmp_path / "key"
     folder.mkdir()
     key.write_text("ab" * 32)
@@ -60,7 +60,7 @@ def test_a_rehearsal_restores_the_newest_moment_and_notices_a_lost_object(tmp_pa
         assert f"the restore test failed: file://{folder}/{oldest.name}" in str(status.problem)
 
 
-def test_a_sample_restores_a_stretch_of_the_records_within_its_bytes() -> None:
+def test_sample_restores_a_record_range_within_its_byte_limit() -> None:
     old = Site(0, brokers=1)
 
     async def live() -> Records:

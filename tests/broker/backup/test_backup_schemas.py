@@ -25,7 +25,7 @@ def register(state: ClusterState, text: str) -> int:
     return record.schema_id
 
 
-def test_an_id_given_after_the_restored_moment_is_not_given_again() -> None:
+def test_id_issued_after_the_restore_point_is_not_reused() -> None:
     old, new = cluster_of(2, level=2), cluster_of(2, level=2)
     saved_id = register(old, "saved")
     moment = old.encode()

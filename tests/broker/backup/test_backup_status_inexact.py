@@ -74,7 +74,7 @@ def test_status_and_metric_follow_an_offline_partition(
     site.run(program)
 
 
-def test_the_command_names_the_last_exact_moment(capfd: pytest.CaptureFixture[str]) -> None:
+def test_command_names_the_last_exact_restore_point(capfd: pytest.CaptureFixture[str]) -> None:
     def shown(status: BackupStatus, output: Output = Output.table) -> str:
         show_status(status, output)
         return capfd.readouterr().out

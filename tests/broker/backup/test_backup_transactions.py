@@ -33,7 +33,7 @@ def records(transaction_id: int, offset: int) -> bytes:
     return stamp_batch(batch, offset, 3)
 
 
-def test_what_no_coordinator_ends_is_ended_as_it_was() -> None:
+def test_orphaned_transaction_ends_with_its_original_outcome() -> None:
     shard = Shard()
 
     def note(transaction_id: int, state: State, *untold: int, reused: bool = False) -> None:

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-def test_who_restores_with_a_password_stays_logged_in(tmp_path: Path) -> None:
+def test_password_login_survives_a_restore(tmp_path: Path) -> None:
     shop = {SCRAM_SHA_256: make_keys(SCRAM_SHA_256, "secret of the shop", b"s" * 16, 4096)}
     saved = ClusterState(users=Users(b"r" * 32, {"shop": shop})).encode()
     with ExitStack() as held:

@@ -114,7 +114,7 @@ def test_of_two_running_copies_one_is_blocked(tmp_path: Path, url: str) -> None:
         assert batches(new, "t", 1) == before
 
 
-def test_a_cluster_returns_to_its_former_place(tmp_path: Path, url: str) -> None:
+def test_cluster_returns_to_its_former_repository(tmp_path: Path, url: str) -> None:
     (tmp_path / "other").mkdir()
     with EmbeddedBroker(config_for(tmp_path / "original")) as broker:
         begin(broker, url)

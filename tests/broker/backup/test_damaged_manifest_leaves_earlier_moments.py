@@ -18,7 +18,7 @@ from tests.links.sites import Site
 
 
 @pytest.mark.parametrize("is_missing", [False, True], ids=["damaged", "missing"])
-def test_the_refusal_names_a_moment_that_can_be_restored(is_missing: bool) -> None:
+def test_refusal_names_a_usable_restore_point(is_missing: bool) -> None:
     site = Site(0, brokers=1)
     place, objects = Repository(URL, site.bucket, None), site.bucket.objects
 

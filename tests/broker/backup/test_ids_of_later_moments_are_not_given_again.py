@@ -20,7 +20,7 @@ IMPORTED_ID = SCHEMAS_AHEAD + 1
 """A migration keeps the ids of the other registry, however high they are."""
 
 
-def test_ids_begin_above_those_of_the_last_readable_moment() -> None:
+def test_ids_begin_above_the_last_readable_restore_point() -> None:
     place = Repository(URL, bucket := SimulatedBucket(Random(0)), None)
     old, new = Site(0, brokers=1, bucket=bucket), Site(1, brokers=1)
 

@@ -70,7 +70,7 @@ def records(broker: EmbeddedBroker) -> dict[str, int]:
         return {name: admin.offsets(name)[0].latest for name in names}
 
 
-def test_the_list_tells_inexact_moments_apart(url: str) -> None:
+def test_list_marks_inexact_restore_points(url: str) -> None:
     assert [each["is_exact"] for each in listed(url)] == [True, False]
     lines = streambus("backup", "list", url).stdout.splitlines()
     assert [b"inexact" in each for each in lines] == [False, True]
@@ -102,7 +102,7 @@ def test_a_few_inexact_seconds_are_left_out_and_named(url: str) -> None:
     assert kept.startswith(f"moment   {when(inexact['first_ms'])}")
 
 
-def test_a_backup_without_an_exact_moment_names_the_only_choice(tmp_path: Path) -> None:
+def test_backup_without_an_exact_restore_point_names_the_only_choice(tmp_path: Path) -> None:
     refused = streambus("restore", back_up(tmp_path, offline_at_first=True), "--dry-run")
     assert refused.returncode == 1
     assert b"no earlier restore point is exact: pass --inexact" in refused.stderr

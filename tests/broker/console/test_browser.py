@@ -168,7 +168,7 @@ def violations(page: Page, **options: object) -> list[str]:
 
 
 @pytest.mark.parametrize(("path", "query"), PAGES, ids=lambda each: str(each)[:40])
-def test_everybody_can_use_every_page(
+def test_every_page_is_accessible(
     browser: Browser, site: Site, path: str, query: dict[str, object]
 ) -> None:
     context = browser.new_context()
@@ -199,7 +199,7 @@ def test_a_topic_is_made_with_the_keyboard_alone(page: Page, tmp_path: Path) -> 
         page.goto("about:blank")  # else its next refresh may find the broker gone, and log an error
 
 
-def test_no_page_is_wider_than_a_telephone(browser: Browser, site: Site) -> None:
+def test_pages_fit_a_phone_screen(browser: Browser, site: Site) -> None:
     context = browser.new_context(viewport={"width": 360, "height": 740})
     page = context.new_page()
     for path, query in PAGES:
@@ -268,9 +268,7 @@ def test_the_curves_are_drawn(page: Page, site: Site, shop: EmbeddedBroker) -> N
     expect(page.locator("figcaption").first).to_contain_text("B/s")
 
 
-def test_a_script_of_a_stranger_would_not_run_even_if_it_came_into_a_page(
-    browser: Browser, site: Site
-) -> None:
+def test_injected_script_does_not_run(browser: Browser, site: Site) -> None:
     context = browser.new_context()
     page = context.new_page()
     page.goto(site.url(""))

@@ -96,7 +96,7 @@ def test_a_console_only_reads_until_it_is_allowed_to_write(shop: EmbeddedBroker)
     assert "orders" in topics(shop)
 
 
-def test_a_change_says_what_it_will_do_before_it_does_it(
+def test_change_is_previewed_before_it_is_applied(
     writing: EmbeddedBroker, browser: Browser
 ) -> None:
     wanted = {"name": "new", "partitions": "3", "replicas": "", "settings": "retention_ms=7d"}
@@ -116,7 +116,7 @@ def test_a_change_says_what_it_will_do_before_it_does_it(
     assert "from 3 to 5 partitions, retention_ms back to the default" in altered.text
 
 
-def test_a_deletion_wants_the_name_typed(writing: EmbeddedBroker, browser: Browser) -> None:
+def test_deletion_requires_typing_the_name(writing: EmbeddedBroker, browser: Browser) -> None:
     browser.send("create-topic", name="gone", sure="1")
     assert "with all its records" in browser.open("delete-topic", "gone").text
     browser._ask("GET", "change?do=delete-topic&name=gone&typed=gone&sure=1")
@@ -152,9 +152,7 @@ def test_records_are_written_and_groups_are_moved(
         assert not admin.list_groups()
 
 
-def test_a_form_that_another_site_has_written_changes_nothing(
-    writing: EmbeddedBroker, browser: Browser
-) -> None:
+def test_cross_site_form_changes_nothing(writing: EmbeddedBroker, browser: Browser) -> None:
     body = {"do": "create-topic", "name": "forged", "sure": "1"}
 
     def forged(**more: str) -> int:
@@ -175,7 +173,7 @@ def test_a_form_that_another_site_has_written_changes_nothing(
     assert "forged" in topics(writing)
 
 
-def test_who_calls_an_open_broker_by_a_name_may_look_and_not_change(tmp_path: Path) -> None:
+def test_open_broker_is_read_only_when_called_by_host_name(tmp_path: Path) -> None:
     config = config_for(tmp_path, http="0.0.0.0:0", insecure=True, console_writes=True)
     with EmbeddedBroker(config) as broker:
         browser = Browser(str(broker.http_address).replace("0.0.0.0", "127.0.0.1"))
@@ -185,7 +183,7 @@ def test_who_calls_an_open_broker_by_a_name_may_look_and_not_change(tmp_path: Pa
         assert "forged" not in topics(broker)
 
 
-def test_a_change_needs_the_callers_right_and_stands_in_the_audit_log(tmp_path: Path) -> None:
+def test_change_needs_permission_and_is_audited(tmp_path: Path) -> None:
     certificates = Certificates(tmp_path / "certificates")
     config = config_for(
         tmp_path / "data", http="127.0.0.1:0", security=certificates.broker(1), console_writes=True
@@ -257,7 +255,7 @@ def test_the_command_for_a_record_writes_the_same_record(
     assert by_command.headers == by_page.headers
 
 
-def test_the_command_for_a_right_leaves_nothing_to_the_shell(browser: Browser) -> None:
+def test_grant_command_is_shell_quoted(browser: Browser) -> None:
     """A shell replaces a bare ``*`` by the names of files; a link may fill in the form."""
     command = command_of(browser.send("grant", name="alice", right="read *"))
     assert command == "streambus grant alice read '*'"
@@ -357,7 +355,7 @@ def test_the_copy_of_a_link_is_shown_as_read_only(
     assert "streambus produce" not in page
 
 
-def test_a_preview_promises_no_record_in_the_topic_of_the_brokers(
+def test_preview_refuses_a_record_for_the_internal_topic(
     writing: EmbeddedBroker, browser: Browser
 ) -> None:
     with Admin(writing.address) as admin:

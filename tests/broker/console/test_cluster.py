@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-def test_partitions_of_other_brokers_are_read_and_missed_when_they_are_away(tmp_path: Path) -> None:
+def test_remote_partitions_are_read_or_reported_unavailable(tmp_path: Path) -> None:
     with EmbeddedBroker(config_for(tmp_path / "1", http="127.0.0.1:0")) as first:
         config = config_for(tmp_path / "2", node_id=2, join=first.address)
         second = EmbeddedBroker(config)

@@ -126,7 +126,7 @@ def test_all_pages_together_have_each_record_once_and_in_order(tmp_path: Path, s
     asyncio.run(run())
 
 
-def test_a_search_that_runs_out_of_its_budget_says_how_far_it_came(tmp_path: Path) -> None:
+def test_search_over_budget_reports_its_progress(tmp_path: Path) -> None:
     async def run() -> None:
         async with Broker(config_for(tmp_path)) as broker:
             topic = Topic(broker, partitions=1)
@@ -191,7 +191,7 @@ def test_records_that_come_while_pages_are_turned_are_left_out(tmp_path: Path) -
     asyncio.run(run())
 
 
-def test_pages_that_follow_topics_leave_the_broker_to_its_clients() -> None:
+def test_following_pages_do_not_starve_clients() -> None:
     for worked_s, streams in ((0.02, 30), (0.005, 30), (0.3, 1)):
         share = streams * worked_s / (worked_s + rest_s(worked_s, streams))
         assert share < 0.16
@@ -274,7 +274,7 @@ def test_a_long_search_line_neither_holds_the_broker_nor_outlasts_its_budget(
     asyncio.run(run())
 
 
-def test_a_search_whose_browser_has_left_is_not_carried_out(tmp_path: Path) -> None:
+def test_search_is_skipped_after_the_browser_disconnects(tmp_path: Path) -> None:
     """Searches take turns, so each abandoned one made all later ones wait."""
     with EmbeddedBroker(config_for(tmp_path, http="127.0.0.1:0")) as broker:
         with Admin(broker.address) as admin, Producer(broker.address) as producer:

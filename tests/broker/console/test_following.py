@@ -105,7 +105,7 @@ def test_a_partition_that_the_page_lacks_is_followed_from_its_start(tmp_path: Pa
 
 
 @pytest.mark.parametrize(("megabytes", "older"), [(10, ["0-0"]), (30, [])])
-def test_a_burst_is_searched_or_said_to_be_skipped(
+def test_burst_is_searched_or_reported_as_skipped(
     tmp_path: Path, megabytes: int, older: list[str]
 ) -> None:
     with EmbeddedBroker(config_for(tmp_path, http="127.0.0.1:0")) as broker:

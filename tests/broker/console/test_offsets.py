@@ -42,7 +42,7 @@ def test_a_partition_is_read_whose_beginning_was_deleted_within_a_batch(
     assert " t 1 1 2 " in site.get("").text
 
 
-def test_markers_and_aborted_records_do_not_wait_for_a_group(broker: EmbeddedBroker) -> None:
+def test_markers_and_aborted_records_do_not_count_as_lag(broker: EmbeddedBroker) -> None:
     """Kafka's consumers commit the offset behind their last record, which is a marker."""
     confluent = pytest.importorskip("confluent_kafka")
     settings = {"bootstrap.servers": broker.kafka_address, "transactional.id": "p"}

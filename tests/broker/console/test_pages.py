@@ -34,9 +34,7 @@ PAGES = [
 
 
 @pytest.mark.parametrize(("path", "query"), PAGES, ids=lambda each: str(each)[:40])
-def test_nothing_of_a_stranger_becomes_markup(
-    site: Site, path: str, query: dict[str, object]
-) -> None:
+def test_untrusted_text_is_escaped(site: Site, path: str, query: dict[str, object]) -> None:
     page = site.get(path, **query)
     assert "img" not in page.tags
     assert page.tags.count("script") == 3
@@ -49,9 +47,7 @@ def test_nothing_of_a_stranger_becomes_markup(
 
 
 @pytest.mark.parametrize(("path", "query"), PAGES[:10], ids=lambda each: str(each)[:40])
-def test_every_address_is_relative_so_that_any_path_before_it_will_do(
-    site: Site, path: str, query: dict[str, object]
-) -> None:
+def test_every_url_is_relative(site: Site, path: str, query: dict[str, object]) -> None:
     page = site.get(path, **query)
     assert page.status == 200
     for link in (*page.links, *page.files, *re.findall(r'hx-get="([^"]*)"', page.source)):
@@ -62,7 +58,7 @@ def test_every_address_is_relative_so_that_any_path_before_it_will_do(
             assert "immutable" in answer.headers["cache-control"]
 
 
-def test_the_front_leads_browsers_to_the_console(shop: EmbeddedBroker) -> None:
+def test_root_path_leads_browsers_to_the_console(shop: EmbeddedBroker) -> None:
     front = f"http://{shop.http_address}/"
     request = urllib.request.Request(front, headers={"Accept": "text/html"})
     with urllib.request.urlopen(request, timeout=60) as answer:
@@ -73,7 +69,7 @@ def test_the_front_leads_browsers_to_the_console(shop: EmbeddedBroker) -> None:
         assert json.load(answer) == {}
 
 
-def test_the_overview_says_that_nothing_needs_anybody_and_lists_everything(site: Site) -> None:
+def test_healthy_overview_reports_no_problem_and_lists_everything(site: Site) -> None:
     page = site.get("")
     assert re.search(
         "needs? attention|no action is needed", page.text
@@ -134,7 +130,7 @@ def test_a_search_is_one_line(site: Site) -> None:
     assert offsets(wrong) == []
 
 
-def test_one_record_is_shown_at_length(site: Site) -> None:
+def test_record_is_shown_in_detail(site: Site) -> None:
     page = site.get("topic", name="orders", at="1-7")
     assert "order-22" in page.text
     assert "4bf92f" in page.text
@@ -170,7 +166,7 @@ def test_a_group_says_why_it_is_behind_and_at_which_record(site: Site) -> None:
     assert "topic?name=orders&q=partition+%3D+1" in page.links
 
 
-def test_what_is_not_there_is_said_with_the_right_status(site: Site) -> None:
+def test_missing_resource_gets_the_right_status(site: Site) -> None:
     assert site.get("topic", name="none").status == 404
     assert site.get("group", name="none").status == 404
     assert site.get("broker", id="7").status == 404
@@ -181,7 +177,7 @@ def test_what_is_not_there_is_said_with_the_right_status(site: Site) -> None:
     assert site.get("value", name="orders", at=f"0-{2**64}").status == 404
 
 
-def test_parts_of_a_page_can_be_had_alone(site: Site) -> None:
+def test_page_fragments_are_served_separately(site: Site) -> None:
     for path, query in (
         ("", {"only": "lists"}),
         ("topic", {"name": "orders", "only": "readers"}),
@@ -195,7 +191,7 @@ def test_parts_of_a_page_can_be_had_alone(site: Site) -> None:
     assert "html" in site.get("", only="../app").tags
 
 
-def test_the_last_minutes_are_columns(site: Site, shop: EmbeddedBroker) -> None:
+def test_history_is_served_as_columns(site: Site, shop: EmbeddedBroker) -> None:
     assert shop.broker is not None
     shop.broker.history.take()
     with urllib.request.urlopen(site.url("history"), timeout=60) as answer:

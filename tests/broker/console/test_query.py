@@ -98,7 +98,7 @@ def fits(line: str, of: Subject | None = None) -> bool:
         "not",  # a word as any other, where nothing follows
     ],
 )
-def test_a_search_finds_what_fits(line: str) -> None:
+def test_search_finds_matching_records(line: str) -> None:
     assert fits(line) or line == "not"
 
 
@@ -122,7 +122,7 @@ def test_a_search_finds_what_fits(line: str) -> None:
         "since 17:31",
     ],
 )
-def test_a_search_leaves_out_what_does_not_fit(line: str) -> None:
+def test_search_omits_records_that_do_not_match(line: str) -> None:
     assert not fits(line)
 
 
@@ -201,9 +201,7 @@ def test_a_backslash_that_is_no_escape_hides_nothing_and_invents_nothing() -> No
         ("a" * (LENGTH_MAX + 1), "at most", LENGTH_MAX),
     ],
 )
-def test_a_search_without_meaning_says_where_and_what_to_write(
-    line: str, problem: str, position: int
-) -> None:
+def test_invalid_search_reports_position_and_remedy(line: str, problem: str, position: int) -> None:
     with pytest.raises(QueryError, match=problem) as error:
         parse(line, NOW_MS)
     assert error.value.position == position
@@ -231,7 +229,7 @@ def test_times_are_utc_and_spans_end_now() -> None:
             parse_time_ms(text, NOW_MS)
 
 
-def test_a_search_reads_only_where_records_can_fit() -> None:
+def test_search_reads_only_ranges_that_can_match() -> None:
     bounds = bounds_of(parse("partition = 3 offset > 10 offset <= 20 since 17:00 alice", NOW_MS))
     assert bounds == Bounds(11, 21, frozenset({3}), NOW_MS - 1_800_000, None)
     assert bounds_of(parse("partition = 3 or partition = 4", NOW_MS)) == Bounds()
@@ -249,7 +247,7 @@ WORDS = st.sampled_from(
 
 
 @given(st.one_of(st.text(max_size=60), st.lists(WORDS, max_size=12).map(" ".join)))
-def test_whatever_is_typed_is_understood_or_refused(line: str) -> None:
+def test_arbitrary_input_is_parsed_or_refused(line: str) -> None:
     try:
         node = parse(line, NOW_MS)
     except QueryError as error:

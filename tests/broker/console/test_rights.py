@@ -107,14 +107,14 @@ def test_a_groups_page_names_no_topic_that_the_caller_may_not_see(town: Town) ->
     assert "No record is known to wait" in page.text
 
 
-def test_who_may_only_write_to_a_topic_sees_its_partitions_but_no_record(town: Town) -> None:
+def test_write_only_user_sees_partitions_but_no_records(town: Town) -> None:
     page = town.site("writer").get("topic", name="written")
     assert page.status == 200
     assert "secret" not in page.source
     assert "streambus grant writer read written" in page.text
 
 
-def test_pages_of_the_cluster_are_for_who_may_see_it(town: Town) -> None:
+def test_cluster_pages_require_permission(town: Town) -> None:
     nobody, auditor = town.site("nobody"), town.site("auditor")
     assert [nobody.get("broker", id=1).status, auditor.get("broker", id=1).status] == [403, 200]
     assert [nobody.get("audit").status, auditor.get("audit").status] == [403, 200]
@@ -126,7 +126,7 @@ def test_pages_of_the_cluster_are_for_who_may_see_it(town: Town) -> None:
     assert "newest 200 entries" in auditor.get("audit", find="long ago").text
 
 
-def test_rights_are_listed_for_administrators_and_ones_own_for_everybody(town: Town) -> None:
+def test_admins_see_all_permissions_and_users_see_their_own(town: Town) -> None:
     everything = town.admin.get("access").text
     assert "reader read orders, read group:billing" in everything
     own = town.site("reader").get("access").text
@@ -134,7 +134,7 @@ def test_rights_are_listed_for_administrators_and_ones_own_for_everybody(town: T
     assert "auditor" not in own
 
 
-def test_strangers_are_asked_for_their_name(town: Town) -> None:
+def test_anonymous_callers_are_asked_to_log_in(town: Town) -> None:
     stranger = Site(town.admin.root.split("/")[2], town._trusted)
     assert stranger.get("").status == 401
     assert stranger.get("static/console.js").status == 401

@@ -62,13 +62,13 @@ def test_large_values_are_cut_and_say_so() -> None:
     assert preview(b"y" * 1_000_000).cut
 
 
-def test_no_character_is_torn_where_text_is_cut() -> None:
+def test_truncation_splits_no_character() -> None:
     assert show(("ä" * 100_000).encode()).form is Form.TEXT
     for before in ("", "a", "ab"):
         assert preview((before + "€" * 1000).encode()).kind == "text"
 
 
-def test_half_characters_fit_into_a_page() -> None:
+def test_lone_surrogates_are_replaced() -> None:
     shown = show(b'{"a\\ud800": ["\\udfff"]}')
     assert shown.form is Form.JSON
     assert "a\ufffd" in shown.markup.encode().decode()
@@ -84,7 +84,7 @@ def test_half_characters_fit_into_a_page() -> None:
         "<!--",
     ],
 )
-def test_strangers_values_are_text(hostile: str) -> None:
+def test_untrusted_values_are_shown_as_text(hostile: str) -> None:
     for value in (hostile, json.dumps({hostile: [hostile]}), json.dumps([hostile])):
         for form in (None, *Form):
             found = Markup(show(value.encode(), form).markup)
@@ -92,13 +92,13 @@ def test_strangers_values_are_text(hostile: str) -> None:
             assert found.attributes <= {"class", "open", "tabindex"}
 
 
-def test_a_record_cannot_turn_the_line_around() -> None:
+def test_record_cannot_reverse_the_text_direction() -> None:
     assert "\u202e" not in preview("a\u202eb".encode()).text
     assert "\u202e" not in show("a\u202eb".encode()).markup
 
 
 @given(st.binary(max_size=200), st.sampled_from([None, *Form]))
-def test_whatever_bytes_there_are_they_can_be_shown(data: bytes, form: Form | None) -> None:
+def test_arbitrary_bytes_can_be_shown(data: bytes, form: Form | None) -> None:
     assert Markup(show(data, form).markup).tags <= OURS
     preview(data)
 
@@ -117,17 +117,17 @@ def test_positions_survive_a_link(
 
 
 @given(st.text(max_size=50))
-def test_a_broken_link_begins_anew(text: str) -> None:
+def test_broken_link_resets_the_position(text: str) -> None:
     assert isinstance(read_positions(text), Positions)
 
 
 @pytest.mark.parametrize("text", ["0.-zz.0", "0.0.-zz", "-zz.0.0", f"0.{'z' * 400}.0"])
-def test_a_link_with_numbers_that_no_page_writes_begins_anew(text: str) -> None:
+def test_link_with_invalid_numbers_resets_the_position(text: str) -> None:
     """A negative number held the broker in an endless loop; a huge one fits no float."""
     assert read_positions(text) == Positions()
 
 
-def test_figures_are_short() -> None:
+def test_sizes_numbers_and_times_are_formatted_compactly() -> None:
     assert [size(each) for each in (0, 999, 1000, 1234567, 99_960_000, 5e12)] == [
         "0\u00a0B", "999\u00a0B", "1.0\u00a0KB", "1.2\u00a0MB", "100\u00a0MB", "5.0\u00a0TB",
     ]  # fmt: skip

@@ -54,7 +54,7 @@ def metrics(broker: EmbeddedBroker, path: str) -> dict[str, float]:
     }
 
 
-def test_health_is_told_in_three_ways(serving: EmbeddedBroker) -> None:
+def test_health_is_reported_in_three_ways(serving: EmbeddedBroker) -> None:
     assert get(serving, "/health/live")[0] == 200
     assert get(serving, "/health/ready")[0] == 200
     status, text = get(serving, "/health")
@@ -101,7 +101,7 @@ def test_details_and_kafka_names_are_pages_of_their_own(serving: EmbeddedBroker)
     assert kafka["kafka_topic_partition_under_replicated_partition" + key] == 0
 
 
-def test_what_is_no_http_is_told_in_the_log_as_json(tmp_path: Path) -> None:
+def test_invalid_http_is_logged_as_json(tmp_path: Path) -> None:
     log = io.StringIO()
     config = config_for(tmp_path, http="127.0.0.1:0")
     with EmbeddedBroker(config, log_stream=log) as broker:
@@ -122,7 +122,7 @@ def test_what_is_no_http_is_told_in_the_log_as_json(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("kind", ["silent", "half a request", "unread answers"])
-def test_clients_that_do_not_go_on_keep_nobody_out(serving: EmbeddedBroker, kind: str) -> None:
+def test_stalled_clients_do_not_block_others(serving: EmbeddedBroker, kind: str) -> None:
     assert serving.http_address is not None
     host, _, port = serving.http_address.rpartition(":")
     sent = {
@@ -150,9 +150,7 @@ def asked(broker: EmbeddedBroker, method: str, path: str, **headers: str) -> int
 
 
 @pytest.mark.parametrize("path", ["/console/topic?name=orders", "/subjects", "/metrics/detail"])
-def test_a_site_that_gives_itself_our_address_reads_nothing(
-    serving: EmbeddedBroker, path: str
-) -> None:
+def test_dns_rebinding_reads_nothing(serving: EmbeddedBroker, path: str) -> None:
     for host in ("site.example:9192", "site.example", "127.0.0.1.site.example", "[", "a b"):
         assert asked(serving, "GET", path, Host=host) == 421, host
         assert asked(serving, "GET", "/health/live", Host=host) == 200

@@ -240,7 +240,7 @@ def slow() -> Iterator[tuple[Slow, Client]]:
 
 
 @pytest.mark.parametrize("data", [b"x" * 512, b"x" * 508 + b"\r\n\r\n"], ids=["plain", "blank"])
-def test_a_body_that_nobody_reads_has_to_wait(slow: tuple[Slow, Client], data: bytes) -> None:
+def test_unread_body_gets_backpressure(slow: tuple[Slow, Client], data: bytes) -> None:
     _, client = slow
     client.send(CHUNKED.replace(b"/decode", b"/stuck"))
     assert_has_to_wait(client, b"10000\r\n%b\r\n" % (data * 128))

@@ -39,7 +39,7 @@ CREATE = CreateTopicsRequest((NewTopic("orders", 1, 1, {}),), 10_000, validate_o
 FETCH = FetchRequest(0, 0, 1 << 20, (FetchPartition("orders", 0, 0, -1, 1 << 20),))
 
 
-def test_a_visitor_creates_writes_and_reads(tmp_path: Path) -> None:
+def test_local_connection_creates_writes_and_reads(tmp_path: Path) -> None:
     async def visit() -> list[bytes | None]:
         async with Broker(config_for(tmp_path)) as broker:
             visitor = LocalConnection(broker, None, "127.0.0.1")
@@ -61,7 +61,7 @@ def secured(tmp_path: Path) -> BrokerConfig:
     return config_for(tmp_path / "data", security=security)
 
 
-def test_a_visitor_has_the_callers_rights_and_leaves_its_traces(
+def test_local_connection_has_the_callers_permissions_and_is_audited(
     secured: BrokerConfig, tmp_path: Path
 ) -> None:
     async def visit() -> None:

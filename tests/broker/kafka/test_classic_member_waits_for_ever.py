@@ -16,7 +16,7 @@ def completing() -> ClassicGroup:
     return group
 
 
-def test_a_leader_that_lives_and_never_assigns_is_removed() -> None:
+def test_live_leader_that_never_assigns_is_removed() -> None:
     """KAFKA-12890: the leader's heartbeats go on while its assignor hangs."""
     group = completing()
     synced: list[Synced] = []

@@ -19,7 +19,7 @@ def holdings() -> int:
     return sum(type(each) is MemberAssignment for each in gc.get_objects())
 
 
-def test_memory_does_not_grow_with_those_who_are_no_members() -> None:
+def test_memory_does_not_grow_with_non_members() -> None:
     with EmbeddedBroker(kafka=True) as broker, connect(broker) as client:
         client.create("t", 2)
         member = Member(client, "stays")

@@ -68,12 +68,12 @@ def acl(operation: int, name: str = "t", pattern: int = LITERAL, kind: int = TOP
         "write transaction:x*",
     ],
 )
-def test_grant_comes_back_from_its_rules(text: str) -> None:
+def test_grant_round_trips_through_its_rules(text: str) -> None:
     grant = parse_grant(text)
     assert wanted(acls_of("bob", grant)) == ({"bob": [grant]}, {})
 
 
-def test_what_allows_too_much_is_refused() -> None:
+def test_overly_permissive_rules_are_refused() -> None:
     grants, refused = wanted([acl(WRITE), acl(DESCRIBE), acl(CREATE)])  # kafka-acls --producer
     assert grants == {"bob": [parse_grant("write t")]}
     assert list(refused) == [2]

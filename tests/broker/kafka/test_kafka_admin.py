@@ -172,7 +172,7 @@ def test_resources_with_settings(client: KafkaClient) -> None:
     assert client.ask(ask(), 0).config_resources == (), "only those of client metrics"
 
 
-def test_needless_and_senseless_moves_are_refused_one_by_one(client: KafkaClient) -> None:
+def test_needless_and_invalid_moves_are_refused_individually(client: KafkaClient) -> None:
     client.create("moved")
     wanted = (
         alter_partition_reassignments.ReassignablePartition(0, (1,)),
@@ -247,7 +247,7 @@ def test_assignment_to_the_only_broker_is_taken(client: KafkaClient) -> None:
         assert code or made.num_partitions == 2
 
 
-def test_impossible_name_is_said_to_be_one(client: KafkaClient) -> None:
+def test_invalid_name_is_reported(client: KafkaClient) -> None:
     """A producer waits for a topic that may come."""
     asked = (MetadataRequestTopic(name="no $ name"), MetadataRequestTopic(name="no-topic"))
     found = client.ask(MetadataRequest(asked, allow_auto_topic_creation=False), 12).topics

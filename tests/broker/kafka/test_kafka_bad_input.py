@@ -49,7 +49,7 @@ def unexpected(running: EmbeddedBroker) -> int:
     return running.broker.node.server.unexpected_errors
 
 
-def test_senseless_requests_are_answered(running: EmbeddedBroker) -> None:
+def test_nonsensical_requests_get_a_response(running: EmbeddedBroker) -> None:
     seed = random.SystemRandom().getrandbits(32)
     print(f"seed {seed}")
     rng = random.Random(seed)

@@ -165,7 +165,7 @@ def test_partitions_by_range(client: KafkaClient) -> None:
     wait_until(are_there)
 
 
-def test_member_with_a_fixed_name_comes_back(client: KafkaClient) -> None:
+def test_static_member_rejoins(client: KafkaClient) -> None:
     """KIP-345: what it read is its own again, at once."""
     first = Member(client, "one", instance_id="fixed")
     assert Member(client, "two", instance_id="fixed").error == Code.UNRELEASED_INSTANCE_ID

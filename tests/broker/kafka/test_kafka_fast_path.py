@@ -114,7 +114,7 @@ def fetched(response: Any) -> Any:
 
 
 @pytest.mark.parametrize("version", PRODUCE)
-def test_good_and_bad_batches_have_the_same_outcome_in_a_lane(
+def test_good_and_bad_batches_have_the_same_outcome_on_the_fast_path(
     place: Place, other: KafkaClient, rng: random.Random, version: int
 ) -> None:
     place.admin.create_topic("twin", partitions=1)
@@ -156,7 +156,7 @@ def test_repeated_fetches_are_answered_as_new_ones(
 
 
 @pytest.mark.parametrize(("produce", "fetch"), [(7, 11), (PRODUCE[-1], FETCH[-1])])
-def test_repeated_requests_stay_in_their_lanes(place: Place, produce: int, fetch: int) -> None:
+def test_repeated_requests_stay_on_the_fast_path(place: Place, produce: int, fetch: int) -> None:
     seen = []
     for offset in range(6):
         value = b"v" * 6**offset
@@ -178,7 +178,7 @@ def test_a_waiting_fetch_and_its_produce_are_answered_in_order(place: Place) -> 
         assert produced(place.client.receive()).base_offset == offset
 
 
-def test_a_topic_that_was_made_again_is_not_reached_by_its_old_id(place: Place) -> None:
+def test_recreated_topic_is_not_reached_by_its_old_id(place: Place) -> None:
     asked = ((place.producing(batch()), 13, produced), (place.fetching(1), 13, fetched))
     for request, version, outcome in asked * 2:
         assert outcome(place.client.ask(request, version)).error_code == 0
@@ -196,7 +196,7 @@ def test_a_topic_that_has_become_compacted_names_the_records_without_keys(place:
     assert [each.batch_index for each in place.client.produce("t", batch()).record_errors] == [0]
 
 
-def test_a_changed_rule_holds_at_once(place: Place) -> None:
+def test_rule_change_applies_immediately(place: Place) -> None:
     for _ in range(2):
         assert place.client.produce("t", batch()).error_code == 0
         assert place.client.fetch("t", offset=1, wait_ms=0).error_code == 0

@@ -114,7 +114,7 @@ def fetch(client: KafkaClient) -> list[Any]:
     return list(group.topics[0].partitions)
 
 
-def test_offsets_with_all_that_belongs_to_them(client: KafkaClient) -> None:
+def test_offsets_keep_all_their_fields(client: KafkaClient) -> None:
     member = join(client)
     assert fetch(client) == [(0, -1, -1, "", 0), (1, -1, -1, "", 0)]
     assert commit(client, 42, member, "of my own") == 0
@@ -149,7 +149,7 @@ def test_group_survives_its_broker(running: EmbeddedBroker, client: KafkaClient)
         assert join(again).error_code == 0
 
 
-def test_member_that_died_with_its_coordinator_is_let_go(
+def test_member_that_died_with_its_coordinator_is_removed(
     running: EmbeddedBroker, client: KafkaClient
 ) -> None:
     member = join(client, session_ms=500)
@@ -211,7 +211,7 @@ def test_tools_see_groups(client: KafkaClient) -> None:
     assert fetch(client)[1][1] == -1
 
 
-def test_topic_of_the_brokers_is_marked_as_internal(client: KafkaClient) -> None:
+def test_internal_topic_is_marked_as_internal(client: KafkaClient) -> None:
     """Consumers of a pattern would read it otherwise."""
     topics = client.ask(metadata.MetadataRequest(None), 12).topics
     assert {one.name[:2]: one.is_internal for one in topics} == {"__": True, "t": False}

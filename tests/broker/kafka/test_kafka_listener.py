@@ -163,7 +163,7 @@ def test_batch_that_is_broken_inside_is_refused(client: KafkaClient, topic: str)
     assert client.produce(topic, good).base_offset == 0, "nothing of that was stored"
 
 
-def test_one_bad_batch_does_not_concern_the_others(client: KafkaClient) -> None:
+def test_bad_batch_does_not_affect_other_batches(client: KafkaClient) -> None:
     client.create("several", 3)
     parts = (batch(b"a"), b"garbage" * 20, batch(b"c"))
     data = tuple(produce.PartitionProduceData(place, part) for place, part in enumerate(parts))
@@ -206,7 +206,7 @@ def test_idempotent_producer(client: KafkaClient, topic: str) -> None:
     assert send(4).error_code == Code.INVALID_PRODUCER_EPOCH
 
 
-def test_forgotten_producer_goes_on_where_it_was(client: KafkaClient, topic: str) -> None:
+def test_expired_producer_continues_its_sequence(client: KafkaClient, topic: str) -> None:
     """Kafka takes any first sequence number of a producer that it does not know (KAFKA-5793)."""
     identity = client.ask(init_producer_id.InitProducerIdRequest(None, 1000), 4)
     stamp = ProducerStamp(identity.producer_id, 0, 1234)
@@ -243,7 +243,7 @@ def test_consumer_can_start_at_every_offset(client: KafkaClient, topic: str) -> 
 # --- order and waiting ---------------------------------------------------------------------------
 
 
-def test_answers_come_in_the_order_of_the_requests(client: KafkaClient, topic: str) -> None:
+def test_responses_are_in_request_order(client: KafkaClient, topic: str) -> None:
     partition = fetch.FetchPartition(0, partition_max_bytes=1000)
     wait = fetch.FetchRequest(
         max_wait_ms=300, min_bytes=1, topics=(fetch.FetchTopic(topic, partitions=(partition,)),)
@@ -425,7 +425,9 @@ def test_records_before_an_offset_are_deleted(client: KafkaClient, topic: str) -
         bytes(range(256)) * 20,
     ],
 )
-def test_stranger_is_closed(running: EmbeddedBroker, client: KafkaClient, stream: bytes) -> None:
+def test_unknown_protocol_is_disconnected(
+    running: EmbeddedBroker, client: KafkaClient, stream: bytes
+) -> None:
     assert running.kafka_address is not None
     host, _, port = running.kafka_address.rpartition(":")
     with socket.create_connection((host, int(port)), 20) as stranger:

@@ -72,7 +72,7 @@ class Client:
 
 
 @pytest.mark.parametrize("seed", [*range(20), None])
-def test_living_members_share_a_generation_within_a_session(seed: int | None) -> None:
+def test_live_members_share_a_generation_within_a_session(seed: int | None) -> None:
     if seed is None:  # a new one each time
         seed = random.SystemRandom().getrandbits(32)
     print(f"seed {seed}")
@@ -129,7 +129,7 @@ def test_member_is_told_its_id_first() -> None:
     assert answers[2].error == Code.UNKNOWN_MEMBER_ID
 
 
-def test_member_with_a_fixed_name_returns_without_a_new_round() -> None:
+def test_static_member_rejoins_without_a_rebalance() -> None:
     """KIP-345."""
     group = ClassicGroup()
     first, _ = joined(group, 0, said(name="one"), said(name="two"))
@@ -147,7 +147,9 @@ def test_member_with_a_fixed_name_returns_without_a_new_round() -> None:
 
 
 @pytest.mark.parametrize(("topic", "state"), [(b"t", State.STABLE), (b"u", State.PREPARING)])
-def test_restarted_consumer_needs_a_round_only_for_other_topics(topic: bytes, state: State) -> None:
+def test_restarted_consumer_rebalances_only_if_its_topics_changed(
+    topic: bytes, state: State
+) -> None:
     """Real consumers also send the partitions that they own, and own none after a restart."""
 
     def consumer(name: str, topic: bytes, owned: bytes) -> Joining:
@@ -160,7 +162,7 @@ def test_restarted_consumer_needs_a_round_only_for_other_topics(topic: bytes, st
     assert group.state is state
 
 
-def test_strangers_are_refused() -> None:
+def test_incompatible_members_are_refused() -> None:
     group = ClassicGroup()
     joined(group, 0, said())
     cases = {
@@ -175,7 +177,7 @@ def test_strangers_are_refused() -> None:
     assert group.heartbeat("id-0", 7, 1) == Code.ILLEGAL_GENERATION
 
 
-def test_protocol_is_one_that_all_know() -> None:
+def test_chosen_protocol_is_supported_by_all_members() -> None:
     group = ClassicGroup()
     answers = joined(
         group, 0, said(protocols={"new": b"", "old": b"1"}), said(protocols={"old": b"2"})
@@ -184,7 +186,7 @@ def test_protocol_is_one_that_all_know() -> None:
     assert [row[2] for row in answers[0].members] == [b"1", b"2"]
 
 
-def test_everybody_is_answered_when_the_coordinator_ends() -> None:
+def test_all_members_get_a_response_when_the_coordinator_stops() -> None:
     group, told = ClassicGroup(), list[str]()
     for number in range(2):
         answer = partial(lambda place, _: told.append(place), str(number))

@@ -29,7 +29,7 @@ def written(rng: random.Random, depth: int = 3) -> str:
             return f"(?:{written(rng, depth - 1)}){sign}"
 
 
-def test_patterns_mean_what_they_mean_elsewhere() -> None:
+def test_patterns_have_standard_regex_semantics() -> None:
     seed = 1
     print(f"seed {seed}")
     rng = random.Random(seed)
@@ -50,7 +50,7 @@ def test_re2_syntax_is_supported(text):
     assert not Pattern(text).matches("ab7")
 
 
-def test_pattern_with_bad_intent_ends() -> None:
+def test_malicious_pattern_terminates() -> None:
     began_s = time.process_time()
     assert not Pattern("(a+)+b").matches("a" * 249)
     assert not Pattern("(a|a)*(a|a)*(a|a)*b").matches("a" * 249)
@@ -62,6 +62,6 @@ def test_pattern_with_bad_intent_ends() -> None:
     ["(", ")", "a)", "[", "[a", "*a", "a**b|*", "a{3,1}", r"(a)\1", "(?=a)", "[z-a]",
      "((((a{99}){99}){99}){99})", "\\", "a{1001}"],
 )  # fmt: skip
-def test_what_is_no_pattern_is_refused(text: str) -> None:
+def test_invalid_pattern_is_refused(text: str) -> None:
     with pytest.raises(PatternError):
         Pattern(text)

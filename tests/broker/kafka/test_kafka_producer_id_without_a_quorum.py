@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-def test_the_producer_is_told_to_ask_again(tmp_path: Path) -> None:
+def test_producer_is_told_to_retry(tmp_path: Path) -> None:
     with running_cluster(tmp_path, kafka_listen="127.0.0.1:0") as cluster:
         cluster.stop(2)
         cluster.stop(3)

@@ -47,7 +47,7 @@ def is_answered(running: EmbeddedBroker, frame: bytes) -> bool:
 
 
 @pytest.mark.parametrize("kind", ["numbers", "structures", "tags", "tags of the header"])
-def test_the_connection_of_such_a_request_is_closed(kind: str) -> None:
+def test_too_many_entries_close_the_connection(kind: str) -> None:
     frames: dict[str, Callable[[], bytes]] = {
         "numbers": numbers,
         "structures": structures,

@@ -82,7 +82,7 @@ def test_deleting_by_a_native_name_is_refused(client, topic, name):
 
 
 @pytest.mark.parametrize("call", [create, replace, update])
-def test_values_that_ask_for_nothing_are_accepted(client, topic, call):
+def test_no_op_values_are_accepted(client, topic, call):
     name = uuid4().hex if call is create else topic
     settings = {
         "retention.ms": "-1",

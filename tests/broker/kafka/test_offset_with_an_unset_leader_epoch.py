@@ -11,7 +11,7 @@ from streambus_protocol.kafka.messages import offset_commit
 from tests.broker.kafka.test_kafka_groups import connect, fetch
 
 
-def test_it_comes_back_as_unknown() -> None:
+def test_unset_leader_epoch_is_returned_as_unknown() -> None:
     with EmbeddedBroker(kafka=True) as broker, connect(broker) as client:
         client.create("t", 2)
         assert broker.broker is not None

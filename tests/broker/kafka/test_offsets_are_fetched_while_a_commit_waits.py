@@ -29,7 +29,7 @@ FETCHES = {
 
 
 @pytest.mark.parametrize("version", FETCHES)
-def test_a_lapsed_lease_stops_no_answer(version: int) -> None:
+def test_expired_lease_does_not_block_the_response(version: int) -> None:
     with EmbeddedBroker(kafka=True) as broker, connect(broker) as writer, connect(broker) as reader:
         writer.create("t")
         assert broker.broker is not None

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from streambus_broker.quorum.metadata import MetadataQuorum
 
 
-def test_a_broker_that_takes_no_part_yet_names_its_group_alone() -> None:
+def test_starting_broker_reports_only_its_group() -> None:
     config, transport = Config(node_id=NodeId(1)), MemoryNetwork().transport(1)
     server = RaftServer(1, (1,), Register(), MemoryLogStorage(1), transport, config=config)
     with pytest.raises(StoppedError):

@@ -32,9 +32,7 @@ def test_each_test_has_an_empty_broker(streambus_broker: EmbeddedBroker) -> None
 
 
 @pytest.mark.parametrize("made", ["group", "schema", "setting", "nothing"])
-def test_a_test_meets_nothing_of_the_one_before(
-    made: str, streambus_broker: EmbeddedBroker
-) -> None:
+def test_tests_are_isolated_from_each_other(made: str, streambus_broker: EmbeddedBroker) -> None:
     with Admin(streambus_broker.address) as admin:
         assert admin.schema_registry("GET", "/subjects") == []
         admin.create_topic("t")
@@ -71,7 +69,7 @@ def test_one_setting_may_differ(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     assert not list(tmp_path.iterdir())
 
 
-def test_what_is_written_counts_even_if_it_is_the_default() -> None:
+def test_explicit_setting_applies_even_if_it_equals_the_default() -> None:
     config = BrokerConfig(listen="127.0.0.1:9092", data_dir="streambus-data")
     assert not isinstance(config.listen, LeftOpen)
     assert not isinstance(config.data_dir, LeftOpen)
@@ -135,7 +133,7 @@ def test_a_broker_runs_on_an_event_loop(tmp_path: Path) -> None:
     assert asyncio.run(main())  # everything was given back
 
 
-def test_an_error_inside_the_block_is_the_one_that_is_seen(tmp_path: Path) -> None:
+def test_error_inside_the_block_propagates(tmp_path: Path) -> None:
     async def main() -> None:
         async with Broker(config_for(tmp_path)):
             raise LookupError("the user's own")

@@ -30,7 +30,7 @@ LOG: tuple[Any, ...] = (
 
 
 @pytest.mark.parametrize(("history_end", "told"), [(0, 1), (len(LOG) - 1, 1), (len(LOG), 0)])
-def test_only_what_is_new_is_warned_of(history_end: int, told: int) -> None:
+def test_only_new_warnings_are_logged(history_end: int, told: int) -> None:
     async def run() -> str:
         stream = io.StringIO()
         sink = LogSink(stream, lambda: 0)

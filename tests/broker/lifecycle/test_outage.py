@@ -9,7 +9,7 @@ from streambus_broker.liveness.outage import WAIT_S_MAX, Outage
 from streambus_broker.telemetry.logs import LogSink
 
 
-def test_an_outage_is_an_error_once_and_its_end_is_told() -> None:
+def test_outage_logs_one_error_and_its_recovery() -> None:
     stream = io.StringIO()
     logger = LogSink(stream, lambda: 0).logger("cluster", {"cluster": "info"})
     now_s, problem = 100.0, ""

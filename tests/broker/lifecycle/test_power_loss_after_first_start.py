@@ -11,7 +11,7 @@ from tests.broker.scenario import ADDRESS, Scenario
 from tests.support.clients import TOPIC
 
 
-def test_what_was_durable_survives_a_power_loss_that_keeps_only_what_was_synced() -> None:
+def test_durable_data_survives_a_power_loss() -> None:
     scenario = Scenario(0)
 
     async def main() -> int:

@@ -38,7 +38,7 @@ class Process:
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_signal_finishes_what_was_accepted(tmp_path: Path, number: int) -> None:
+def test_shutdown_signal_completes_accepted_requests(tmp_path: Path, number: int) -> None:
     process = Process(tmp_path)
     assert process.first_line.startswith("listening on 127.0.0.1:")
     with RawClient(process.address) as client, RawClient(process.address) as waiting:
@@ -89,7 +89,7 @@ def test_a_kill_loses_nothing_that_was_acknowledged(tmp_path: Path) -> None:
         (["--data-dir", "/dev/null/x"], 1, "/dev/null/x"),
     ],
 )
-def test_a_start_that_cannot_be_says_why(
+def test_failed_start_reports_the_reason(
     tmp_path: Path, flags: list[str], code: int, said: str
 ) -> None:
     process = Process(tmp_path, *flags)
@@ -99,7 +99,7 @@ def test_a_start_that_cannot_be_says_why(
     assert "Traceback" not in errors
 
 
-def test_the_demo_holds(
+def test_demo_succeeds(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "random.py").write_text("raise SystemExit('imported from the working directory')")

@@ -29,7 +29,7 @@ def address_of(line: bytes) -> str:
     return line.decode().split()[-1]
 
 
-def test_systemd_is_told_and_a_hangup_does_nothing(tmp_path: Path) -> None:
+def test_systemd_is_notified_and_sighup_is_ignored(tmp_path: Path) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as supervisor:
         supervisor.bind(str(tmp_path / "notify"))
         supervisor.settimeout(TIMEOUT_S)
@@ -72,7 +72,7 @@ def hear_hangups() -> None:
     signal.signal(signal.SIGHUP, signal.SIG_DFL)
 
 
-def test_a_closed_terminal_stops_a_broker_in_good_order(tmp_path: Path) -> None:
+def test_closed_terminal_stops_a_broker_gracefully(tmp_path: Path) -> None:
     terminal, inside = pty.openpty()
     with subprocess.Popen(
         [*SERVE, "--http", "off", "--data-dir", str(tmp_path / "data")],
@@ -92,7 +92,7 @@ def test_a_closed_terminal_stops_a_broker_in_good_order(tmp_path: Path) -> None:
             os.close(inside)
 
 
-def test_a_supervisor_that_is_gone_ends_no_broker(
+def test_broker_survives_a_missing_supervisor(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "nobody"))

@@ -46,7 +46,7 @@ def test_a_log_is_compacted_once_a_part_of_it_is_new() -> None:
     assert ordered(new_bytes=151 * KIB, clean_bytes=1_000 * KIB) is not None
 
 
-def test_a_mark_alone_is_nothing_new() -> None:
+def test_mark_alone_triggers_no_compaction() -> None:
     last = Mark(100, 100, 0, ((0, 100),))
     assert ordered(last, stop=101) is None
     assert ordered(last, stop=101, new_bytes=1, max_compaction_lag_ms=1, now_ms=DAY_MS) is None
@@ -59,7 +59,7 @@ def test_an_old_record_is_compacted_however_little_there_is() -> None:
     assert ordered(now_ms=HOUR_MS + 6, **late) is not None
 
 
-def test_deletions_go_when_what_they_deleted_has_been_gone_for_long_enough() -> None:
+def test_tombstones_are_removed_after_their_retention_time() -> None:
     last = Mark(100, 100, 0, ((0, 60), (HOUR_MS, 100)))
     idle: dict[str, Any] = {"stop": 101, "new_bytes": 100, "deletions": 3}
     assert ordered(last, now_ms=DAY_MS - 1, **idle) is None
@@ -68,7 +68,7 @@ def test_deletions_go_when_what_they_deleted_has_been_gone_for_long_enough() -> 
     assert ordered(last, now_ms=DAY_MS, stop=101, new_bytes=100) is None, "there are none"
 
 
-def test_marks_of_a_day_are_remembered_in_few_steps() -> None:
+def test_mark_history_stays_bounded() -> None:
     mark, now_ms = NO_MARK, 0
     cleaned: list[tuple[int, int]] = []
     for offset in range(1, 5_000):
@@ -83,7 +83,7 @@ def test_marks_of_a_day_are_remembered_in_few_steps() -> None:
     assert mark.forget_to >= old
 
 
-def test_what_is_known_survives_encoding() -> None:
+def test_compaction_state_survives_encoding() -> None:
     known = Compaction((Mark(9, 8, 7, ((5, 6),)),), 8, 7, 6, 5, 400, 300)
     assert decode_compaction(known.encode()) == known
     assert decode_compaction(NO_COMPACTION.encode()) == NO_COMPACTION
@@ -99,7 +99,7 @@ def test_only_the_newest_committed_mark_and_later_ones_are_kept() -> None:
     assert known.cut(25).marks == known.marks[:1]
 
 
-def test_a_follower_that_missed_deletions_begins_anew_once() -> None:
+def test_follower_that_missed_deletions_resets_once() -> None:
     copies, clean = Copies(), Compaction(cleaned_to=80, forgetting_to=50)
     assert copies.admits(2, 60, clean)
     assert not copies.admits(2, 40, clean), "a deletion that it needs may be gone"

@@ -41,7 +41,7 @@ def mark(value: Any) -> bytes:
         pytest.param(b"", 2**63 - 1, id="the last offset"),
     ],
 )
-def test_it_is_refused_and_the_broker_starts_again(
+def test_invalid_import_is_refused_and_the_broker_restarts(
     tmp_path: Path, batches: bytes, end_offset: int
 ) -> None:
     request = ImportRequest("t", b"", 0, 0, end_offset, -1, -1, batches, 9_000, verbatim=True)

@@ -202,7 +202,7 @@ class Run:
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_a_log_with_gaps_is_what_a_plain_list_says(seed: int) -> None:
+def test_log_with_gaps_matches_a_list_model(seed: int) -> None:
     run = Run(seed)
     steps = (run.append,) * 12 + (run.commit,) * 6 + (run.truncate, run.expire, run.reopen)
     for number in range(STEPS):

@@ -48,13 +48,13 @@ def test_partitions_are_found_however_many_batches_they_have(store: LogStore) ->
     assert store.partition_ids() == list(batches)
 
 
-def test_what_is_derived_from_logs_is_no_partition(store: LogStore) -> None:
+def test_derived_data_is_not_listed_as_a_partition(store: LogStore) -> None:
     fill(store, PARTITION, 2)
     store.tree.put(batch_key(1 << 63 | PARTITION, 3), b"a key's last offset")
     assert store.partition_ids() == [PARTITION]
 
 
-def test_nothing_is_found_where_nothing_is(store: LogStore) -> None:
+def test_empty_store_has_no_logs(store: LogStore) -> None:
     assert store.partition_ids() == []
 
 
@@ -72,7 +72,7 @@ def test_nothing_is_found_where_nothing_is(store: LogStore) -> None:
         ((), 5, (5, 5)),
     ],
 )
-def test_a_log_is_where_its_mark_and_its_batches_say(
+def test_log_bounds_follow_its_mark_and_batches(
     counts: tuple[int, ...], start: int, found: tuple[int, int], store: LogStore
 ) -> None:
     written = fill(store, PARTITION, *counts)

@@ -94,7 +94,7 @@ def test_a_timestamp_from_the_future_counts_as_the_time_of_its_arrival() -> None
     assert log.max_timestamp_ms == now_ms + AHEAD_MS_MAX
 
 
-def test_so_it_does_at_a_follower() -> None:
+def test_future_timestamp_counts_as_arrival_time_on_a_follower() -> None:
     log = make_log()
     log.clock_ms = lambda: 5_000
     batch = stamp_batch(encode_batch([b"v"], base_timestamp_ms=10**15), 0, 3)

@@ -34,7 +34,7 @@ def refusal(states: ProducerStates, count: int, epoch: int, sequence: int) -> Er
     return refused.value.code
 
 
-def test_batches_that_follow_each_other_are_taken() -> None:
+def test_consecutive_batches_are_accepted() -> None:
     appended(ProducerStates(), (3, 0), (1, 3), (5, 4))
 
 
@@ -85,7 +85,7 @@ def test_a_batch_without_epoch_is_refused() -> None:
     assert refusal(ProducerStates(), 1, -1, 0) is ErrorCode.INVALID_REQUEST
 
 
-def test_a_batch_from_before_the_remembered_ones_is_said_to_be_there() -> None:
+def test_batch_older_than_the_cached_batches_is_a_duplicate() -> None:
     states = ProducerStates()
     appended(states, *[(2, 2 * number) for number in range(BATCHES_REMEMBERED + 2)])
     assert refusal(states, 2, 0, 0) is ErrorCode.DUPLICATE_SEQUENCE
@@ -94,7 +94,7 @@ def test_a_batch_from_before_the_remembered_ones_is_said_to_be_there() -> None:
     assert states.check(header_of(2, 7, 0, 4)) is not None
 
 
-def test_idle_producers_are_forgotten() -> None:
+def test_idle_producers_expire() -> None:
     states = ProducerStates()
     appended(states, (1, 0))
     assert states.expire(2) == 0
@@ -103,7 +103,7 @@ def test_idle_producers_are_forgotten() -> None:
     assert len(states) == 0
 
 
-def test_rounds_of_forgetting_add_up_to_the_time_that_was_set() -> None:
+def test_expiry_passes_add_up_to_the_configured_time() -> None:
     day = IdleProducers(24 * 3600 * 1000, 0.0)
     assert day.due(59.0) == 0
     assert day.due(60.0) == 24 * 60
@@ -116,7 +116,7 @@ def begin(states: ProducerStates, producers: range) -> None:
         states.appended(header_of(1, producer, 0, 0), producer)
 
 
-def test_a_partition_forgets_the_longest_silent_beyond_its_limit() -> None:
+def test_full_partition_evicts_the_longest_idle_producer() -> None:
     limits = ProducerLimits(partition_max=16)
     states = ProducerStates(limits)
     begin(states, range(16))
@@ -129,7 +129,7 @@ def test_a_partition_forgets_the_longest_silent_beyond_its_limit() -> None:
         states.check(header_of(1, 1, 0, 1))
 
 
-def test_a_busy_producer_outlives_strangers() -> None:
+def test_busy_producer_is_not_evicted_by_new_producers() -> None:
     states = ProducerStates(ProducerLimits(partition_max=16))
     for number in range(200):
         states.appended(header_of(1, 10**6, 0, number), 2 * number)
@@ -151,7 +151,9 @@ def test_all_partitions_together_keep_to_the_limit_of_the_broker() -> None:
 @pytest.mark.parametrize(
     ("epoch", "sequence"), [(0, SEQUENCE_MASK), (0, 2**30), (2**15 - 1, SEQUENCE_MASK), (0, 1)]
 )
-def test_wild_sequence_numbers_are_refused_and_change_nothing(epoch: int, sequence: int) -> None:
+def test_arbitrary_sequence_numbers_are_refused_and_change_nothing(
+    epoch: int, sequence: int
+) -> None:
     states = ProducerStates()
     assert refusal(states, 1, epoch, sequence) is ErrorCode.UNKNOWN_PRODUCER_ID
     appended(states, (3, 0))

@@ -24,7 +24,7 @@ def start_of(client: KafkaClient, topic: str, end: int) -> int:
     return int(client.fetch(topic, offset=end, wait_ms=0).log_start_offset)
 
 
-def test_they_count_from_their_arrival(tmp_path: Path) -> None:
+def test_retention_counts_from_arrival(tmp_path: Path) -> None:
     config = config_for(tmp_path, kafka_listen="127.0.0.1:0", retention_check_ms=100)
     before_ms = int(time.time() * 1000)
     with EmbeddedBroker(config) as broker, KafkaClient(broker.kafka_address or "") as client:

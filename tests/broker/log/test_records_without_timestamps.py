@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 @pytest.mark.parametrize("imported", [True, False])
-def test_they_age_from_their_arrival_on(tmp_path: Path, imported: bool) -> None:
+def test_records_age_from_their_arrival(tmp_path: Path, imported: bool) -> None:
     config = config_for(tmp_path, kafka_listen="127.0.0.1:0", retention_check_ms=100)
     expired, timeless = (
         kafka.encode_record_batch([b"v"], base_timestamp_ms=time_ms, base_offset=offset)

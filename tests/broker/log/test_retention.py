@@ -29,7 +29,7 @@ def test_age_and_size_bound_what_is_kept() -> None:
     assert expired(log_of(300, retention_ms=-1, retention_bytes=300), 1_000) is None
 
 
-def test_where_nobody_knows_the_time_size_alone_counts() -> None:
+def test_only_size_applies_if_the_time_is_unknown() -> None:
     assert expired(log_of(1000, retention_ms=60), None) is None
     log = log_of(1000, retention_ms=60, retention_bytes=300)
     assert expired(log, None) == Expiry(None, 700)
@@ -38,7 +38,7 @@ def test_where_nobody_knows_the_time_size_alone_counts() -> None:
 YEAR_MS = 365 * 86_400_000
 
 
-def test_a_clock_that_jumps_ahead_is_not_believed() -> None:
+def test_forward_clock_jump_is_not_trusted() -> None:
     clock = RetentionClock(1_000_000, 0)
     assert clock.now_ms(1_000_060, 60) == 1_000_060
     assert clock.now_ms(1_000_060 + YEAR_MS, 60) == 1_000_060
@@ -48,7 +48,7 @@ def test_a_clock_that_jumps_ahead_is_not_believed() -> None:
     assert clock.now_ms(edge_ms, 200) == edge_ms
 
 
-def test_a_clock_that_was_set_back_is_believed_again_when_it_is_right() -> None:
+def test_clock_that_was_set_back_is_trusted_once_corrected() -> None:
     clock = RetentionClock(1_000_000 + YEAR_MS, 0)
     assert clock.now_ms(1_000_060, 60) == 1_000_060
     assert clock.now_ms(1_000_100 + YEAR_MS, 100) == 1_000_100 + YEAR_MS

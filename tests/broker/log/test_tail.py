@@ -15,7 +15,7 @@ def test_reads_begin_with_the_batch_that_holds_the_offset() -> None:
     assert tail.read(2, 0, 30, 10_000) is None
 
 
-def test_a_read_stops_at_the_watermark_and_at_the_limit_but_gives_one() -> None:
+def test_read_stops_at_watermark_and_limit_but_returns_one_batch() -> None:
     tail = TailCache(100_000)
     for base in (0, 10, 20):
         tail.add(1, base, base + 10, b"x" * 100)
@@ -78,7 +78,7 @@ def test_any_order_of_operations_keeps_the_limit_and_serves_only_what_was_added(
         assert tail.held_bytes <= 20_000, seed
 
 
-def test_a_cache_of_nothing_holds_nothing() -> None:
+def test_zero_size_cache_stays_empty() -> None:
     tail = TailCache(0)
     tail.add(1, 0, 10, b"x")
     assert tail.read(1, 0, 10, 100) is None

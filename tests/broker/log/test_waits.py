@@ -15,7 +15,7 @@ def test_a_wait_is_due_when_enough_has_arrived_in_any_of_its_partitions() -> Non
     assert waits.by_partition == {}
 
 
-def test_growth_answers_only_those_that_have_enough() -> None:
+def test_append_completes_only_satisfied_waits() -> None:
     waits = WaitSet()
     small, large = Wait("small", 1, (1,)), Wait("large", 1000, (1,))
     waits.add(large)

@@ -3,7 +3,7 @@ from __future__ import annotations
 from streambus_broker.network.admission import Admission
 
 
-def test_limits_in_all_and_per_address() -> None:
+def test_total_and_per_address_limits() -> None:
     admission = Admission(3, 2, 1000)
     assert admission.arrive("a", 0) == ""
     assert admission.arrive("a", 0) == ""
@@ -14,7 +14,7 @@ def test_limits_in_all_and_per_address() -> None:
     assert admission.arrive("c", 1) == ""
 
 
-def test_new_connections_come_in_bursts_but_not_faster_in_the_long_run() -> None:
+def test_connection_rate_is_limited_but_allows_bursts() -> None:
     admission = Admission(10_000, 20, 5)
     accepted = 0
     for step in range(1000):  # ten seconds

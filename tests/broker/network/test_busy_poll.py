@@ -40,13 +40,13 @@ class Turns:
         return BusyPoll(lambda call: self.ready.append(call), lambda: self.now_ns, awake_ns)
 
 
-def test_a_vigil_ends_in_time() -> None:
+def test_busy_poll_ends_in_time() -> None:
     loop = Turns()
     loop.serve(loop.busy_poll())
     assert loop.until_asleep() == 5
 
 
-def test_requests_prolong_it_and_then_it_was_not_in_vain() -> None:
+def test_requests_extend_a_busy_poll_and_make_it_successful() -> None:
     loop = Turns()
     busy_poll = loop.busy_poll()
     loop.serve(busy_poll)
@@ -59,7 +59,7 @@ def test_requests_prolong_it_and_then_it_was_not_in_vain() -> None:
     assert loop.ready
 
 
-def test_after_one_in_vain_it_rests_for_some_requests() -> None:
+def test_busy_poll_backs_off_after_an_idle_poll() -> None:
     loop = Turns()
     busy_poll = loop.busy_poll()
     loop.serve(busy_poll)
@@ -71,7 +71,7 @@ def test_after_one_in_vain_it_rests_for_some_requests() -> None:
     assert loop.ready
 
 
-def test_none_is_held_where_it_is_switched_off() -> None:
+def test_busy_poll_can_be_disabled() -> None:
     loop = Turns()
     loop.serve(loop.busy_poll(0))
     assert not loop.ready

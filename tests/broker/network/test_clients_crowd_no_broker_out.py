@@ -159,7 +159,7 @@ def test_clients_on_a_brokers_own_machine_do_not_keep_it_out(limit: str) -> None
     cluster.run(script)
 
 
-def test_only_a_brokers_certificate_keeps_a_reserved_place(tmp_path: Path) -> None:
+def test_reserved_slot_requires_a_broker_certificate(tmp_path: Path) -> None:
     certificates = Certificates(tmp_path)
     user, broker = certificates.user("u").context(), certificates.broker_as_client(2).context()
     config = config_for(

@@ -52,7 +52,7 @@ def shakes_hands(address: str, folder: str, *options: str) -> bool:
 
 
 @pytest.mark.parametrize("port", ["data", "kafka", "http"])
-def test_openssl_gets_in_by_tls_1_3_alone(ports: dict[str, str], port: str) -> None:
+def test_openssl_connects_only_with_tls_1_3(ports: dict[str, str], port: str) -> None:
     address, folder = ports[port], ports["folder"]
     assert shakes_hands(address, folder, "-tls1_3")
     assert shakes_hands(address, folder, "-groups", "X25519:P-256"), "as most clients begin"

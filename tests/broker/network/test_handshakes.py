@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from streambus_broker.network.admission import Arrival
 
 
-def test_few_handshakes_are_under_way_and_few_begin_in_a_turn() -> None:
+def test_handshakes_are_limited_in_total_and_per_loop_iteration() -> None:
     async def shake_many() -> None:
         handshakes, turn = Handshakes(), 0
         begun: dict[int, int] = {}
@@ -51,7 +51,7 @@ def test_few_handshakes_are_under_way_and_few_begin_in_a_turn() -> None:
     asyncio.run(shake_many())
 
 
-def test_a_place_is_free_at_once_also_if_its_timer_is_overdue() -> None:
+def test_slot_is_freed_immediately_even_if_its_timer_is_overdue() -> None:
     async def overrun() -> None:
         handshakes = Handshakes()
         async with handshakes.place():
@@ -63,7 +63,7 @@ def test_a_place_is_free_at_once_also_if_its_timer_is_overdue() -> None:
     asyncio.run(overrun())
 
 
-def test_whoever_never_finishes_keeps_nobody_out() -> None:
+def test_stalled_handshakes_do_not_block_others() -> None:
     async def stall() -> None:
         handshakes = Handshakes()
 

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 MIB, FETCHES = 1 << 20, 50
 
 
-def test_a_client_that_reads_no_answers_stays_paused(tmp_path: Path) -> None:
+def test_client_that_reads_no_responses_stays_paused(tmp_path: Path) -> None:
     config = config_for(tmp_path, queued_bytes_max=MIB, queued_bytes_per_connection_max=64 * 1024)
     with EmbeddedBroker(config) as running, RawClient(running.address) as greedy:
         assert running.broker is not None

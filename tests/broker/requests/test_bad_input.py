@@ -106,7 +106,7 @@ def test_acks_must_be_known(client: RawClient) -> None:
         (encode_frame(1, 0, 1, 5, b""), ErrorCode.MALFORMED_REQUEST),
     ],
 )
-def test_a_bad_request_is_answered_and_the_connection_lives(
+def test_bad_request_gets_a_response_and_keeps_the_connection(
     client: RawClient, frame: bytes, code: ErrorCode
 ) -> None:
     client.socket.sendall(frame)
@@ -213,7 +213,7 @@ def test_too_many_connections_are_turned_away(tmp_path: Path) -> None:
             client.socket.close()
 
 
-def test_a_client_that_does_not_read_holds_up_nobody_but_itself(tmp_path: Path) -> None:
+def test_client_that_does_not_read_blocks_only_itself(tmp_path: Path) -> None:
     config = config_for(tmp_path, queued_bytes_per_connection_max=256 * 1024)
     with (
         EmbeddedBroker(config) as broker,

@@ -100,7 +100,7 @@ def tried(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Tried]:
                 yield found
 
 
-def test_a_lost_grant_holds_at_once_on_a_traced_broker(tried: Tried) -> None:
+def test_revocation_applies_immediately_on_a_traced_broker(tried: Tried) -> None:
     tried.grant("write mine")
     batch = encode_batch([b"v"], base_timestamp_ms=1_000)
     request = ProduceRequest(1, 1_000, (ProducePartition("mine", 0, batch),))
@@ -111,7 +111,7 @@ def test_a_lost_grant_holds_at_once_on_a_traced_broker(tried: Tried) -> None:
         assert client.call(request).error == ErrorCode.NOT_ALLOWED
 
 
-def test_looking_for_a_topic_creates_it_only_for_those_who_may(tried: Tried) -> None:
+def test_topic_auto_creation_requires_permission(tried: Tried) -> None:
     request = MetadataRequest(("on-demand",))
     with tried.raw() as client:
         for grant, error in (
@@ -188,7 +188,7 @@ def test_a_reader_does_not_end_the_transactions_of_others(tried: Tried) -> None:
         assert not is_open()
 
 
-def test_why_a_broker_fails_is_told_to_those_who_may_see_the_cluster(tried: Tried) -> None:
+def test_failure_reason_requires_cluster_permission(tried: Tried) -> None:
     running = tried.embedded.broker
     assert running is not None
     stranger = ssl.create_default_context(cafile=str(tried.bob.authority))

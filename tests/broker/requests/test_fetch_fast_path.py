@@ -32,9 +32,7 @@ def ask(client: RawClient, request: FetchRequest, offset: int, version: int = 1)
     return client.receive()
 
 
-def test_repeated_questions_are_answered_as_new_ones(
-    broker: EmbeddedBroker, client: RawClient
-) -> None:
+def test_repeated_fetches_match_new_fetches(broker: EmbeddedBroker, client: RawClient) -> None:
     seed = random.randrange(2**32)
     print(f"seed {seed}")
     rng = random.Random(seed)
@@ -55,9 +53,7 @@ def test_repeated_questions_are_answered_as_new_ones(
                     assert again == ask(new, request, offset, version)
 
 
-def test_a_repeated_question_meets_what_has_changed(
-    broker: EmbeddedBroker, client: RawClient
-) -> None:
+def test_repeated_fetch_sees_changes(broker: EmbeddedBroker, client: RawClient) -> None:
     client.create_topic("t")
     first = client.produce("t", b"one")
     request = question(1 << 20, epoch=client_epoch(client))

@@ -88,7 +88,7 @@ def read(address: str, security: Security) -> None:
 
 @pytest.mark.parametrize("call", [administer, administer_async, send, submit, read])
 @pytest.mark.parametrize("case", CASES)
-def test_who_will_never_get_in_is_told_at_once(
+def test_permanent_refusal_fails_immediately(
     callers: dict[str, Security | str], case: str, call: Callable[[str, Security], None]
 ) -> None:
     address, security = callers["address"], callers[case]
@@ -101,7 +101,7 @@ def test_who_will_never_get_in_is_told_at_once(
     assert not refused.value.retriable
 
 
-def test_a_wrong_login_is_heard_of_however_late_the_broker_answers(
+def test_wrong_login_is_reported_despite_a_late_response(
     callers: dict[str, Security | str],
 ) -> None:
     """After some guesses that is later than a client waits for other answers."""

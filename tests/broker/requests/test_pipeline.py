@@ -140,7 +140,7 @@ def _names_something(broker: Broker, key: ApiKey, request: Any) -> bool:
     return any(True for _ in row.resources(request))
 
 
-def test_a_changed_rule_holds_for_the_fast_lanes_at_once(
+def test_rule_change_applies_to_fast_paths_immediately(
     served: tuple[Broker, RawClient],
 ) -> None:
     broker, client = served

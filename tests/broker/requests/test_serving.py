@@ -41,7 +41,7 @@ def values_of(batches: bytes) -> list[bytes | None]:
     return [value for _, one in iterate_batches(batches) for value in decode_columns(one).values]
 
 
-def test_a_handshake_tells_who_the_broker_is(broker: EmbeddedBroker) -> None:
+def test_handshake_identifies_the_broker(broker: EmbeddedBroker) -> None:
     with RawClient(broker.address) as client:
         assert client.handshake.error == 0
         cluster_id = client.handshake.cluster_id
@@ -107,7 +107,7 @@ def test_a_deletion_that_comes_late_leaves_another_topic_of_that_name_alone(
 
 
 @pytest.mark.parametrize("acks", [1, -1])
-def test_what_is_produced_is_fetched(client: RawClient, acks: int) -> None:
+def test_produced_records_are_fetched(client: RawClient, acks: int) -> None:
     client.create_topic("t", 2)
     assert client.produce("t", b"a", b"b", acks=acks).base_offset == 0
     assert client.produce("t", b"c", acks=acks).base_offset == 2
@@ -119,7 +119,7 @@ def test_what_is_produced_is_fetched(client: RawClient, acks: int) -> None:
     assert client.fetch("t", 0, partition=1).batches == b""
 
 
-def test_unacknowledged_records_arrive_without_an_answer(client: RawClient) -> None:
+def test_unacknowledged_records_arrive_without_a_response(client: RawClient) -> None:
     client.create_topic("t")
     client.produce("t", b"x", acks=0)
     assert client.produce("t", b"y").base_offset == 1
@@ -134,7 +134,7 @@ def test_many_requests_of_one_read_are_answered_in_order(client: RawClient) -> N
     assert offsets == list(range(500))
 
 
-def test_a_fetch_waits_until_enough_has_come(broker: EmbeddedBroker, client: RawClient) -> None:
+def test_fetch_waits_for_enough_data(broker: EmbeddedBroker, client: RawClient) -> None:
     client.create_topic("t", 2)
     client.produce("t", b"x")
     partitions = (FetchPartition("t", 0, 1, -1, 1 << 20), FetchPartition("t", 1, 0, -1, 1 << 20))
@@ -157,14 +157,14 @@ def test_a_fetch_waits_until_enough_has_come(broker: EmbeddedBroker, client: Raw
     assert [values_of(one.batches) for one in response.partitions] == [[b"y" * 50], [b"z" * 100]]
 
 
-def test_a_fetch_gives_up_waiting_in_time(client: RawClient) -> None:
+def test_waiting_fetch_times_out(client: RawClient) -> None:
     client.create_topic("t")
     began_s = time.monotonic()
     assert client.fetch("t", 0, wait_ms=100).batches == b""
     assert 0.09 < time.monotonic() - began_s < 20
 
 
-def test_an_answer_keeps_to_its_limits_but_one_batch_always_fits(client: RawClient) -> None:
+def test_response_respects_its_limits_but_one_batch_always_fits(client: RawClient) -> None:
     client.create_topic("t", 2)
     for _ in range(4):
         client.produce("t", b"x" * 1000)
@@ -260,7 +260,7 @@ def test_everything_is_there_after_a_restart(tmp_path: Path) -> None:
             assert ("retention_ms", "-1", "topic") in [tuple(one) for one in described.settings]
 
 
-def test_old_records_go_by_size_and_by_age(tmp_path: Path) -> None:
+def test_retention_deletes_by_size_and_age(tmp_path: Path) -> None:
     broker = EmbeddedBroker(config_for(tmp_path, retention_check_ms=20))
     with broker:
         with RawClient(broker.address) as client:
@@ -288,7 +288,7 @@ def test_old_records_go_by_size_and_by_age(tmp_path: Path) -> None:
             assert client.call(ListOffsetsRequest((query,))).partitions[0].offset == 15
 
 
-def test_a_deleted_topic_is_empty_when_it_comes_back(client: RawClient) -> None:
+def test_recreated_topic_is_empty(client: RawClient) -> None:
     client.create_topic("t")
     client.produce("t", b"old")
     client.call(DeleteTopicsRequest(("t",), 20_000, False))
@@ -299,7 +299,7 @@ def test_a_deleted_topic_is_empty_when_it_comes_back(client: RawClient) -> None:
     assert values_of(client.fetch("t", 0).batches) == [b"new"]
 
 
-def test_deleting_a_topic_answers_those_who_wait_for_it(
+def test_topic_deletion_completes_waiting_requests(
     broker: EmbeddedBroker, client: RawClient
 ) -> None:
     client.create_topic("t")

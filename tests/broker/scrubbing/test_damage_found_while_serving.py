@@ -18,7 +18,7 @@ from tests.cluster.calm import CalmCluster
 from tests.support.clients import Writing
 
 
-def test_a_broker_that_meets_damage_is_rebuilt_and_in_sync_again() -> None:
+def test_broker_that_finds_corruption_is_rebuilt_and_in_sync_again() -> None:
     cluster = CalmCluster(1)
 
     async def script() -> None:
@@ -44,7 +44,7 @@ def test_a_broker_that_meets_damage_is_rebuilt_and_in_sync_again() -> None:
     cluster.run(script)
 
 
-def test_records_whose_merges_meet_damage_are_copied_back() -> None:
+def test_corrupt_records_found_by_merges_are_repaired() -> None:
     """It went on, merged in vain, and took no records any more (steady simulated seed 101)."""
     cluster = CalmCluster(1)
 
@@ -88,7 +88,7 @@ def _in_sync(cluster: CalmCluster, node_id: int) -> bool:
     return all(node_id in replica.record.in_sync for replica in node.replicas.values())
 
 
-def test_a_directory_with_a_note_of_damage_is_refused() -> None:
+def test_directory_marked_as_corrupt_is_refused() -> None:
     world = SimulatedWorld(1)
     meta, data = (LSMTree.open(f"/{name}", world.options()) for name in ("meta", "data"))
     load_identity(meta, data, "/", 1, world.random)

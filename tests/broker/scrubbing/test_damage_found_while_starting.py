@@ -13,7 +13,7 @@ from tests.cluster.losses import restore_tree
 from tests.support.clients import Writing
 
 
-def test_a_broker_that_meets_damage_while_it_starts_is_rebuilt() -> None:
+def test_broker_that_finds_corruption_at_startup_is_rebuilt() -> None:
     cluster = CalmCluster(1)
 
     async def script() -> None:

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-def test_a_round_goes_on_behind_lost_records(tmp_path: Path) -> None:
+def test_scrub_continues_past_lost_records(tmp_path: Path) -> None:
     with EmbeddedBroker(config_for(tmp_path, **OFTEN, block_cache_bytes=0)) as embedded:
         fill(embedded.address, 1)
         broker = embedded.broker

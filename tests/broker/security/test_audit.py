@@ -93,7 +93,7 @@ def refuse(client: RawClient) -> None:
 # --- what is in it -----------------------------------------------------------------------------
 
 
-def test_logins_refusals_and_changes_are_told(audited: Audited) -> None:
+def test_logins_refusals_and_changes_are_audited(audited: Audited) -> None:
     audited.admin.create_topic("t", partitions=2)
     audited.admin.alter_grants("bob", add=["read t"])
     audited.admin.alter_grants("bob", add=["read t2"], remove=["read t"])
@@ -111,7 +111,7 @@ def test_logins_refusals_and_changes_are_told(audited: Audited) -> None:
     assert outcomes[granted["number"]]["after"] == {"bob": ["read t2"]}
 
 
-def test_a_change_that_failed_says_so_and_questions_are_no_changes(audited: Audited) -> None:
+def test_failed_changes_are_audited_and_reads_are_not(audited: Audited) -> None:
     with pytest.raises(BrokerError):
         audited.admin.alter_grants("bob", remove=["read t"])
     audited.admin.alter_grants()
@@ -121,7 +121,7 @@ def test_a_change_that_failed_says_so_and_questions_are_no_changes(audited: Audi
     assert "has no grant" in outcome["result"]
 
 
-def test_changes_by_kafka_clients_are_told(audited: Audited) -> None:
+def test_changes_by_kafka_clients_are_audited(audited: Audited) -> None:
     with KafkaClient(audited.kafka_address, audited.root.context()) as client:
         client.create("from-kafka")
         client.ask(DeleteGroupsRequest(("g",)), 2)
@@ -129,7 +129,7 @@ def test_changes_by_kafka_clients_are_told(audited: Audited) -> None:
     assert names == ["create_topics", "alter_group"]
 
 
-def test_each_api_that_changes_something_tells_what(audited: Audited) -> None:
+def test_each_mutating_api_describes_its_change(audited: Audited) -> None:
     assert audited.embedded.broker is not None
     changing = {Operation.MANAGE, Operation.OPERATE}
     for row in audited.embedded.broker.pipeline.rows:
@@ -146,7 +146,7 @@ def test_repeated_refusals_are_counted(audited: Audited) -> None:
     assert audited.log().number < before + 10
 
 
-def test_a_callers_text_makes_no_lines_of_its_own(audited: Audited, tmp_path: Path) -> None:
+def test_caller_cannot_inject_log_lines(audited: Audited, tmp_path: Path) -> None:
     name = 't","who":"user admin"}\n{"number":99\r\x1b[31m'
     with RawClient(audited.address, tls=audited.bob.context()) as client:
         request = ProduceRequest(1, 100, (ProducePartition(name, 0, b""),))
@@ -157,7 +157,7 @@ def test_a_callers_text_makes_no_lines_of_its_own(audited: Audited, tmp_path: Pa
     assert len(file.read_bytes().splitlines()) == audited.log().number
 
 
-def test_only_auditors_read_it(audited: Audited) -> None:
+def test_only_auditors_read_the_audit_log(audited: Audited) -> None:
     with Admin(audited.address, security=audited.bob) as bob:
         for grant in ("operate", "monitor"):
             audited.admin.alter_grants("bob", add=[grant])
@@ -172,7 +172,7 @@ def test_only_auditors_read_it(audited: Audited) -> None:
 # --- that it is whole --------------------------------------------------------------------------
 
 
-def test_verify_finds_what_was_done_to_the_files(audited: Audited, tmp_path: Path) -> None:
+def test_verify_detects_tampering(audited: Audited, tmp_path: Path) -> None:
     for number in range(5):
         audited.admin.create_topic(f"t{number}")
     audit, running = audited.log(), audited.embedded.broker
@@ -361,7 +361,7 @@ def test_records_flow_while_the_audit_log_cannot_be_written(audited: Audited) ->
     node.server.audit = working
 
 
-def test_the_oldest_files_go_and_the_rest_is_whole() -> None:
+def test_oldest_files_are_deleted_and_the_rest_is_intact() -> None:
     room_bytes = 64 * 1024
 
     async def fill() -> None:
@@ -387,7 +387,7 @@ def test_the_oldest_files_go_and_the_rest_is_whole() -> None:
 # --- the decisions -----------------------------------------------------------------------------
 
 
-def test_a_tally_tells_the_first_and_counts_the_others() -> None:
+def test_tally_logs_the_first_event_and_counts_the_rest() -> None:
     tally = Tally()
     refused = Event("refusal", "user bob", "10.0.0.1", "produce topic t")
     assert tally.is_new(refused, 0.0) == refused
@@ -397,7 +397,7 @@ def test_a_tally_tells_the_first_and_counts_the_others() -> None:
     assert tally.is_new(refused, QUIET_S) == refused
 
 
-def test_a_caller_with_ever_new_names_does_not_fill_the_log() -> None:
+def test_many_distinct_names_do_not_fill_the_log() -> None:
     tally = Tally()
     told = [
         tally.is_new(Event("refusal", "user bob", "10.0.0.1", f"topic {number}"), 0.0)
@@ -410,7 +410,7 @@ def test_a_caller_with_ever_new_names_does_not_fill_the_log() -> None:
     assert list(tally.ended(QUIET_S)) == [(("refusal", "user bob", "", "others"), counted)]
 
 
-def test_ever_new_addresses_do_not_fill_the_log() -> None:
+def test_many_distinct_addresses_do_not_fill_the_log() -> None:
     tally = Tally()
     told = [
         tally.is_new(Event("no_login", "", f"::{number}", "wrong"), 0.0)
@@ -420,7 +420,7 @@ def test_ever_new_addresses_do_not_fill_the_log() -> None:
     assert max(count for _, count in tally.ended(QUIET_S)) == 9 * KINDS_MAX - 1
 
 
-def test_a_broker_without_certificates_keeps_none(broker: EmbeddedBroker) -> None:
+def test_broker_without_certificates_has_no_audit_log(broker: EmbeddedBroker) -> None:
     with Admin(broker.address) as admin, pytest.raises(BrokerError, match="without certificates"):
         admin.audit_log()
     with RawClient(broker.address) as client:

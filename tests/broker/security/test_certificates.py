@@ -160,7 +160,7 @@ def test_after_four_years_a_broker_with_the_authority_starts_and_others_say_what
             admin.create_topic("t")
 
 
-def test_a_connection_ends_with_its_certificate(tmp_path: Path) -> None:
+def test_connection_closes_when_its_certificate_expires(tmp_path: Path) -> None:
     certificates = Certificates(tmp_path / "certificates")
     folder = certificates.broker(1)
     certificates.ago = dt.timedelta(days=USER_DAYS) - dt.timedelta(seconds=3)
@@ -172,7 +172,7 @@ def test_a_connection_ends_with_its_certificate(tmp_path: Path) -> None:
             assert client.socket.recv(1) == b"", "the broker has closed it"
 
 
-def test_health_and_log_tell_of_a_certificate_that_was_not_renewed(tmp_path: Path) -> None:
+def test_health_and_log_report_an_unrenewed_certificate(tmp_path: Path) -> None:
     certificates = Certificates(tmp_path, ago=dt.timedelta(days=BROKER_DAYS - 10))
     credentials = Credentials(certificates.broker(1), 1)
     now_ms = int(dt.datetime.now(dt.UTC).timestamp() * 1000)
@@ -266,7 +266,7 @@ def test_a_new_authority_cuts_nobody_off_until_the_old_one_is_dropped(
             admin.list_topics()
 
 
-def test_files_of_a_companys_own_authority_are_taken(tmp_path: Path) -> None:
+def test_external_ca_files_are_accepted(tmp_path: Path) -> None:
     """Certificates by openssl, as cert-manager or step-ca would put them there."""
     folder = tmp_path / "security"
     folder.mkdir()

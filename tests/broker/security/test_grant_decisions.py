@@ -16,7 +16,7 @@ from streambus_broker.errors import RefusedError
 from streambus_broker.security.principal import Principal
 
 
-def test_who_may_manage_users_does_not_become_an_administrator() -> None:
+def test_user_manager_cannot_become_an_administrator() -> None:
     grants = {
         "help": (parse_grant("manage user:*"),),
         "chief": (parse_grant("role:chiefs"),),
@@ -30,7 +30,7 @@ def test_who_may_manage_users_does_not_become_an_administrator() -> None:
     assert not may(grants, desk, "manage", "grants")
 
 
-def test_a_transaction_is_a_thing_of_its_own() -> None:
+def test_transaction_is_a_separate_resource() -> None:
     grants = {"bob": (parse_grant("write transaction:pay-*"), parse_grant("write t"))}
     bob = Principal("d", "user", "bob")
     assert may(grants, bob, "write", "transaction", "pay-1")
@@ -38,7 +38,7 @@ def test_a_transaction_is_a_thing_of_its_own() -> None:
     assert not may(grants, bob, "write", "topic", "pay-1")
 
 
-def test_grants_without_a_meaning_are_refused() -> None:
+def test_invalid_grants_are_refused() -> None:
     for text in (
         "",
         "read",
@@ -68,7 +68,7 @@ def test_grants_without_a_meaning_are_refused() -> None:
         assert str(parse_grant(text)) == text
 
 
-def test_a_star_does_not_mean_the_brokers_own_topics() -> None:
+def test_wildcard_excludes_internal_topics() -> None:
     assert parse_grant("read *").allows("read", "topic", "t")
     assert not parse_grant("read *").allows("read", "topic", "__coordination")
 
@@ -107,7 +107,7 @@ def test_a_replayed_log_gives_the_same_grants_as_a_snapshot(
     assert cut > len(changes) or restored.grants == live.grants
 
 
-def test_a_change_is_whole_and_survives_a_snapshot() -> None:
+def test_change_is_atomic_and_survives_a_snapshot() -> None:
     state = ClusterState()
     add = (parse_grant("read t"), parse_grant("operate"))
     command = decode_command(encode_command(AlterGrants("bob", add, ())))

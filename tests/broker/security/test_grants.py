@@ -256,7 +256,7 @@ def test_each_api_is_served_with_its_grant_and_with_no_other(secured: Secured, a
 
 
 @pytest.mark.parametrize("api", TABLE, ids=lambda api: api.name.lower())
-def test_each_api_is_refused_to_nobody(secured: Secured, api: ApiKey) -> None:
+def test_each_api_is_refused_without_authentication(secured: Secured, api: ApiKey) -> None:
     nobody = ssl.create_default_context(cafile=str(secured.bob.authority))
     with RawClient(secured.address, tls=nobody) as client:
         answer = client.call(TABLE[api][0])
@@ -285,7 +285,7 @@ def test_a_set_of_grants_changes_at_once(secured: Secured) -> None:
         changing.join()
 
 
-def test_a_refusal_names_the_cure_and_the_cure_helps(secured: Secured) -> None:
+def test_refusal_names_a_remedy_that_works(secured: Secured) -> None:
     secured.grant()
     with Producer(secured.address, security=secured.bob) as producer:
         with pytest.raises(
@@ -296,7 +296,7 @@ def test_a_refusal_names_the_cure_and_the_cure_helps(secured: Secured) -> None:
         assert producer.send("orders.new", b"v").offset >= 0
 
 
-def test_a_grant_that_is_taken_back_ends_fast_lanes_at_once(secured: Secured) -> None:
+def test_revocation_applies_to_fast_paths_immediately(secured: Secured) -> None:
     secured.grant("write t", "read t")
     with RawClient(secured.address, tls=secured.bob.context()) as client:
         for _ in range(4):
@@ -357,7 +357,7 @@ def is_served(client: RawClient, request: Any) -> bool:
 # --- Kafka's clients ---------------------------------------------------------------------------
 
 
-def test_kafka_clients_hear_of_each_topic_for_itself(secured: Secured) -> None:
+def test_kafka_clients_are_authorized_per_topic(secured: Secured) -> None:
     denied = KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED
     batch = encode_record_batch([b"value"], base_timestamp_ms=1_000)
     names = ("t2", "t", "nowhere")  # the second one is the caller's
@@ -387,7 +387,7 @@ def test_kafka_clients_hear_of_each_topic_for_itself(secured: Secured) -> None:
         ]  # fmt: skip
 
 
-def test_kafka_clients_hear_of_each_group_for_itself(secured: Secured) -> None:
+def test_kafka_clients_are_authorized_per_group(secured: Secured) -> None:
     denied = KafkaErrorCode.GROUP_AUTHORIZATION_FAILED
     with KafkaClient(secured.kafka_address, secured.bob.context()) as client:
         secured.grant("manage group:mine", "read group:mine")
@@ -414,7 +414,7 @@ def test_kafka_clients_get_all_offsets_only_of_topics_that_they_may_see(secured:
     assert [each.name for each in found.topics] == ["t"]
 
 
-def test_settings_of_brokers_are_for_those_who_may_see_the_cluster(secured: Secured) -> None:
+def test_broker_settings_require_cluster_permission(secured: Secured) -> None:
     broker, topic = DescribeConfigsResource(4, "1"), DescribeConfigsResource(2, "t")
     with KafkaClient(secured.kafka_address, secured.bob.context()) as client:
         for grants, seen in (((), ()), (("read t",), (topic,)), (("monitor",), (broker, topic))):

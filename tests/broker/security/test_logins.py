@@ -143,7 +143,7 @@ def test_a_profile_with_a_password_is_read_for_each_login(world: World, tmp_path
         admin.list_topics()
 
 
-def test_halves_of_a_login_are_refused_at_once() -> None:
+def test_incomplete_credentials_are_refused_immediately() -> None:
     for rest in ({"user": "ann"}, {"password": "x"}, {"certificate": "c"}, {"key": "k"}):
         with pytest.raises(InvalidArgumentError, match="security names"):
             Security("ca.crt", **rest)
@@ -231,7 +231,7 @@ def test_wrong_names_and_wrong_passwords_are_answered_alike(world: World) -> Non
     assert attempt("ann") == attempt("nobody") == attempt("admin")
 
 
-def test_the_broker_works_as_long_for_names_that_nobody_has(world: World) -> None:
+def test_login_costs_the_same_for_unknown_users(world: World) -> None:
     assert world.running.broker is not None
     users = world.running.broker.node.state.users
 
@@ -252,7 +252,7 @@ def test_messages_before_a_login_stay_small(world: World) -> None:
         client.call(AuthenticateRequest(PLAIN, b"x" * 100_000))
 
 
-def test_a_broken_conversation_lets_nobody_in(world: World) -> None:
+def test_broken_login_exchange_is_refused(world: World) -> None:
     with world.raw() as client:
         first = next(world.security().log_in(client.socket.getpeercert(binary_form=True)))  # type: ignore[attr-defined]  # with TLS
         assert client.call(first).session_ms == -1
@@ -326,7 +326,7 @@ def test_clients_outlive_their_sessions(tmp_path: Path) -> None:
         anyio.run(talk)
 
 
-def test_another_password_and_removal_end_sessions_at_once(world: World) -> None:
+def test_password_change_and_user_removal_end_sessions_immediately(world: World) -> None:
     world.admin.add_user("carl", PASSWORD)
     world.admin.alter_grants("carl", add=["operate"])
     carl = world.security("carl")
@@ -442,14 +442,14 @@ def test_users_survive_a_snapshot_and_the_log() -> None:
         ),
     ],
 )
-def test_what_is_no_user_is_refused(command: Any, problem: str) -> None:
+def test_invalid_user_is_refused(command: Any, problem: str) -> None:
     state = ClusterState()
     state.adopt(state_machine.judge(state, 1, SetPassword("ann", True, keys_of("a"), b"")))
     with pytest.raises(RefusedError, match=problem):
         state_machine.judge(state, 2, command)
 
 
-def test_guessing_takes_longer_and_longer_and_costs_nobody_else_anything() -> None:
+def test_password_guessing_is_delayed_without_affecting_others() -> None:
     attempts = Attempts()
     waits = [attempts.failed("10.0.0.1", now) for now in range(8)]
     assert waits == sorted(waits)
@@ -462,7 +462,7 @@ def test_guessing_takes_longer_and_longer_and_costs_nobody_else_anything() -> No
     assert attempts.failed("10.0.0.1", 100.0) < 0.2
 
 
-def test_half_of_an_ipv6_address_counts_as_one() -> None:
+def test_ipv6_addresses_are_grouped_by_prefix() -> None:
     assert network_of("2001:db8::1") == network_of("2001:db8::ffff:1") != network_of("2001:db9::1")
     assert network_of("::ffff:10.0.0.1") == network_of("10.0.0.1")
     assert network_of("fe80::1%eth0") == network_of("fe80::2")

@@ -148,7 +148,7 @@ def test_changes_of_metadata_are_slowed_down(limited: Limited) -> None:
         bob.list_topics()
 
 
-def test_kafka_clients_are_told_the_time(limited: Limited) -> None:
+def test_kafka_clients_get_the_throttle_time(limited: Limited) -> None:
     limited.limit(bytes_in_per_s=100 * KIB)
     batch = kafka.encode_record_batch([bytes(150 * KIB)], base_timestamp_ms=1_000)
     data = TopicProduceData("t", partition_data=(PartitionProduceData(0, batch),))
@@ -203,7 +203,7 @@ def test_the_command_sets_lists_and_removes(
 # --- the decisions -----------------------------------------------------------------------------
 
 
-def test_a_users_own_limit_comes_before_its_roles_and_those_before_everybodys() -> None:
+def test_quota_precedence_is_user_then_role_then_default() -> None:
     grants = {
         "bob": (parse_grant("role:one"), parse_grant("role:two")),
         "carol": (),

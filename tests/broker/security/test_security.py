@@ -138,7 +138,7 @@ def test_a_client_with_a_certificate_sends_and_reads(
 
 
 @pytest.mark.parametrize("shell", ["blocking", "async"])
-def test_dead_letters_take_the_way_of_their_consumer(
+def test_dead_letters_use_the_consumers_connection_settings(
     shell: str, secure: EmbeddedBroker, alice: Security
 ) -> None:
     """The producer that stores them shows the same certificate."""
@@ -304,7 +304,7 @@ def test_three_brokers_form_a_cluster_and_replicate(
 # --- HTTP --------------------------------------------------------------------------------------
 
 
-def test_http_shows_strangers_only_whether_the_broker_lives(
+def test_http_shows_untrusted_clients_only_liveness(
     secure: EmbeddedBroker, alice: Security, certificates: Certificates
 ) -> None:
     stranger = ssl.create_default_context(cafile=str(alice.authority))
@@ -336,7 +336,7 @@ def test_http_shows_strangers_only_whether_the_broker_lives(
     assert status("/metrics", bob.context()) == 200
 
 
-def test_idle_strangers_do_not_hide_that_the_broker_lives(
+def test_idle_untrusted_clients_do_not_block_liveness_checks(
     secure: EmbeddedBroker, alice: Security
 ) -> None:
     stranger = ssl.create_default_context(cafile=str(alice.authority))
@@ -358,7 +358,7 @@ def test_idle_strangers_do_not_hide_that_the_broker_lives(
             assert answer.status == 200
 
 
-def test_strangers_who_never_greet_give_way_to_others(
+def test_clients_without_a_handshake_are_evicted_for_others(
     certificates: Certificates, alice: Security, tmp_path: Path
 ) -> None:
     config = config_for(
@@ -410,7 +410,7 @@ def test_a_client_that_never_closes_does_not_keep_a_broker_from_stopping(
 # --- files -------------------------------------------------------------------------------------
 
 
-def test_a_broker_starts_with_its_own_whole_certificates_alone(
+def test_broker_starts_only_with_its_own_complete_certificates(
     certificates: Certificates, tmp_path: Path
 ) -> None:
     folder = certificates.broker(7)
@@ -423,7 +423,7 @@ def test_a_broker_starts_with_its_own_whole_certificates_alone(
         pass
 
 
-def test_new_files_are_taken_over_and_bad_ones_are_not(tmp_path: Path) -> None:
+def test_only_valid_new_files_are_reloaded(tmp_path: Path) -> None:
     certificates = Certificates(tmp_path)
     folder = certificates.broker(1)
     log = io.StringIO()
@@ -446,13 +446,13 @@ def test_new_files_are_taken_over_and_bad_ones_are_not(tmp_path: Path) -> None:
     assert "expires in 1 days" in said[-1]["event"]
 
 
-def test_an_address_for_others_needs_certificates_or_the_word_insecure() -> None:
+def test_public_address_requires_certificates_or_insecure() -> None:
     with pytest.raises(ConfigError, match="streambus security init"):
         BrokerConfig(listen="0.0.0.0:9092")
     assert BrokerConfig(listen="0.0.0.0:9092", security="folder").security
 
 
-def test_a_greeting_in_tls_to_a_broker_without_it_is_named_in_its_log(tmp_path: Path) -> None:
+def test_tls_hello_to_a_plaintext_broker_is_logged(tmp_path: Path) -> None:
     log = io.StringIO()
     with EmbeddedBroker(config_for(tmp_path), log_stream=log) as broker:
         host, _, port = broker.address.rpartition(":")

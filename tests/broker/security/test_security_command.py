@@ -56,7 +56,7 @@ def test_after_init_the_same_commands_are_encrypted(
         assert "speaks TLS" in refused.stderr
 
 
-def test_init_changes_nothing_that_is_there(environment: dict[str, str], tmp_path: Path) -> None:
+def test_init_keeps_existing_files(environment: dict[str, str], tmp_path: Path) -> None:
     streambus(environment, tmp_path, "security", "init")
     before = {path: path.read_bytes() for path in tmp_path.rglob("*.*") if path.is_file()}
     said = streambus(environment, tmp_path, "security", "init", code=6).stderr
@@ -97,7 +97,7 @@ def test_check_names_every_certificate_and_what_is_wrong(
     assert "does not match" in streambus(environment, tmp_path, "security", "check", code=8).stdout
 
 
-def test_check_finds_what_is_open_in_a_cluster_and_nothing_in_a_closed_one(
+def test_check_flags_an_insecure_cluster_and_passes_a_secure_one(
     environment: dict[str, str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("HOME", environment["HOME"])
@@ -133,7 +133,9 @@ def test_check_finds_what_is_open_in_a_cluster_and_nothing_in_a_closed_one(
         assert "allows anonymous clients full access" in run(*check, code=8)
 
 
-def test_check_warns_before_a_certificate_ends(environment: dict[str, str], tmp_path: Path) -> None:
+def test_check_warns_before_a_certificate_expires(
+    environment: dict[str, str], tmp_path: Path
+) -> None:
     streambus(environment, tmp_path, "security", "init")
     now = dt.datetime.now(dt.UTC)
     for days, problem in ((0, ""), (66, "expires in 23 days"), (4 * 365, "has expired")):

@@ -91,7 +91,7 @@ def tokens(keys_file: Path) -> Tokens:
 # --- what is taken -----------------------------------------------------------------------------
 
 
-def test_a_good_token_names_the_user_until_it_ends(tokens: Tokens) -> None:
+def test_valid_token_identifies_the_user_until_it_expires(tokens: Tokens) -> None:
     now = int(time.time())
     assert tokens.judge(token_of(exp=now + 60)) == ("shop", b"", (now + 60) * 1000)
     assert tokens.judge(token_of(aud=["other", AUDIENCE], iat=now, jti="x")).user == "shop"
@@ -105,7 +105,9 @@ def test_a_good_token_names_the_user_until_it_ends(tokens: Tokens) -> None:
     ],
     ids=["curve", "algorithm"],
 )
-def test_a_key_of_an_unknown_kind_spoils_no_other(tmp_path: Path, strange: dict[str, Any]) -> None:
+def test_unknown_key_type_does_not_affect_other_keys(
+    tmp_path: Path, strange: dict[str, Any]
+) -> None:
     listed = [strange | {"kid": "strange"}, *json.loads(jwks())["keys"]]
     (tmp_path / "keys.json").write_text(json.dumps({"keys": listed}))
     keys = IssuerKeys(str(tmp_path / "keys.json"))
@@ -113,7 +115,7 @@ def test_a_key_of_an_unknown_kind_spoils_no_other(tmp_path: Path, strange: dict[
     assert keys.find("strange") is None
 
 
-def test_a_token_of_another_library_is_taken(tokens: Tokens) -> None:
+def test_token_from_another_library_is_accepted(tokens: Tokens) -> None:
     pytest.importorskip("joserfc", reason="hatch run test has joserfc")
     from joserfc import jwk, jwt
 
@@ -187,7 +189,7 @@ HOSTILE: dict[str, Callable[[], str]] = {
 
 
 @pytest.mark.parametrize("what", HOSTILE)
-def test_a_token_is_refused_with(tokens: Tokens, what: str) -> None:
+def test_invalid_token_is_refused(tokens: Tokens, what: str) -> None:
     token = HOSTILE[what]()
     with pytest.raises(SaslError) as caught:
         tokens.judge(token)
@@ -195,7 +197,7 @@ def test_a_token_is_refused_with(tokens: Tokens, what: str) -> None:
 
 
 @given(st.data())
-def test_no_changed_token_is_taken(tokens: Tokens, data: st.DataObject) -> None:
+def test_tampered_token_is_refused(tokens: Tokens, data: st.DataObject) -> None:
     good = token_of()
     at = data.draw(st.integers(0, len(good) - 2))  # the last character has bits to spare
     other = data.draw(st.characters(codec="ascii"))
@@ -216,7 +218,7 @@ def test_any_message_is_a_token_or_refused(data: bytes) -> None:
     assert read_bearer(write_bearer("x.y.z")) == ("", "x.y.z")
 
 
-def test_a_clock_four_years_ahead_takes_no_old_token(keys_file: Path) -> None:
+def test_clock_four_years_ahead_refuses_an_old_token(keys_file: Path) -> None:
     config = BrokerConfig(**settings_of(keys_file))  # type: ignore[arg-type]  # by keyword
     ahead = Tokens(config, lambda: int((time.time() + 4 * YEAR_S) * 1000))
     with pytest.raises(SaslError, match="has expired"):
@@ -261,7 +263,7 @@ def issuer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[st
     serving.join()
 
 
-def test_keys_come_by_https_from_the_named_place_alone(issuer: tuple[str, Any]) -> None:
+def test_keys_are_fetched_only_from_the_configured_https_url(issuer: tuple[str, Any]) -> None:
     address, _ = issuer
     assert json.loads(fetch(f"{address}/keys"))["keys"]
     for path, problem in (("/moved", "302"), ("/long", "too large")):
@@ -272,7 +274,7 @@ def test_keys_come_by_https_from_the_named_place_alone(issuer: tuple[str, Any]) 
             fetch(url)
 
 
-def test_old_keys_count_while_the_issuer_is_away(issuer: tuple[str, Any]) -> None:
+def test_cached_keys_are_used_while_the_issuer_is_down(issuer: tuple[str, Any]) -> None:
     address, server = issuer
     keys = IssuerKeys(f"{address}/keys")
     assert keys.find("one") is not None

@@ -30,7 +30,7 @@ def test_a_healthy_broker_is_live_and_ready() -> None:
         ({"security_problems": ("it ends",)}, "security", "degraded", True),
     ],
 )
-def test_each_trouble_is_named(
+def test_each_problem_is_named(
     facts: dict[str, object], name: str, status: str, ready: bool
 ) -> None:
     health = judged(**facts)
@@ -40,7 +40,7 @@ def test_each_trouble_is_named(
     assert part.reason
 
 
-def test_a_loop_that_stands_still_is_not_live() -> None:
+def test_stalled_loop_is_not_live() -> None:
     health = judged(loop_turned_s_ago=60)
     assert not health.live
     assert not health.ready

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-def test_a_log_file_is_begun_anew_when_it_has_grown(tmp_path: Path) -> None:
+def test_log_file_is_rotated_by_size(tmp_path: Path) -> None:
     path = tmp_path / "broker.log"
     config = BrokerConfig(log_file=str(path), log_file_bytes_max=2_000, log_files_max=3)
     with open_log(config) as stream:
@@ -31,6 +31,6 @@ def test_a_log_file_is_begun_anew_when_it_has_grown(tmp_path: Path) -> None:
     assert len(numbers) > 30
 
 
-def test_a_log_file_that_cannot_be_written_is_refused_with_the_way_out(tmp_path: Path) -> None:
+def test_unwritable_log_file_is_refused_with_a_remedy(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match=r"log_file .* cannot be opened: No such file .*; name"):
         open_log(BrokerConfig(log_file=str(tmp_path / "missing" / "broker.log")))

@@ -159,7 +159,7 @@ def past() -> Past:
     return live_and_die(1, trouble=False)
 
 
-def test_a_lost_cluster_comes_back_with_all_but_ten_seconds(past: Past) -> None:
+def test_restore_loses_at_most_ten_seconds(past: Past) -> None:
     seed = past.seed
     plan, found, committed = restored(past, NEWEST_MS, seed)
     assert past.lost_ms - plan.time_ms < 10_000, seed
@@ -174,7 +174,7 @@ def test_a_lost_cluster_comes_back_with_all_but_ten_seconds(past: Past) -> None:
 
 
 @pytest.mark.parametrize("seed", [11])
-def test_any_moment_of_a_troubled_cluster_is_one_for_all_partitions(seed: int) -> None:
+def test_restore_points_are_consistent_across_partitions_under_faults(seed: int) -> None:
     past = live_and_die(seed, trouble=True)
     moments = whole_moments(past.bucket)
     assert past.lost_ms - moments[-1] < 10_000, seed

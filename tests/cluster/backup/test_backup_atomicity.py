@@ -52,7 +52,7 @@ def restored(place: Repository, time_ms: int) -> list[Counter[bytes | None]]:
     return site.run(program)
 
 
-def test_no_moment_has_a_part_of_a_transaction() -> None:
+def test_no_restore_point_splits_a_transaction() -> None:
     site, numbers = Site(0, faults=UNEVEN), itertools.count()
 
     async def program() -> None:
@@ -120,13 +120,13 @@ def plans_after_failures(seed: int, *, replicas: int) -> list[tuple[Plan, bool]]
     return [asyncio.run(judge(each)) for each in whole_moments(site.bucket)]
 
 
-def test_moments_after_an_election_are_exact() -> None:
+def test_restore_points_after_an_election_are_exact() -> None:
     found = plans_after_failures(0, replicas=3)
     assert len(found) > PARTITIONS
     assert all(is_whole and plan.exact_ms == plan.time_ms for plan, is_whole in found)
 
 
-def test_a_moment_with_an_offline_partition_names_the_last_exact_one() -> None:
+def test_restore_point_with_an_offline_partition_names_the_last_exact() -> None:
     found = plans_after_failures(1, replicas=1)
     whole_ms = {plan.time_ms for plan, is_whole in found if is_whole}
     assert len(whole_ms) < len(found), "this seed splits no transaction"

@@ -28,7 +28,7 @@ def _in_loop(check: Callable[[MetadataMachine, list[bytes]], Awaitable[None]]) -
     asyncio.run(run())
 
 
-def test_the_state_changes_on_the_loop_alone() -> None:
+def test_state_changes_only_on_the_event_loop() -> None:
     """Found by reading: a concurrent reader could see the new index with the old brokers."""
 
     async def check(machine: MetadataMachine, chunks: list[bytes]) -> None:
@@ -48,7 +48,7 @@ def test_the_state_changes_on_the_loop_alone() -> None:
     _in_loop(check)
 
 
-def test_what_comes_next_finds_the_snapshot_in_place() -> None:
+def test_next_operation_sees_the_installed_snapshot() -> None:
     async def check(machine: MetadataMachine, chunks: list[bytes]) -> None:
         restored: list[int] = []
         machine.restored = lambda: restored.append(machine.state.index)
@@ -65,7 +65,7 @@ def test_what_comes_next_finds_the_snapshot_in_place() -> None:
     _in_loop(check)
 
 
-def test_what_cannot_be_used_ends_the_broker() -> None:
+def test_unusable_snapshot_stops_the_broker() -> None:
     async def check(machine: MetadataMachine, chunks: list[bytes]) -> None:
         broken: list[Exception] = []
         problem = OSError("no such log")

@@ -9,7 +9,7 @@ from streambus_client import Admin, Importer, Producer, TopicPartition
 from streambus_client.errors import TopicNotFoundError
 
 
-def test_asking_makes_no_topic() -> None:
+def test_lookup_does_not_create_a_topic() -> None:
     with (
         EmbeddedBroker(auto_create_topics=True) as broker,
         Admin(broker.address) as admin,

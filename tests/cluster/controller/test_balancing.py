@@ -30,7 +30,7 @@ def led(assignments: Assignments) -> Counter[int]:
     return Counter(replicas[0] for replicas in assignments.values())
 
 
-def test_what_is_even_stays() -> None:
+def test_balanced_cluster_is_unchanged() -> None:
     assert rebalance(loads(3), assigned((1, 2, 3), (2, 3, 1), (3, 1, 2))) == {}
     assert rebalance(loads(3), {}) == {}
 
@@ -56,7 +56,7 @@ def test_leadership_alone_is_handed_on_along_a_chain() -> None:
     assert sorted(led(after).values()) == [1, 1, 1]
 
 
-def test_brokers_that_may_not_take_part_keep_what_they_have() -> None:
+def test_excluded_brokers_keep_their_replicas() -> None:
     before = assigned((9, 1), (9, 1), (9, 1), (9, 1))
     after = {**before, **rebalance(loads(2), before)}
     assert held(after) == {9: 4, 1: 2, 2: 2}
@@ -75,7 +75,7 @@ def test_racks_are_kept() -> None:
     st.integers(1, 6), st.integers(0, 3),
     st.lists(st.lists(st.integers(1, 6), min_size=1, max_size=3, unique=True), max_size=24),
 )  # fmt: skip
-def test_whatever_there_is_becomes_even_and_nothing_is_lost(
+def test_any_placement_is_balanced_without_loss(
     brokers: int, racks: int, replicas: list[list[int]]
 ) -> None:
     before = assigned(*(tuple(each) for each in replicas))

@@ -38,7 +38,7 @@ def test_empty_voters_wait_beside_a_survivor_until_their_disks_return():
     cluster.run(script)
 
 
-def test_a_late_founder_becomes_a_voter_that_counts():
+def test_late_initial_voter_becomes_a_full_voter():
     cluster = CalmCluster(2)
     hosts = cluster.hosts
     first, _, late = hosts.all

@@ -12,7 +12,7 @@ import asyncio
 from tests.cluster.calm import CalmCluster, calm
 
 
-def test_who_lives_again_out_of_sight_is_not_fenced_within_its_lease() -> None:
+def test_reregistered_broker_is_not_fenced_within_its_lease() -> None:
     cluster = CalmCluster(3, calm(voters=5))
     fenced_when: list[bool] = []
 

@@ -41,7 +41,7 @@ def test_two_distant_clocks_are_tied_until_a_third_reports() -> None:
     assert not time.is_tied({1, 2, 3})
 
 
-def test_fewer_than_most_agree_on_nothing() -> None:
+def test_minority_cannot_agree_on_a_time() -> None:
     time = CommonTime()
     time.heard(1, NOW_MS, 0.0)
     time.heard(7, NOW_MS, 0.0)  # removed since
@@ -52,7 +52,7 @@ def test_fewer_than_most_agree_on_nothing() -> None:
     assert time.agreed_ms({1}, 0.0) == UNKNOWN_MS
 
 
-def test_a_broker_goes_by_nothing_before_it_was_told_and_by_the_earlier_then() -> None:
+def test_broker_waits_for_cluster_time_then_uses_the_earlier_clock() -> None:
     time = CommonTime()
     assert time.earlier_ms(NOW_MS, 5.0) is None
     time.told(UNKNOWN_MS, 5.0)

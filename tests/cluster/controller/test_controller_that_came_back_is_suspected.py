@@ -10,7 +10,7 @@ from streambus_broker.controller.failure_detector import FailureDetector
 from tests.cluster.scenario import Scenario
 
 
-def test_whoever_was_heard_of_in_this_office_is_not_silent() -> None:
+def test_broker_seen_in_this_term_is_not_considered_silent() -> None:
     sessions = FailureDetector(2.0, 0.5)
     sessions.heard(2, 0.1)
     sessions.follow({2: 11, 3: 7}, 0.2)
@@ -20,5 +20,5 @@ def test_whoever_was_heard_of_in_this_office_is_not_silent() -> None:
     assert sessions.is_silent(2)
 
 
-def test_the_run_that_showed_it_holds() -> None:
+def test_regression_seed_passes() -> None:
     assert Scenario(604082).run().acknowledged

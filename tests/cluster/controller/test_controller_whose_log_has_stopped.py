@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_its_lease_is_over_before_anybody_knows_that_its_session_is(seed: int) -> None:
+def test_lease_expires_before_the_session_end_is_visible(seed: int) -> None:
     cluster = CalmCluster(seed)
 
     async def script() -> None:

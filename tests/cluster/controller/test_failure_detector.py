@@ -8,7 +8,7 @@ from streambus_broker.controller.failure_detector import FailureDetector
 from streambus_broker.partitions.throttle import UNLIMITED, Throttle
 
 
-def test_a_session_ends_after_silence() -> None:
+def test_session_expires_after_silence() -> None:
     sessions = FailureDetector(2.0, 0.5)
     sessions.follow({1: 5, 2: 6}, 0.0)
     sessions.heard(1, 1.5)
@@ -17,7 +17,7 @@ def test_a_session_ends_after_silence() -> None:
     assert sessions.over(3.5) == [1, 2]
 
 
-def test_a_broken_connection_shortens_a_session_and_a_keepalive_mends_it() -> None:
+def test_disconnect_shortens_a_session_and_a_keepalive_restores_it() -> None:
     sessions = FailureDetector(2.0, 0.5)
     sessions.follow({1: 5}, 0.0)
     sessions.suspect(1, 1.0)
@@ -26,7 +26,7 @@ def test_a_broken_connection_shortens_a_session_and_a_keepalive_mends_it() -> No
     assert sessions.over(3.3) == []
 
 
-def test_the_next_end_is_known() -> None:
+def test_next_expiry_is_known() -> None:
     sessions = FailureDetector(2.0, 0.5)
     assert sessions.next_end_s() == math.inf
     sessions.follow({1: 5, 2: 6}, 0.0)
@@ -43,7 +43,7 @@ def test_suspicion_never_lengthens_a_session() -> None:
     assert sessions.over(2.0) == [1]
 
 
-def test_only_the_living_are_watched() -> None:
+def test_only_live_brokers_are_watched() -> None:
     sessions = FailureDetector(2.0, 0.5)
     sessions.follow({1: 5, 2: 6}, 0.0)
     sessions.follow({2: 6, 3: 7}, 1.0)
@@ -52,7 +52,7 @@ def test_only_the_living_are_watched() -> None:
     assert sessions.over(10.0) == []
 
 
-def test_a_session_that_is_to_end_is_prolonged_by_nothing() -> None:
+def test_ending_session_cannot_be_extended() -> None:
     """The command that fences it may take long, and elects others when it is carried out."""
     sessions = FailureDetector(2.0, 0.5)
     sessions.follow({1: 5}, 0.0)
@@ -66,7 +66,7 @@ def test_a_session_that_is_to_end_is_prolonged_by_nothing() -> None:
     assert sessions.over(6.0) == []
 
 
-def test_a_broker_that_registered_anew_is_not_judged_by_its_past() -> None:
+def test_new_registration_resets_failure_detection() -> None:
     sessions = FailureDetector(2.0, 0.5)
     sessions.follow({1: 5}, 0.0)
     assert sessions.end(1, 2.0)

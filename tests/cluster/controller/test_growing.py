@@ -103,7 +103,7 @@ def test_one_broker_grows_to_three_and_survives_the_loss_of_the_first(tmp_path: 
             server.stop()
 
 
-def test_a_second_broker_does_not_found_a_cluster_by_mistake(tmp_path: Path) -> None:
+def test_second_broker_does_not_bootstrap_a_cluster_by_mistake(tmp_path: Path) -> None:
     with pytest.raises(NoClusterError, match="--join HOST:PORT"):
         EmbeddedBroker(config_for(tmp_path, node_id=2)).start()
 

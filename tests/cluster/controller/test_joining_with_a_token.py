@@ -152,7 +152,7 @@ def test_brokers_join_with_one_token_each_once(world: World) -> None:
     assert secret not in repr(world.first.broker.node.state)
 
 
-def test_a_broker_that_lost_the_answer_asks_again(world: World) -> None:
+def test_broker_retries_after_a_lost_response(world: World) -> None:
     token = world.token(5)
     with world.joining(5, token):
         pass
@@ -166,7 +166,7 @@ def test_a_broker_that_lost_the_answer_asks_again(world: World) -> None:
 
 
 @pytest.mark.parametrize("change", ["secret", "id", "nothing"])
-def test_who_has_no_token_gets_the_authority_alone(world: World, change: str) -> None:
+def test_caller_without_a_token_gets_only_the_ca(world: World, change: str) -> None:
     text = TokenText.parse(world.token(6).read_text())
     secret = b"x" * 20 if change == "secret" else text.secret
     token_id = {"id": "000000", "nothing": ""}.get(change, text.token_id)
@@ -178,7 +178,7 @@ def test_who_has_no_token_gets_the_authority_alone(world: World, change: str) ->
         assert (answer.error == 0) == (change == "nothing")
 
 
-def test_the_token_is_shown_to_its_own_cluster_alone(world: World, tmp_path: Path) -> None:
+def test_token_is_sent_only_to_its_own_cluster(world: World, tmp_path: Path) -> None:
     token = world.token(7)
     with ExitStack() as held:
         stranger = World(tmp_path, held)
@@ -186,14 +186,14 @@ def test_the_token_is_shown_to_its_own_cluster_alone(world: World, tmp_path: Pat
             world.joining(7, token, join=stranger.first.address).start()
 
 
-def test_a_token_ends(world: World) -> None:
+def test_join_token_expires(world: World) -> None:
     token = world.token(8, lasts_s=0.001)
     time.sleep(0.01)  # longer than it lasts
     with pytest.raises(JoinError, match="has expired"):
         world.joining(8, token).start()
 
 
-def test_what_is_no_token_is_said_to_be_none(world: World, tmp_path: Path) -> None:
+def test_malformed_token_is_reported(world: World, tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="is set without join"):
         config_for(tmp_path, token="token")
     whole = world.token(9).read_text()
@@ -206,7 +206,7 @@ def test_what_is_no_token_is_said_to_be_none(world: World, tmp_path: Path) -> No
 # --- the decisions -----------------------------------------------------------------------------
 
 
-def test_tokens_survive_a_snapshot_and_are_forgotten_when_they_have_ended() -> None:
+def test_tokens_survive_a_snapshot_and_are_dropped_after_expiry() -> None:
     state = ClusterState()
     commands: tuple[Command, ...] = (
         AddJoinToken("a", b"digest", (2, 3), 0, 100),

@@ -19,7 +19,7 @@ _WATCHED_S = 0.5
 
 @pytest.mark.parametrize("seed", range(1, 5))
 @pytest.mark.parametrize("late_s", [0.0, _LATE_S], ids=["granted before", "granted after"])
-def test_what_another_controller_granted_counts_no_more(seed: int, late_s: float) -> None:
+def test_lease_from_another_controller_no_longer_counts(seed: int, late_s: float) -> None:
     cluster = CalmCluster(seed)
     loop = cluster.simulation.loop
 

@@ -21,7 +21,7 @@ def test_a_lease_runs_from_the_sending_of_the_keepalive() -> None:
     assert not lease.holds(11.8)
 
 
-def test_a_late_answer_to_an_old_keepalive_shortens_nothing() -> None:
+def test_late_keepalive_response_does_not_shorten_the_lease() -> None:
     lease = Lease()
     lease.granted(10.0, 2.0)
     lease.granted(9.0, 2.0)
@@ -29,7 +29,7 @@ def test_a_late_answer_to_an_old_keepalive_shortens_nothing() -> None:
     assert lease.holds(11.7)
 
 
-def test_a_new_controllers_lease_is_no_longer_than_its_successors_patience() -> None:
+def test_new_controllers_lease_does_not_exceed_its_successors_timeout() -> None:
     lease, leadership = Lease(), Leadership(2.0)
     lease.granted(10.0, 2.0)
     lease.shortened(10.1, leadership.own_lease_s)
@@ -37,14 +37,14 @@ def test_a_new_controllers_lease_is_no_longer_than_its_successors_patience() -> 
     assert not lease.holds(11.0)
 
 
-def test_a_session_that_is_over_takes_the_lease_with_it() -> None:
+def test_lease_ends_with_its_session() -> None:
     lease = Lease()
     lease.granted(10.0, 2.0)
     lease.ended()
     assert not lease.holds(10.0)
 
 
-def test_a_controller_grants_nothing_beyond_what_it_knows_of_its_own_office() -> None:
+def test_lease_does_not_outlast_confirmed_controller_leadership() -> None:
     leadership = Leadership(2.0)
     assert leadership.grant_s(10.0) == 0.0
     leadership.confirmed(10.0)

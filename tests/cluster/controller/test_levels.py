@@ -37,7 +37,7 @@ def broker(number: int, level_min: int, level_max: int) -> c.RegisterBroker:
     return c.RegisterBroker(number, name, name, "h", 1, None, level_min, level_max)
 
 
-def test_the_level_rises_when_the_last_broker_has_it() -> None:
+def test_cluster_version_rises_when_all_brokers_support_it() -> None:
     state = cluster_of(2, 1)
     with pytest.raises(RefusedError, match=r"level 2 needs a newer release on broker 2;"):
         state_machine.plan(state, c.SetLevel(2))
@@ -55,12 +55,12 @@ def test_the_level_rises_when_the_last_broker_has_it() -> None:
     ("levels", "problem"),
     [((1, 1), "install a newer release there"), ((3, 4), "upgrade one release at a time")],
 )
-def test_a_broker_that_lacks_the_level_is_refused(levels: tuple[int, int], problem: str) -> None:
+def test_broker_below_the_cluster_version_is_refused(levels: tuple[int, int], problem: str) -> None:
     with pytest.raises(RefusedError, match=problem):
         state_machine.plan(cluster_of(level=2), broker(1, *levels))
 
 
-def test_an_earlier_release_reads_what_says_nothing_new() -> None:
+def test_earlier_release_reads_data_without_new_fields() -> None:
     """A field of a later level is on the wire only where it says something."""
     import msgpack
 
@@ -94,7 +94,7 @@ def run_earlier(program: str, data_dir: str) -> subprocess.CompletedProcess[str]
     )  # fmt: skip
 
 
-def test_an_upgrade_is_ended_by_hand_and_then_there_is_no_way_back(tmp_path: Path) -> None:
+def test_manual_finalization_prevents_rollback(tmp_path: Path) -> None:
     data_dir = str(tmp_path / "data")
     config = BrokerConfig(
         data_dir=data_dir, listen="127.0.0.1:0", http="off", finalize_upgrade_after_ms=-1
@@ -116,7 +116,7 @@ def test_an_upgrade_is_ended_by_hand_and_then_there_is_no_way_back(tmp_path: Pat
     assert f"the cluster is at level {c.LEVEL_MAX}: install a newer release there" in refused.stderr
 
 
-def test_an_upgrade_ends_by_itself_after_a_while(tmp_path: Path) -> None:
+def test_upgrade_finalizes_automatically_after_a_delay(tmp_path: Path) -> None:
     config = BrokerConfig(data_dir=str(tmp_path / "data"), listen="127.0.0.1:0", http="off")
     assert run_earlier(ONCE, config.data_dir).returncode == 0
     soon = replace(config, finalize_upgrade_after_ms=100)

@@ -22,7 +22,7 @@ def running() -> Iterator[EmbeddedBroker]:
         yield broker
 
 
-def test_kafkas_names_are_not_compared_each_with_each(running: EmbeddedBroker) -> None:
+def test_kafka_names_are_not_compared_pairwise(running: EmbeddedBroker) -> None:
     compared = []
 
     class Name(str):

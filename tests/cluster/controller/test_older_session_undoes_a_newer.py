@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-def test_followers_that_connect_anew_again_and_again_stay_in_sync(tmp_path: Path) -> None:
+def test_repeatedly_reconnecting_followers_stay_in_sync(tmp_path: Path) -> None:
     with running_cluster(tmp_path) as cluster:
         with Admin(cluster.bootstrap) as admin:
             admin.create_topic("t", partitions=1, replication_factor=3)

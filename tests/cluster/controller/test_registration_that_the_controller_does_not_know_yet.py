@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 AHEAD = 1_000_000
 
 
-def test_who_knows_more_than_the_controller_asks_again() -> None:
+def test_broker_ahead_of_the_controller_retries() -> None:
     cluster = CalmCluster(11)
 
     async def script() -> None:

@@ -51,7 +51,7 @@ def _gave_up(cluster: CalmCluster, host: Host) -> bool:
 
 
 @pytest.mark.parametrize("gone", [3, 4])
-def test_a_broker_that_was_replaced_while_it_was_dead_hears_of_it(gone: int) -> None:
+def test_broker_replaced_while_down_is_notified(gone: int) -> None:
     """3 is one of the first voters, 4 has joined."""
     cluster = _five()
 
@@ -67,7 +67,7 @@ def test_a_broker_that_was_replaced_while_it_was_dead_hears_of_it(gone: int) -> 
 
 
 @pytest.mark.parametrize("gone", [3, 4])
-def test_a_broker_that_was_cut_off_when_it_was_replaced_hears_of_it(gone: int) -> None:
+def test_broker_replaced_while_partitioned_is_notified(gone: int) -> None:
     cluster = _five()
 
     async def script() -> None:
@@ -146,7 +146,7 @@ def _leads(host: Host) -> bool:
     return bool(host.broker and host.node and host.broker.quorum.is_controller)
 
 
-def test_one_that_was_let_go_before_it_registered_is_taken_in_again() -> None:
+def test_broker_removed_before_registering_is_readmitted() -> None:
     """By its own log it is a member; nobody sends it anything any more."""
     cluster, gone = _five(), 4
 
@@ -168,7 +168,7 @@ def test_one_that_was_let_go_before_it_registered_is_taken_in_again() -> None:
     cluster.run(script)
 
 
-def test_a_removed_broker_does_not_wait_for_those_who_followed_it() -> None:
+def test_removed_broker_does_not_wait_for_its_followers() -> None:
     """They have nothing to follow there any more, and ask all the same until it is gone."""
     cluster = CalmCluster(7, calm(voters=3, joined=1))
     at_s: dict[str, float] = {}
@@ -193,7 +193,7 @@ def test_a_removed_broker_does_not_wait_for_those_who_followed_it() -> None:
     cluster.run(script)
 
 
-def test_the_others_away_as_well_is_no_removal() -> None:
+def test_unreachable_peers_do_not_imply_removal() -> None:
     """A broker keeps waiting if it is alone, or if its peers know no controller."""
     cluster = _five()
 
@@ -221,7 +221,7 @@ def test_the_error_says_what_to_do() -> None:
 
 
 @pytest.mark.parametrize("gone", [3, 4])
-def test_nobody_dials_a_removed_broker_any_more(gone: int) -> None:
+def test_removed_broker_gets_no_more_connections(gone: int) -> None:
     """Found by reading: all but the controller of that time went on, for as long as they lived."""
     cluster = _five()
 

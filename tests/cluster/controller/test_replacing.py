@@ -29,7 +29,7 @@ def test_the_new_broker_takes_the_place_of_the_old_one() -> None:
     assert replacing.plan(state, 4, 1) == []  # it holds nothing
 
 
-def test_what_the_new_broker_holds_already_goes_to_a_third_one() -> None:
+def test_replicas_already_on_the_new_broker_move_to_a_third() -> None:
     state = cluster(4)
     held = part(state).replicas
     (outside,) = {1, 2, 3, 4} - set(held)
@@ -38,14 +38,14 @@ def test_what_the_new_broker_holds_already_goes_to_a_third_one() -> None:
     assert move.target == tuple(outside if each == old else each for each in held)
 
 
-def test_without_a_third_one_it_is_refused() -> None:
+def test_replacement_is_refused_without_a_third_broker() -> None:
     state = cluster(3)
     old, new = part(state).replicas[:2]
     with pytest.raises(RefusedError, match="add one, or lower the replication factor"):
         replacing.plan(state, old, new)
 
 
-def test_what_cannot_be_is_refused_and_changes_nothing() -> None:
+def test_invalid_replacement_is_refused_and_changes_nothing() -> None:
     state = cluster(5)
     assert refused(state, c.ReplaceBroker(1, 9)) == ErrorCode.UNKNOWN_BROKER
     assert refused(state, c.ReplaceBroker(9, 1)) == ErrorCode.UNKNOWN_BROKER
@@ -65,7 +65,7 @@ def test_what_cannot_be_is_refused_and_changes_nothing() -> None:
     )  # it is on its way out
 
 
-def test_called_off_everything_goes_back_into_its_place() -> None:
+def test_cancellation_restores_the_assignment() -> None:
     state = cluster(3, topic=False)
     apply(state, topic_of(partitions=3))
     before = [each.replicas for each in state.topics["t"].partitions]
@@ -82,7 +82,7 @@ def test_called_off_everything_goes_back_into_its_place() -> None:
     assert state.brokers[2].takes_replicas
 
 
-def test_what_is_finished_stays_when_the_rest_is_called_off() -> None:
+def test_cancellation_keeps_finished_moves() -> None:
     state = cluster(3, topic=False)
     apply(state, topic_of(partitions=2))
     apply(state, register(4))

@@ -15,7 +15,7 @@ from tests.cluster.calm import CalmCluster, calm
 
 
 @pytest.mark.parametrize("absence", ["killed", "paused"])
-def test_it_learns_the_address_from_another_broker(absence: str) -> None:
+def test_controller_address_is_learned_from_another_broker(absence: str) -> None:
     cluster = CalmCluster(5, calm(3, joined=1))
     hosts = cluster.hosts
     away, new = hosts.hosts[3], hosts.hosts[4]

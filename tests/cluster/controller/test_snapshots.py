@@ -21,13 +21,13 @@ if TYPE_CHECKING:
 PARTITIONS = 200
 
 
-def test_a_small_past_is_gone_through_again() -> None:
+def test_short_history_is_replayed() -> None:
     assert not worth_a_snapshot(0, 0)
     assert not worth_a_snapshot(CHANGES_MIN - 1, 3)
     assert worth_a_snapshot(CHANGES_MIN, 3)
 
 
-def test_a_past_as_large_as_the_state_is_written_down() -> None:
+def test_history_as_large_as_the_state_triggers_a_snapshot() -> None:
     assert not worth_a_snapshot(9_999, 10_000)
     assert worth_a_snapshot(10_000, 10_000)
 
@@ -44,7 +44,7 @@ def saved(host: Host) -> int:
     return host.broker.quorum.server.metrics().snapshots_saved
 
 
-def test_a_broker_starts_from_the_state_that_deaths_have_left() -> None:
+def test_broker_restarts_from_a_snapshot_after_broker_failures() -> None:
     cluster = CalmCluster(1, replace(calm(), partitions=PARTITIONS))
     gone_through: list[int] = []
 

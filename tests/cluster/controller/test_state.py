@@ -87,7 +87,7 @@ def test_the_first_id_stays() -> None:
     assert state.cluster.cluster_id == "id"
 
 
-def test_a_second_broker_with_the_same_id_is_refused_while_the_first_lives() -> None:
+def test_duplicate_id_is_refused_while_the_first_broker_is_alive() -> None:
     state = cluster()
     assert refused(state, register(2, b"another disk")) is ErrorCode.DUPLICATE_BROKER
     fence(state, 2)
@@ -115,7 +115,7 @@ def test_a_dead_leader_is_replaced_from_the_in_sync_set() -> None:
     assert part(state).in_sync == (second, third)
 
 
-def test_the_in_sync_set_never_dies_below_the_minimum() -> None:
+def test_failures_never_shrink_the_in_sync_set_below_the_minimum() -> None:
     state = cluster()
     first, second, third = part(state).replicas
     fence(state, first, second)
@@ -130,7 +130,7 @@ def test_the_in_sync_set_never_dies_below_the_minimum() -> None:
     assert part(state).leader == second
 
 
-def test_who_lost_the_disk_leaves_every_in_sync_set() -> None:
+def test_broker_that_lost_its_disk_leaves_every_in_sync_set() -> None:
     state = cluster()
     first, second, third = part(state).replicas
     fence(state, first, second, third)
@@ -154,7 +154,7 @@ def test_a_stale_session_cannot_be_ended() -> None:
     assert refused(state, c.FenceBroker(1, state.brokers[1].epoch)) is ErrorCode.STALE_BROKER_EPOCH
 
 
-def test_who_asks_names_its_present_session_or_has_to_ask_again() -> None:
+def test_request_must_name_the_current_session() -> None:
     state = cluster()
 
     def code(epoch: int, incarnation: bytes = b"i", broker: int = 2) -> ErrorCode:
@@ -198,7 +198,7 @@ def test_maintenance_keeps_leadership_away_until_it_ends() -> None:
     assert part(state).leader == first
 
 
-def test_unclean_election_takes_anybody_and_says_so() -> None:
+def test_unclean_election_accepts_any_replica_and_is_reported() -> None:
     state = cluster()
     first, second, third = part(state).replicas
     fence(state, first)
@@ -256,7 +256,7 @@ def test_a_wrong_request_changes_nothing(change: dict[str, object], code: ErrorC
     assert refused(state, replace(in_sync(state, 1, 2), **change)) is code  # type: ignore[arg-type]  # by name
 
 
-def test_a_request_that_was_overtaken_is_refused() -> None:
+def test_superseded_request_is_refused() -> None:
     state = cluster()
     leader = part(state).leader
     overtaken = in_sync(state, 1, 2)
@@ -265,7 +265,7 @@ def test_a_request_that_was_overtaken_is_refused() -> None:
     assert refused(state, overtaken) is ErrorCode.STALE_PARTITION_EPOCH
 
 
-def test_a_member_that_began_a_new_session_is_not_taken_in_for_the_old_one() -> None:
+def test_member_is_not_admitted_under_its_old_session() -> None:
     state = cluster()
     first, second, third = part(state).replicas
     fence(state, third)
@@ -284,7 +284,7 @@ def asked_for(state: ClusterState, number: int, *members: int) -> tuple[Any, ...
     )  # fmt: skip
 
 
-def test_many_sets_are_judged_each_by_itself() -> None:
+def test_in_sync_sets_are_validated_individually() -> None:
     state = cluster(topic=False)
     apply(state, topic_of("many", 9))
     fence(state, 3)
@@ -330,7 +330,7 @@ def moved() -> ClusterState:
     return state
 
 
-def test_a_move_adds_waits_for_them_and_drops_the_others() -> None:
+def test_move_adds_replicas_waits_and_drops_the_old_replicas() -> None:
     state = cluster(5)
     a, b, gone = part(state).replicas
     d, e = (each for each in (1, 2, 3, 4, 5) if each not in (a, b, gone))
@@ -346,7 +346,7 @@ def test_a_move_adds_waits_for_them_and_drops_the_others() -> None:
     assert part(state).in_sync == (d, e, a)
 
 
-def test_a_leader_that_leaves_hands_over() -> None:
+def test_departing_leader_transfers_leadership() -> None:
     state = cluster(4)
     leader, *others = part(state).replicas
     target = tuple(each for each in (1, 2, 3, 4) if each != leader)
@@ -378,7 +378,7 @@ def test_a_move_to_nowhere_is_refused(target: tuple[int, ...], code: ErrorCode) 
     assert refused(cluster(), c.Reassign((("t", 0, target),))) is code
 
 
-def test_moves_are_all_or_none() -> None:
+def test_moves_are_atomic() -> None:
     state = cluster(4)
     assert refused(state, c.Reassign((("t", 0, (1, 2, 4)), ("t", 7, (1,))))) is (
         ErrorCode.UNKNOWN_PARTITION
@@ -398,7 +398,7 @@ def test_the_replication_factor_changes_in_both_directions() -> None:
 # --- the rest ------------------------------------------------------------------------------------
 
 
-def test_replicas_go_to_living_brokers_first() -> None:
+def test_replicas_go_to_live_brokers_first() -> None:
     state = cluster(4, topic=False)
     fence(state, 2)
     apply(state, topic_of(partitions=8, factor=3))
@@ -410,7 +410,7 @@ def test_replicas_go_to_living_brokers_first() -> None:
     assert refused(state, topic_of("v", factor=5)) is ErrorCode.INVALID_REPLICATION_FACTOR
 
 
-def test_a_broker_that_holds_something_is_not_removed() -> None:
+def test_broker_with_replicas_is_not_removed() -> None:
     state = cluster()
     assert refused(state, c.RemoveBroker(1)) is ErrorCode.INVALID_REQUEST
     apply(state, DeleteTopic("t"))
@@ -425,13 +425,13 @@ def test_producer_ids_are_handed_out_once() -> None:
 
 
 @pytest.mark.parametrize("data", [b"", b"\x93\x02\x01\x01", b"\x92\x01\x63", b"\x92\x01\x02"])
-def test_what_is_no_command_is_refused(data: bytes) -> None:
+def test_invalid_command_is_refused(data: bytes) -> None:
     with pytest.raises(ValueError, match="metadata command"):
         decode_command(data)
 
 
 @pytest.mark.parametrize("data", [b"", b"\x91\x01", b"\x96\x09\x00\x00\x00\x00\x00"])
-def test_what_is_no_snapshot_is_refused(data: bytes) -> None:
+def test_invalid_snapshot_is_refused(data: bytes) -> None:
     with pytest.raises(ValueError, match="snapshot"):
         ClusterState().load(data)
 
@@ -475,7 +475,9 @@ def command_of(state: ClusterState, what: str, number: int, flag: bool) -> Comma
 
 @settings(max_examples=60, deadline=None)
 @given(st.lists(steps, max_size=40))
-def test_whatever_happens_the_record_stays_whole(script: list[tuple[str, int, bool]]) -> None:
+def test_state_stays_consistent_under_arbitrary_commands(
+    script: list[tuple[str, int, bool]],
+) -> None:
     state, mirror = cluster(5), cluster(5)
     for what, number, flag in script:
         before = part(state)

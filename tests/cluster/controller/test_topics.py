@@ -60,7 +60,7 @@ def test_a_topic_is_created_altered_and_deleted() -> None:
     assert state(create(), DeleteTopic("t")).topics == {}
 
 
-def test_a_topic_that_is_created_again_under_its_own_id_is_there_already() -> None:
+def test_topic_creation_with_the_same_id_is_idempotent() -> None:
     made = state(create())
     assert state_machine.plan(made, create()) == Changes()
     assert refused(made, create("u", factor=5)) is ErrorCode.INVALID_REPLICATION_FACTOR
@@ -71,7 +71,7 @@ def test_partition_ids_are_never_used_again() -> None:
     assert [partition.partition_id for partition in made.topics["t"].partitions] == [3, 4]
 
 
-def test_what_cannot_be_done_is_refused_and_changes_nothing() -> None:
+def test_invalid_change_is_refused_and_changes_nothing() -> None:
     made = state(create())
     other = dataclasses.replace(create(), topic_id=b"j" * 16)
     assert refused(made, other) is ErrorCode.TOPIC_EXISTS
@@ -102,7 +102,7 @@ def test_records_survive_encoding(overrides: dict[str, int | bool | str], partit
 
 
 @given(st.binary(max_size=200))
-def test_garbage_is_refused_or_reads_as_what_it_would_write(data: bytes) -> None:
+def test_garbage_is_refused_or_round_trips(data: bytes) -> None:
     try:
         record = TopicRecord.decode(data)
     except ValueError:

@@ -61,13 +61,13 @@ def change(kind: ChangeKind, node: int) -> Change:
     return Change(kind, NodeId(node))
 
 
-def test_nothing_is_done_where_all_is_as_wished() -> None:
+def test_no_step_is_planned_in_the_desired_state() -> None:
     assert votes.next_step(state_of(3), status((1, 2, 3))) == NOTHING
     assert votes.next_step(state_of(4, b4=True), status((1, 2, 3, 4))) == NOTHING
     assert votes.next_step(state_of(4, b4=False), status((1, 2, 3), (4,))) == NOTHING
 
 
-def test_a_learner_votes_once_it_is_near() -> None:
+def test_learner_is_promoted_once_nearly_caught_up() -> None:
     state = state_of(4, b4=True)
     promoted = Step(changes=(change(ChangeKind.VOTER, 4),))
     assert votes.next_step(state, status((1, 2, 3), (4,))) == promoted
@@ -83,7 +83,7 @@ def test_a_learner_votes_once_it_is_near() -> None:
     assert votes.pending(state, away, state.brokers[4]) == "to be a voter: it cannot be reached"
 
 
-def test_nobody_else_is_asked_while_a_change_is_under_way() -> None:
+def test_no_other_change_starts_while_a_change_is_pending() -> None:
     state = state_of(4, b4=True)
     assert votes.next_step(state, status((1, 2, 3), (4,))._replace(membership_pending=True)) == (
         NOTHING
@@ -98,7 +98,7 @@ def test_a_voter_becomes_a_learner_unless_that_stops_the_cluster() -> None:
     assert votes.next_step(state, status((1, 2, 3), b2=member(active=False))) == NOTHING
 
 
-def test_a_controller_that_is_not_to_vote_hands_over_first() -> None:
+def test_controller_transfers_leadership_before_its_demotion() -> None:
     state = state_of(3, b1=False)
     seen = status((1, 2, 3), b2=member(900), b3=member(950))
     assert votes.next_step(state, seen) == Step(hand_over_to=3)
@@ -106,7 +106,7 @@ def test_a_controller_that_is_not_to_vote_hands_over_first() -> None:
     assert votes.next_step(state, alone) == NOTHING
 
 
-def test_a_voter_with_another_disk_is_demoted_and_wished_back() -> None:
+def test_voter_with_a_new_disk_is_demoted_and_marked_for_promotion() -> None:
     seen = status((1, 2, 3), b3=member(foreign=True))
     state = state_of(3)
     assert votes.next_step(state, seen) == Step(command=c.SetVote(3, wanted=True))
@@ -118,7 +118,7 @@ def test_a_voter_with_another_disk_is_demoted_and_wished_back() -> None:
     assert votes.next_step(state, lonely) == NOTHING
 
 
-def test_a_registered_broker_takes_part() -> None:
+def test_registered_broker_is_added_as_a_learner() -> None:
     """The second half of its removal came after it had rejoined."""
     taken_in = Step(changes=(Change(ChangeKind.LEARNER, NodeId(4)),))
     assert votes.next_step(state_of(4), status((1, 2, 3))) == taken_in
@@ -132,7 +132,7 @@ def test_a_learner_with_another_disk_starts_afresh() -> None:
     assert votes.next_step(state_of(4), status((1, 2, 3), (4,))) == NOTHING
 
 
-def test_a_replaced_broker_gives_its_vote_and_goes() -> None:
+def test_replaced_broker_transfers_its_vote_and_leaves() -> None:
     state = cluster(3)
     apply(state, register(4))
     old, new = 3, 4
@@ -195,7 +195,7 @@ def test_the_only_voter_is_replaced_as_well() -> None:
     st.dictionaries(st.integers(2, 5), st.sampled_from(["away", "foreign", "refuses", "far"])),
     st.dictionaries(st.integers(1, 5), st.booleans()),
 )
-def test_no_step_leaves_a_group_that_cannot_decide(
+def test_no_step_loses_the_quorum(
     voters: set[int], troubles: dict[int, str], wishes: dict[int, bool]
 ) -> None:
     state = state_of(5, **{f"b{each}": wanted for each, wanted in wishes.items()})

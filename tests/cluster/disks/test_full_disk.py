@@ -42,7 +42,7 @@ def fill(host: Host) -> None:
 
 
 @pytest.mark.parametrize("role", ["controller", "follower"])
-def test_a_broker_without_room_for_metadata_resumes_by_itself(role: str) -> None:
+def test_broker_resumes_after_a_full_metadata_disk(role: str) -> None:
     cluster = CalmCluster(3)
     bootstrap = cluster.hosts.bootstrap
 
@@ -89,7 +89,7 @@ def test_a_broker_without_room_for_metadata_resumes_by_itself(role: str) -> None
 
 
 @pytest.mark.parametrize("role", ["controller", "follower"])
-def test_a_leader_without_room_for_records_hands_over_until_it_has_room(role: str) -> None:
+def test_leader_with_a_full_disk_steps_down_until_space_is_freed(role: str) -> None:
     cluster = CalmCluster(5)
     bootstrap = cluster.hosts.bootstrap
 
@@ -152,7 +152,7 @@ def test_a_leader_without_room_for_records_hands_over_until_it_has_room(role: st
     cluster.run(script)
 
 
-def test_a_leader_without_an_heir_is_read_from_and_refuses_until_it_has_room() -> None:
+def test_leader_without_a_successor_is_read_only_until_space_is_freed() -> None:
     cluster = CalmCluster(6)
     bootstrap = cluster.hosts.bootstrap
 
@@ -185,7 +185,7 @@ def test_a_leader_without_an_heir_is_read_from_and_refuses_until_it_has_room() -
 
 
 @pytest.mark.parametrize("role", ["controller", "follower"])
-def test_a_broker_whose_log_stops_hands_over_and_keeps_nobody_else_from_leading(role: str) -> None:
+def test_broker_with_a_stopped_log_steps_down_and_blocks_no_leader(role: str) -> None:
     """A controller was stopped like any other: it prolonged nobody's lease, and fenced nobody."""
     cluster = CalmCluster(7)
     bootstrap = cluster.hosts.bootstrap
@@ -230,7 +230,7 @@ def test_a_broker_whose_log_stops_hands_over_and_keeps_nobody_else_from_leading(
     cluster.run(script)
 
 
-def test_a_leader_whose_disk_hangs_hands_over_until_it_answers() -> None:
+def test_leader_steps_down_while_its_disk_hangs() -> None:
     cluster = CalmCluster(8)
     bootstrap = cluster.hosts.bootstrap
 
@@ -285,7 +285,7 @@ def test_a_stall_of_a_followers_storage_is_no_failure() -> None:
     cluster.run(script)
 
 
-def test_without_room_anywhere_the_cluster_stands_still_and_resumes() -> None:
+def test_cluster_pauses_and_resumes_when_all_disks_are_full() -> None:
     cluster = CalmCluster(4)
     bootstrap = cluster.hosts.bootstrap
 
@@ -320,7 +320,7 @@ def test_without_room_anywhere_the_cluster_stands_still_and_resumes() -> None:
     cluster.run(script)
 
 
-def test_a_write_of_the_metadata_log_that_found_no_room_has_changed_nothing() -> None:
+def test_metadata_write_to_a_full_disk_changes_nothing() -> None:
     disk = SimulatedFileSystem()
 
     def opened() -> LSMTree:

@@ -75,7 +75,7 @@ def test_a_process_with_a_full_disk_resumes_without_a_restart(tmp_path: Path) ->
 
 @pytest.mark.skipif(bool(missing()), reason=missing() or "there are small disks")
 @pytest.mark.timeout(300)  # processes on a busy machine
-def test_a_process_whose_records_have_no_room_is_led_by_others_until_it_has(tmp_path: Path) -> None:
+def test_process_with_a_full_record_disk_steps_down_until_space_is_freed(tmp_path: Path) -> None:
     """The two trees lie on disks of their own, so that the metadata still has room."""
     addresses = [f"127.0.0.1:{port}" for port in free_ports(3)]
     with ExitStack() as stack:

@@ -27,7 +27,7 @@ def set_read_only(state: ClusterState, broker: int, *, on: bool = True) -> None:
     apply(state, c.SetReadOnly(broker, state.brokers[broker].epoch, on))
 
 
-def test_a_leader_that_cannot_write_hands_over_and_leaves_the_in_sync_set() -> None:
+def test_read_only_leader_steps_down_and_leaves_the_in_sync_set() -> None:
     state = cluster()
     first, second, third = part(state).replicas
     before = part(state).leader_epoch
@@ -44,7 +44,7 @@ def test_a_leader_that_cannot_write_hands_over_and_leaves_the_in_sync_set() -> N
     assert part(state).leader == first
 
 
-def test_a_leader_without_an_heir_stays_and_hands_over_to_the_first_that_catches_up() -> None:
+def test_leader_without_a_successor_stays_until_a_replica_catches_up() -> None:
     state = cluster()
     first, second, third = part(state).replicas
     fence(state, second, third)
@@ -58,7 +58,7 @@ def test_a_leader_without_an_heir_stays_and_hands_over_to_the_first_that_catches
     assert part(state).leader == third
 
 
-def test_when_nobody_can_write_somebody_is_read_from() -> None:
+def test_partition_stays_readable_when_no_broker_can_write() -> None:
     state = cluster()
     first, second, third = part(state).replicas
     for broker in (first, second, third):
@@ -85,14 +85,14 @@ def test_an_empty_disk_is_not_read_only() -> None:
     assert not state.brokers[1].read_only
 
 
-def test_a_stale_session_is_not_judged() -> None:
+def test_stale_session_cannot_set_read_only() -> None:
     state = cluster()
     epoch = state.brokers[1].epoch
     apply(state, register(1))
     assert refused(state, c.SetReadOnly(1, epoch, True)) is ErrorCode.STALE_BROKER_EPOCH
 
 
-def test_new_partitions_are_led_by_those_that_can_write() -> None:
+def test_new_partitions_are_led_by_writable_brokers() -> None:
     state = cluster(4)
     set_read_only(state, 1)
     apply(state, topic_of("more", 8))
@@ -128,7 +128,7 @@ def test_the_state_survives_its_snapshot() -> None:
 # --- trials --------------------------------------------------------------------------------------
 
 
-def test_a_storage_is_tried_at_once_and_then_once_a_second() -> None:
+def test_storage_is_retried_immediately_and_then_every_second() -> None:
     trials = Trials()
     trials.broke(5.0)
     assert trials.begin(5.0)
@@ -141,7 +141,7 @@ def test_a_storage_is_tried_at_once_and_then_once_a_second() -> None:
     assert not trials.begin(math.inf)
 
 
-def test_what_breaks_again_soon_is_tried_more_and_more_seldom() -> None:
+def test_repeated_failures_back_off() -> None:
     trials, now_s, waits = Trials(), 0.0, []
     for _ in range(8):
         trials.broke(now_s)

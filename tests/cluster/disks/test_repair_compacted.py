@@ -101,7 +101,7 @@ def test_the_majority_removes_a_value_that_the_leader_kept_for_a_hole() -> None:
 @pytest.mark.parametrize(
     ("replicas", "left"), [((2, 1), [KEPT, NEW, MARK]), ((1, 2, 3), [NEW, MARK])], ids=str
 )
-def test_one_against_one_erases_nothing_until_the_operator_decides(
+def test_tie_erases_nothing_until_the_operator_decides(
     replicas: tuple[int, ...], left: list[int]
 ) -> None:
     site = Site(0, scrub_interval_ms=20_000, retention_check_ms=100)

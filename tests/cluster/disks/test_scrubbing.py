@@ -58,7 +58,7 @@ def read_all(address: str) -> list[bytes | None]:
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
-def test_a_flipped_bit_is_found_and_mended(tmp_path: Path, role: str) -> None:
+def test_flipped_bit_is_found_and_repaired(tmp_path: Path, role: str) -> None:
     with running_cluster(tmp_path, **OFTEN) as cluster:
         fill(cluster.bootstrap, 3)
         leader = cluster.record("t")[0]
@@ -82,7 +82,7 @@ def test_a_flipped_bit_is_found_and_mended(tmp_path: Path, role: str) -> None:
         assert cluster.record("t")[0] == leader, "nobody had to step down"
 
 
-def test_damage_that_is_repaired_while_a_round_reads_it_counts_once(
+def test_damage_repaired_during_a_scrub_counts_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The round's thread stalls after it has read the damage. A reader meets the same damage."""
@@ -113,7 +113,7 @@ def test_damage_that_is_repaired_while_a_round_reads_it_counts_once(
 
 
 @pytest.mark.parametrize("size_bytes", [300, 5_000])
-def test_bad_sectors_over_adjacent_batches_are_mended(tmp_path: Path, size_bytes: int) -> None:
+def test_bad_sectors_over_adjacent_batches_are_repaired(tmp_path: Path, size_bytes: int) -> None:
     """Small batches lie in blocks, large ones between them; the damage hits several of either."""
     values = [b"%05d" % number * (size_bytes // 5) for number in range(200)]
     with running_cluster(tmp_path, **OFTEN, block_cache_bytes=0) as cluster:
@@ -136,7 +136,7 @@ def test_bad_sectors_over_adjacent_batches_are_mended(tmp_path: Path, size_bytes
         assert all(tree[key] == value for key, value in stored.items())
 
 
-def test_adjacent_damage_in_two_tables_is_mended(tmp_path: Path) -> None:
+def test_adjacent_damage_in_two_tables_is_repaired(tmp_path: Path) -> None:
     """The repair of each place reads the batches beside it, and so meets the other place."""
     values = [b"%05d" % number * 1_000 for number in range(6)]
     with running_cluster(tmp_path, **OFTEN, block_cache_bytes=0) as cluster:
@@ -168,7 +168,7 @@ def test_adjacent_damage_in_two_tables_is_mended(tmp_path: Path) -> None:
         assert all(tree[key] == value for key, value in stored.items())
 
 
-def test_other_records_than_the_leaders_are_replaced(tmp_path: Path) -> None:
+def test_records_that_differ_from_the_leader_are_replaced(tmp_path: Path) -> None:
     """Each batch is sound by itself: only the comparison tells."""
     with running_cluster(tmp_path, **OFTEN) as cluster:
         fill(cluster.bootstrap, 3)
@@ -187,7 +187,7 @@ def test_other_records_than_the_leaders_are_replaced(tmp_path: Path) -> None:
         wait_until(lambda: not scrubber.findings, "the damage is noted as mended")
 
 
-def test_damage_that_nobody_can_mend_is_named_with_the_way_out(tmp_path: Path) -> None:
+def test_unrepairable_damage_is_reported_with_a_remedy(tmp_path: Path) -> None:
     often: dict[str, Any] = {**OFTEN, "block_cache_bytes": 0}
     config = BrokerConfig(data_dir=str(tmp_path), listen="127.0.0.1:0", http="off", **often)
     with EmbeddedBroker(config) as running:
@@ -210,7 +210,7 @@ def test_damage_that_nobody_can_mend_is_named_with_the_way_out(tmp_path: Path) -
         assert broker.health().ready, "all other records are still served"
 
 
-def test_damaged_metadata_is_written_anew_from_memory(tmp_path: Path) -> None:
+def test_damaged_metadata_is_rewritten_from_memory(tmp_path: Path) -> None:
     with running_cluster(tmp_path, **OFTEN) as cluster:
         fill(cluster.bootstrap, 3)
         broker = cluster.broker(2)

@@ -57,7 +57,7 @@ class Rotting(Compacted):
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_no_deleted_key_comes_back_by_mending(seed: int) -> None:
+def test_repair_resurrects_no_deleted_key(seed: int) -> None:
     """Replicas clean a compacted log in their own time: not all may be copied between them."""
     world = Rotting(seed)
     compacted_topic_survives(world, every=3)
@@ -65,7 +65,7 @@ def test_no_deleted_key_comes_back_by_mending(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_rotten_bits_are_mended_in_place(seed: int) -> None:
+def test_bit_rot_is_repaired_in_place(seed: int) -> None:
     cluster = CalmCluster(seed)
     hosts, random = cluster.hosts, Random(seed)
     sent: list[bytes] = []

@@ -38,7 +38,7 @@ def cut_metadata(cluster, broker_id, marker):
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_a_cut_log_waits_for_the_other_member(seed):
+def test_truncated_log_waits_for_the_other_member(seed):
     cluster = SimulatedCluster(seed)
 
     async def program():

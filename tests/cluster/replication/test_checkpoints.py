@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 _PARTITIONS = 20
 
 
-def test_the_loop_turns_between_two_notes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_event_loop_runs_between_checkpoints(monkeypatch: pytest.MonkeyPatch) -> None:
     """Found by reading: a thousand busy partitions held up everybody every five seconds."""
     cluster = CalmCluster(8, replace(calm(), partitions=_PARTITIONS))
 

@@ -34,14 +34,14 @@ def test_the_leader_reads_for_its_own_rack_and_for_racks_without_a_replica() -> 
     assert closest_replica("elsewhere", 0, LEADER, followers) == 1
 
 
-def test_who_is_away_or_behind_is_not_chosen() -> None:
+def test_offline_or_lagging_replica_is_not_chosen() -> None:
     assert closest_replica("b", 50, LEADER, [follower(2, serving=False)]) == 1
     assert closest_replica("b", 0, LEADER, [follower(2, log_end=UNKNOWN)]) == 1
     assert closest_replica("b", 50, LEADER, [follower(2, log_end=49)]) == 1
     assert closest_replica("b", 50, LEADER, [follower(2, log_end=50)]) == 2
 
 
-def test_of_several_the_one_that_holds_most_is_chosen() -> None:
+def test_most_complete_replica_is_chosen() -> None:
     followers = [follower(4, log_end=80), follower(3, log_end=90), follower(2, log_end=90)]
     assert closest_replica("b", 50, LEADER, followers) == 2
 
@@ -55,7 +55,7 @@ _racks = st.sampled_from(["a", "b", None])
     _racks,
     st.lists(st.tuples(_racks, st.booleans(), st.integers(-1, 5)), max_size=4),
 )
-def test_whoever_is_chosen_serves_has_enough_and_is_closer(
+def test_chosen_replica_is_serving_caught_up_and_closer(
     rack: str, offset: int, leader_rack: str | None, others: list[tuple[str | None, bool, int]]
 ) -> None:
     leader = InSyncReplica(0, leader_rack, serving=True, log_end=5)
@@ -78,7 +78,7 @@ def in_step(session: FollowerFetchSession, now_s: float = 0.0) -> bool:
     return session.in_step(1, now_s, silence_s_max=2.0)
 
 
-def test_a_follower_is_in_step_when_its_leader_has_told_what_is_committed() -> None:
+def test_follower_is_current_once_it_learns_the_commit_offset() -> None:
     session = session_of(1)
     session.received((), 0.0)
     assert not in_step(session)
@@ -96,7 +96,7 @@ def told(*partitions: int, now_s: float = 0.0) -> FollowerFetchSession:
     return session
 
 
-def test_silence_ends_it_and_an_answer_renews_it() -> None:
+def test_follower_is_stale_after_silence_and_current_after_a_response() -> None:
     session = told(1, now_s=10.0)
     assert in_step(session, 12.0)
     assert not in_step(session, 12.1)
@@ -107,7 +107,7 @@ def test_silence_ends_it_and_an_answer_renews_it() -> None:
     assert in_step(session, 12.2)
 
 
-def test_a_position_that_was_refused_or_differs_is_not_in_step() -> None:
+def test_refused_or_divergent_position_is_not_current() -> None:
     session = told(1)
     session.received((data_of(1, error=ErrorCode.NOT_LEADER),), 0.0)
     assert not in_step(session)
@@ -121,7 +121,7 @@ def test_a_position_that_was_refused_or_differs_is_not_in_step() -> None:
     assert in_step(session, 0.2)
 
 
-def test_another_leader_epoch_or_another_connection_begins_anew() -> None:
+def test_new_leader_epoch_or_connection_resets_the_state() -> None:
     session = told(1)
     session.follow(1, 4, 10, 2, 10)
     assert not in_step(session)
@@ -140,7 +140,7 @@ def test_another_leader_epoch_or_another_connection_begins_anew() -> None:
     assert in_step(session)
 
 
-def test_an_error_under_a_log_that_was_moved_ends_it_too() -> None:
+def test_error_after_the_log_moved_makes_the_follower_stale() -> None:
     session = told(1)
     session.positioned(1, 5, 2)
     session.received((data_of(1, error=ErrorCode.NOT_LEADER),), 0.0)

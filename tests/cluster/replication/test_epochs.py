@@ -49,7 +49,7 @@ def test_the_epoch_before_an_offset_is_that_of_the_record(log: list[int], offset
 
 
 @given(st.lists(st.integers(0, 6), max_size=12).map(sorted), logs, st.integers(0, 12))
-def test_a_follower_ends_up_with_a_beginning_of_the_leaders_log(
+def test_follower_ends_with_a_prefix_of_the_leaders_log(
     common: list[int], theirs: list[int], more: int
 ) -> None:
     # Two logs with a common beginning, as elections make them: no epoch has two leaders.

@@ -21,7 +21,7 @@ def _leader_of(cluster: CalmCluster, topic: str) -> Host:
     return cluster.hosts.hosts[node.state.topics[topic].partitions[0].leader]
 
 
-def test_a_follower_of_nothing_rests_until_there_is_something() -> None:
+def test_fetcher_idles_without_partitions() -> None:
     cluster = CalmCluster(2)
     bootstrap = cluster.hosts.bootstrap
 
@@ -47,7 +47,7 @@ def test_a_follower_of_nothing_rests_until_there_is_something() -> None:
     cluster.run(script)
 
 
-def test_a_dead_leader_is_not_dialled_for_ever() -> None:
+def test_dead_leader_is_not_retried_forever() -> None:
     cluster = CalmCluster(3)
     bootstrap = cluster.hosts.bootstrap
 
@@ -75,7 +75,7 @@ def test_a_dead_leader_is_not_dialled_for_ever() -> None:
     cluster.run(script)
 
 
-def test_an_unforeseen_error_does_not_end_the_following() -> None:
+def test_unexpected_error_does_not_stop_the_fetcher() -> None:
     """Found by reading: the task ended without a word, and its partitions stayed behind."""
     cluster = CalmCluster(4)
     bootstrap = cluster.hosts.bootstrap

@@ -57,7 +57,7 @@ def test_data_is_appended() -> None:
     assert session_of(1).received((answer,), 0.0) == [Append(1, b"...", 7, 2)]
 
 
-def test_an_answer_of_another_epoch_is_dropped() -> None:
+def test_response_from_another_epoch_is_dropped() -> None:
     session = session_of(1)
     session.follow(1, 4, 10, 2, 10)
     session.request(0.0)
@@ -65,7 +65,7 @@ def test_an_answer_of_another_epoch_is_dropped() -> None:
         assert session.received((data_of(1, epoch=3, batches=b"..."),), 0.0) == []
 
 
-def test_an_answer_to_a_request_from_before_the_log_was_moved_is_dropped() -> None:
+def test_response_to_a_request_before_the_log_moved_is_dropped() -> None:
     """A replica that went, and came back empty, was offered what had been asked for before.
 
     Simulated seed 8100655.
@@ -94,7 +94,7 @@ def test_requests_are_counted_by_connection() -> None:
     assert session.received((data_of(1, batches=b"..."),), 0.0) == [Append(1, b"...", 0, 0)]
 
 
-def test_an_answer_that_the_log_was_moved_under_is_dropped() -> None:
+def test_response_is_dropped_if_the_log_moves_meanwhile() -> None:
     session = session_of(1)
     session.positioned(1, 5, 2)
     assert session.received((data_of(1, batches=b"..."),), 0.0) == []
@@ -124,7 +124,7 @@ def test_out_of_range_starts_over() -> None:
     assert session_of(1).received((answer,), 0.0) == [StartOver(1, 50)]
 
 
-def test_an_error_is_asked_again_after_a_pause() -> None:
+def test_error_is_retried_after_a_pause() -> None:
     session = session_of(1)
     assert session.received((data_of(1, error=ErrorCode.NOT_LEADER),), 5.0) == []
     assert session.request(5.0) == ((), ())
@@ -132,7 +132,7 @@ def test_an_error_is_asked_again_after_a_pause() -> None:
     assert [each.partition_id for each in session.request(5.0 + RETRY_S)[0]] == [1]
 
 
-def test_what_could_not_be_carried_out_is_asked_again_after_a_pause() -> None:
+def test_failed_action_is_retried_after_a_pause() -> None:
     session = session_of(1)
     answer = data_of(1, error=ErrorCode.OFFSET_OUT_OF_RANGE, log_start_offset=20)
     assert session.received((answer,), 5.0) == [StartOver(1, 20)]

@@ -18,7 +18,7 @@ from tests.support.clients import Writing
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_whoever_is_in_sync_has_what_is_committed_at_every_moment(seed: int) -> None:
+def test_in_sync_replicas_always_have_all_committed_records(seed: int) -> None:
     cluster = CalmCluster(seed)
     joined = 0
 
@@ -69,7 +69,7 @@ def test_whoever_is_in_sync_has_what_is_committed_at_every_moment(seed: int) -> 
     assert joined == 6
 
 
-def test_a_change_of_something_else_does_not_answer_an_open_request() -> None:
+def test_unrelated_change_does_not_complete_a_pending_request() -> None:
     cluster = CalmCluster(1)
 
     async def script() -> None:

@@ -84,7 +84,7 @@ def test_a_follower_that_lags_leaves_by_time() -> None:
     assert leader.wanted_in_sync(11.0, ALL) is None
 
 
-def test_a_dead_member_leaves_as_soon_as_somebody_else_is_in_its_place() -> None:
+def test_dead_member_leaves_once_it_is_replaced() -> None:
     """It stayed for the minimum's sake, and nothing is committed while it counts."""
     leader = leader_of(in_sync=(1, 2))
     living = {1, 3}
@@ -116,7 +116,7 @@ def test_a_lost_session_counts_for_nothing_until_it_fetches_again() -> None:
     assert leader.fetched(3, 0, 0, 1.0) == 5, "never back"
 
 
-def test_a_stranger_changes_nothing() -> None:
+def test_unknown_replica_changes_nothing() -> None:
     leader = leader_of()
     leader.appended(5)
     leader.synced(5)

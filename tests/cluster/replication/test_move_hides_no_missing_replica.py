@@ -20,7 +20,7 @@ def test_a_moving_partition_is_under_replicated_without_one_of_its_former_replic
     assert [(each.problem, each.adding) for each in troubles(state)] == [("under_replicated", (4,))]
 
 
-def test_moves_come_last_because_an_answer_lists_only_the_first_troubles() -> None:
+def test_moves_come_last_in_the_truncated_problem_list() -> None:
     state = cluster(3)
     apply(state, register(4))
     apply(state, register(5))

@@ -26,7 +26,7 @@ def moving(in_sync: tuple[int, ...]) -> PartitionRecord:
     )
 
 
-def test_finish_waits_until_enough_of_those_who_stay_are_in_sync() -> None:
+def test_finish_waits_for_enough_target_replicas_in_sync() -> None:
     """Broker 4 alone would have been left with what 1 and 4 had committed."""
     lagging = moving((4, 1))
     assert reassignment.finish(lagging, ABLE, {}) is lagging
@@ -42,7 +42,7 @@ def test_cancel_is_refused_while_too_few_of_the_former_are_in_sync() -> None:
     assert reassignment.cancel(moving((2, 4, 1)), ABLE, {}).in_sync == (2, 1)
 
 
-def test_a_redirection_is_refused_that_drops_who_is_needed() -> None:
+def test_redirection_that_drops_a_needed_replica_is_refused() -> None:
     with pytest.raises(RefusedError, match="only \\[1\\] are in sync"):
         reassignment.begin(moving((4, 1)), (1, 2, 5), ABLE, {})
 

@@ -30,7 +30,7 @@ def replica(tmp_path: Path) -> Iterator[Replica]:
         yield Replica("t", 0, stored, PartitionRecord(1, (1,), 1, 1, (1,)))
 
 
-def test_who_waits_no_more_is_forgotten_and_the_others_are_told(replica: Replica) -> None:
+def test_abandoned_waiters_are_dropped_and_the_rest_notified(replica: Replica) -> None:
     told: list[tuple[int, str | None]] = []
 
     def tell(number: int) -> Waiting:

@@ -33,7 +33,7 @@ def follow(replica: ReplicaLog, offsets: range, leader_epoch: int) -> None:
         replica.follow(batch_of(b"%d" % offset, base_offset=offset, leader_epoch=leader_epoch))
 
 
-def test_what_was_written_counts_once_it_is_synced(replica: ReplicaLog) -> None:
+def test_write_is_durable_once_synced(replica: ReplicaLog) -> None:
     follow(replica, range(10), 1)
     written = replica.written()
     follow(replica, range(10, 15), 1)
@@ -41,7 +41,7 @@ def test_what_was_written_counts_once_it_is_synced(replica: ReplicaLog) -> None:
     assert replica.durable == 10
 
 
-def test_a_sync_says_nothing_of_what_came_in_the_place_of_dropped_records(
+def test_earlier_sync_does_not_cover_records_written_after_truncation(
     replica: ReplicaLog,
 ) -> None:
     """It was under way when a new leader had the follower go back, and sent others at once."""
@@ -56,7 +56,7 @@ def test_a_sync_says_nothing_of_what_came_in_the_place_of_dropped_records(
     assert replica.durable == 12
 
 
-def test_nor_after_starting_over(replica: ReplicaLog) -> None:
+def test_earlier_sync_does_not_cover_records_written_after_a_reset(replica: ReplicaLog) -> None:
     follow(replica, range(10), 1)
     before = replica.written()
     replica.start_over(8)
@@ -66,7 +66,7 @@ def test_nor_after_starting_over(replica: ReplicaLog) -> None:
 
 
 @pytest.mark.parametrize("starts_over", [False, True])
-def test_what_cannot_be_dropped_keeps_the_epochs_that_tell_of_it(starts_over: bool) -> None:
+def test_failed_truncation_keeps_its_epochs(starts_over: bool) -> None:
     disk = SimulatedFileSystem()
     scheduler = SimulatedScheduler(1, clock=SimulatedClock())
     options = Options(file_system=disk, scheduler=scheduler, reserve_bytes=0)
@@ -144,7 +144,7 @@ def test_producers_that_cannot_be_read_after_a_truncation_are_learnt_later() -> 
 
 
 @pytest.mark.parametrize(("marked", "cut", "read"), [(40, 45, 5), (45, 45, 0), (40, 30, 30)])
-def test_what_is_noted_of_producers_before_a_cut_is_not_read_again(
+def test_records_before_the_producer_snapshot_are_not_reread(
     replica: ReplicaLog, marked: int, cut: int, read: int
 ) -> None:
     """A log has gigabytes, and the event loop waits while it is read."""

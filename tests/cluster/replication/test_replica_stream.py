@@ -21,7 +21,7 @@ SENT = 200
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_what_is_on_its_way_is_not_sent_again(seed: int) -> None:
+def test_in_flight_batches_are_not_resent(seed: int) -> None:
     # Two partitions of each leader: a request for one finds that the other has grown, too, since
     # its last records were sent.
     random = Random(seed)

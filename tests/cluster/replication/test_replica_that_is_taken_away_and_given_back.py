@@ -15,7 +15,7 @@ from tests.cluster.calm import CalmCluster, calm
 from tests.cluster.hosts import PORT
 
 
-def test_it_is_in_sync_only_after_it_has_heard_of_both_moves() -> None:
+def test_replica_is_in_sync_only_after_it_sees_both_moves() -> None:
     cluster = CalmCluster(3, replace(calm(), session_ms=3000))
     network, where = cluster.simulation.network, TopicPartition("t", 0)
 

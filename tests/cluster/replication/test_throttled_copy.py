@@ -31,7 +31,7 @@ def _counted(sessions: FetchSessions) -> list[None]:
     return looks
 
 
-def test_the_looks_do_not_add_up_with_what_is_written() -> None:
+def test_throttle_checks_do_not_grow_with_writes() -> None:
     """Found by reading: each append began to look ten times a second, for as long as it takes."""
     cluster = CalmCluster(5)
     hosts = cluster.hosts
