@@ -1,4 +1,4 @@
-"""A client that speaks frames and nothing else: what it sends may be wrong on purpose."""
+"""A frame-level client that can send deliberately invalid requests."""
 
 from __future__ import annotations
 

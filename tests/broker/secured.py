@@ -1,4 +1,4 @@
-"""Brokers with certificates, and everybody who might want to call them."""
+"""Brokers with certificates, and the various clients that call them."""
 
 from __future__ import annotations
 

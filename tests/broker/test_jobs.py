@@ -1,4 +1,4 @@
-"""What fails in the background, or in one request, ends nothing but itself."""
+"""A failure in a background job or a single request affects nothing else."""
 
 from __future__ import annotations
 

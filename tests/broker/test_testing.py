@@ -1,4 +1,4 @@
-"""The simulated cluster as users have it: their program, its bug, and the seed that shows it."""
+"""The public simulated cluster: a user's program, its bug, and the seed that reproduces it."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""A consumer group under the same faults: worker processes that share the topic, and are hit, too.
+"""A consumer group of worker processes that share the topic and are also subject to faults.
 
-Each worker notes what it has handled before it asks for more. In the end, a worker must have
-handled every acknowledged record, and the group's offsets must reach the end of the log. That a
-record is handled twice is allowed behind a fault, and counted.
+Each worker records what it has handled before it polls again. At the end, every acknowledged record
+must have been handled, and the group's offsets must reach the end of the log. Duplicates are
+allowed after a fault, and are counted.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """The faults of a chaos run; each method injects one fault and undoes it.
 
-A method returns when the fault is mended; that everything flows again is the caller's to check. A
-fault is also undone if its method fails or the run is stopping. So the final checks see a healthy
-cluster.
+A method returns once the fault is undone; the caller checks that traffic resumes. A fault is also
+undone if its method fails or the run is stopping, so the final checks see a healthy cluster.
 """
 
 from __future__ import annotations

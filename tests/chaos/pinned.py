@@ -1,4 +1,4 @@
-"""A client that stays with one broker, whatever the metadata says: is a deposed leader honest?
+"""A client that ignores metadata and stays on one broker, to check a deposed leader's acks.
 
 It writes to a topic of its own at the broker that led it, while that broker is paused or cut off,
 and a moment longer. All ``acks=all`` acknowledgements are checked. An ``acks=1`` acknowledgement is

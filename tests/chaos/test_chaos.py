@@ -1,4 +1,4 @@
-"""A few seconds of chaos: a fault of processes, and of links and disks where those can be had."""
+"""A short chaos run: process faults, plus network and disk faults if available."""
 
 from __future__ import annotations
 

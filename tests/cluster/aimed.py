@@ -1,4 +1,4 @@
-"""Troubles of the simulated cluster that aim at one decision: `nemesis` makes them with the others.
+"""Simulated faults that target one decision; `nemesis` injects them along with the others.
 
 Each provokes a rare event. Examples are a keepalive during fencing, a change of controllers while
 one sleeps, and a request that arrives long after its timeout.

@@ -1,4 +1,4 @@
-"""A simulated cluster without trouble of its own, for tests that make one particular trouble."""
+"""A simulated cluster without random faults, for tests that inject one specific fault."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Plants a seeded bug in the running program: the code of the functions that it changes."""
+"""Applies a seeded bug to the running program by replacing the code of the affected functions."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""What goes wrong in a simulated cluster: one method for each kind of trouble of `shape.SOMETIMES`.
+"""Fault injection for a simulated cluster: one method per kind of fault in `shape.SOMETIMES`.
 
-Some troubles are aimed: at the moment after an acknowledgement, at a leader with records that
-nobody else has, at a follower that lags behind. Faults may overlap; `heal` ends all of them.
+Some faults target the moment after an acknowledgement, a leader with unreplicated records, or a
+lagging follower. Faults may overlap; `heal` ends all of them.
 """
 
 from __future__ import annotations

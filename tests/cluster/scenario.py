@@ -1,4 +1,4 @@
-"""A cluster of brokers and its clients in the simulator, with every kind of trouble, checked.
+"""Simulates and checks a cluster of brokers and its clients under every kind of fault.
 
 Each broker has a simulated disk and host of its own. `shape` draws a run from its seed, and
 `nemesis` injects the faults. `watch` checks the brokers' invariants, and `tests.support.history`

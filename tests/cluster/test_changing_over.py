@@ -1,4 +1,4 @@
-"""A running cluster gets certificates, broker by broker, and is there all the time."""
+"""A running cluster switches to certificates, broker by broker, without downtime."""
 
 from __future__ import annotations
 

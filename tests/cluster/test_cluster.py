@@ -1,4 +1,4 @@
-"""Three real brokers: they form, replicate, fail over, and keep strangers out."""
+"""Three real brokers form a cluster, replicate, fail over, and refuse foreign brokers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Requests between brokers that somebody else makes, or that come too late: nothing moves."""
+"""Forged or stale inter-broker requests have no effect."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Kafka's clients find every broker's port for them, and follow a partition to its new leader."""
+"""Kafka clients discover every broker's Kafka port, and follow a partition to its new leader."""
 
 from __future__ import annotations
 

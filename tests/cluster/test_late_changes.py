@@ -1,4 +1,4 @@
-"""Changes of topics that wait for their turn until nobody wants them any more."""
+"""Topic changes that expire while they are queued."""
 
 from __future__ import annotations
 

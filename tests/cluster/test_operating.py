@@ -1,4 +1,4 @@
-"""Operating a cluster by its front doors: the administrator and the command."""
+"""Operating a cluster through its public interfaces: the admin client and the command line."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A broker that starts goes through the metadata's past again: nothing of that may cost records."""
+"""Replaying the metadata log at startup must not lose records."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Clients of a leader that is paused are with its successor in three seconds: simulated.
+"""In simulation, clients of a paused leader fail over to its successor within three seconds.
 
-As long as the brokers take by default: a session of 1.8 s, and where the leader is the controller
-as well, an election in between.
+The brokers use default timing: a session of 1.8 s, plus an election if the leader is also the
+controller.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Clients of a broker that was stopped with SIGSTOP: others answer, and they go on with those.
+"""Clients of a broker that was stopped with SIGSTOP continue with the other brokers.
 
-Every client here would wait for two minutes for the paused broker's answer.
+Otherwise every client here would wait two minutes for the paused broker's response.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A batch of a cluster that comes as the last one did is taken as any other."""
+"""In a cluster, the produce fast path handles a batch like the general path."""
 
 from __future__ import annotations
 

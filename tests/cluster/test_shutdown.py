@@ -1,4 +1,4 @@
-"""A broker that ends while it still leads waits for its clients, and not for its followers."""
+"""A leader that shuts down waits for its clients, but not for its followers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A short slice of `simulate cluster`: every kind of trouble over a few seeds."""
+"""A short slice of `simulate cluster`: every kind of fault over a few seeds."""
 
 from __future__ import annotations
 

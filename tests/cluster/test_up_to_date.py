@@ -1,4 +1,4 @@
-"""What a broker answers about the cluster while it lags behind, or cannot know."""
+"""A broker's responses about the cluster while its metadata is stale or cannot be confirmed."""
 
 from __future__ import annotations
 

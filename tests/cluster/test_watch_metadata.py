@@ -1,4 +1,4 @@
-"""What the simulator takes for a forbidden step of the metadata."""
+"""The metadata transitions that the simulator treats as violations."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the logs of a leader and its followers have in common, and how many speak for one follower.
+"""Invariants of leader and follower logs, and of follower sessions.
 
 - Up to where a leader has taken a follower's log for a beginning of its own, the same epochs wrote
   both.

@@ -1,7 +1,7 @@
-"""One worker after the other reads a partition; each ends in its own way, and the next one goes on.
+"""Successive workers read a partition; each stops in a different way, and the next resumes.
 
-Finished records are not redelivered, and records in hand are. Only behind a kill, records that were
-finished since the last commit may come again.
+Finished records are not redelivered, but records in progress are. Records finished since the last
+commit may be redelivered only after a kill.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """A coordinator's memory grew with clients that were long gone.
 
-It kept the line of each expelled member for as long as the connection lived. And it kept an abort
-for a week even if the producer had asked for it: one entry for each short-lived producer.
+It kept each expelled member's pending heartbeat while the connection was open. It also kept an
+abort for a week even if the producer had requested it: one entry per short-lived producer.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A log that was cut below what a group had read: the group is told up to where both agree."""
+"""If a log is truncated below a group's position, the group is told the divergence point."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A worker gives a record up, and is killed at any moment: the record is buried once."""
+"""A failed record is dead-lettered once, even if its worker is killed at any point."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A decision of a coordinator is one batch of its log: no crash leaves half of one."""
+"""A coordinator writes each decision as one batch, so a crash leaves no partial decision."""
 
 from __future__ import annotations
 

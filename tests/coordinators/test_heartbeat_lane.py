@@ -1,4 +1,4 @@
-"""The fast lane of heartbeats gives the pipeline's answers, and leaves the unusual ones to it."""
+"""The heartbeat fast path responds like the pipeline, and passes unusual heartbeats to it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Finished records are not redelivered, and records in hand are: see `Lives`."""
+"""Finished records are not redelivered, but records in progress are: see `Lives`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A coordinator and members as their pure cores, joined by messages that this decides about.
+"""The pure cores of a coordinator and its members, with message delivery under test control.
 
 Nothing runs by itself: a test chooses the next event, and after each of them `check` looks at what
 must always hold. A copy of a world is cheap enough to try every order of events.

@@ -1,4 +1,4 @@
-"""The drill of the disaster recovery guide, word by word but for its ports."""
+"""The drill of the disaster recovery guide, followed verbatim except for its ports."""
 
 from __future__ import annotations
 

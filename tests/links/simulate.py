@@ -1,7 +1,7 @@
-"""``hatch run simulate links``: two clusters under load and faults change places, there and back.
+"""``hatch run simulate links``: two clusters fail over and back under load and faults.
 
-After each change the former source has to equal the new one on every replica. Each acknowledged
-record has to be there once; after a promotion at once it may be in a file instead.
+After each switch the former source must equal the new source on every replica. Each acknowledged
+record must be present once; after an immediate promotion it may be in a file instead.
 """
 
 from __future__ import annotations

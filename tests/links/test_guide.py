@@ -1,4 +1,4 @@
-"""The commands of the guide, on real brokers; with them rights, audit, metrics and the check."""
+"""The guide's commands on real brokers, with permissions, audit, metrics and the check."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Promotion of a link, and the way back."""
+"""Promotion and reversal of a link."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a restore takes from the time after its moment."""
+"""The state that a restore takes from after its restore point."""
 
 from streambus_broker import EmbeddedBroker
 from streambus_broker.backup.restored_metadata import narrow_access, returning_access, skip_ids

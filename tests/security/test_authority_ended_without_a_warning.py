@@ -1,4 +1,4 @@
-"""The authority's end stopped all connections without a warning, and `renew` claimed to help."""
+"""CA expiry stopped all connections without a warning, and `renew` claimed to help."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A kill inside ``security rotate`` or ``init`` left files that no command could use or mend."""
+"""A kill during ``security rotate`` or ``init`` left files that no command could use or repair."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Changes leave their trace in the audit log by every way, and none in the metadata log."""
+"""Changes through every interface are audited in the audit log, not in the metadata log."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A producer of transactions that speaks frames and nothing else."""
+"""A frame-level transactional producer."""
 
 from __future__ import annotations
 

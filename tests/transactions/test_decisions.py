@@ -1,4 +1,4 @@
-"""A transaction's outcome is what its coordinator has committed: nothing is told before."""
+"""A transaction's outcome is not revealed before its coordinator has committed the decision."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The answer to a commit was lost, and the machine was suspended until the outcome was forgotten.
+"""A commit response was lost, and the machine was suspended until the outcome had expired.
 
 The retry was told "aborted". A program that sent its records again doubled them.
 """

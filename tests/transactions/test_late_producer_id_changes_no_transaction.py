@@ -1,7 +1,7 @@
-"""The background asked for an id for a transaction that was aborted meanwhile.
+"""A background task requested an id for a transaction that was aborted meanwhile.
 
-The late answer gave the transaction that was open by then a second id. Its commit was reported,
-but the records under the first id never counted.
+The late response gave a second id to the transaction that was open by then. Its commit was
+reported, but the records under the first id were never committed.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Markers wait for the next transaction's records only where these are likely to come."""
+"""Markers wait for the next transaction's records only if those are likely to arrive."""
 
 from __future__ import annotations
 

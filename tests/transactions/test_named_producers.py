@@ -1,4 +1,4 @@
-"""Named producers, as Kafka's clients have them: fencing, and held offsets."""
+"""Producers with a transactional ID, as in Kafka: fencing and pending offsets."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Offsets of a group count with the transaction that consumed, and with no other."""
+"""A group's offsets commit only with the transaction that consumed the records."""
 
 from __future__ import annotations
 

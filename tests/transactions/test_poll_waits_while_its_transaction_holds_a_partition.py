@@ -1,7 +1,7 @@
-"""A partition was asked back while an open transaction had read from it, and the program polled.
+"""A program polled after the revocation of a partition that its open transaction had read from.
 
-The poll took the request for news again and again. With nothing to read it never waited, and the
-async client stopped its event loop meanwhile.
+The poll repeatedly treated the revocation as a new event. With nothing to read it never waited, and
+the async client blocked its event loop meanwhile.
 """
 
 from __future__ import annotations

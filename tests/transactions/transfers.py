@@ -1,4 +1,4 @@
-"""Transactions that move amounts between two topics, and the judgement over their history.
+"""Transactions that move amounts between two topics, and the checker of their history.
 
 A transfer has two to four *legs* whose amounts add up to 0. Each leg is a record with a unique
 value. The anomalies are those that Jepsen's tests of Kafka look for:

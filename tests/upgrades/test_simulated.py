@@ -1,4 +1,4 @@
-"""Simulated upgrades hold, and the simulation finds bugs that are seeded in the levels."""
+"""Simulated upgrades succeed, and the simulation finds seeded cluster version bugs."""
 
 from __future__ import annotations
 

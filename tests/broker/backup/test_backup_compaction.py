@@ -1,4 +1,4 @@
-"""Compaction removes records that moments of a backup need: not before they are saved."""
+"""Compaction keeps the records that restore points need until they are backed up."""
 
 from __future__ import annotations
 

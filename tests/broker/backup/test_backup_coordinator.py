@@ -1,4 +1,4 @@
-"""The controller's pace and its reports, under virtual time."""
+"""The backup coordinator's rate limit and reports, under virtual time."""
 
 from __future__ import annotations
 

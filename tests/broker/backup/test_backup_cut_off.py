@@ -1,4 +1,4 @@
-"""Restores that are cut off, and begun again with another time than before."""
+"""Interrupted restores that are restarted with a different target time."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The commands that read a backup, where somebody or something has changed its folder."""
+"""The commands that read a backup, after its folder was modified externally."""
 
 from __future__ import annotations
 

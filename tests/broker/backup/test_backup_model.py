@@ -1,7 +1,7 @@
-"""Ledger, tidying and planner against a model of logs: each kept moment restores its records.
+"""Ledger, cleanup and planner against a log model: each retained restore point is restorable.
 
-A record is its leader epoch here. Logs grow, expire, go offline, lose their tails, and are deleted
-at random, also while pieces are on their way.
+A record is represented by its leader epoch. Logs grow, expire, go offline, are truncated and are
+deleted at random, even during uploads.
 """
 
 from __future__ import annotations

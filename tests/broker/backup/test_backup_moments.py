@@ -1,4 +1,4 @@
-"""Moments go on whatever happens to logs and clocks: a backup that stands still is none."""
+"""A backup keeps creating restore points despite log and clock faults."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The controller restores its own backup, and says so."""
+"""The controller runs restore tests on its own backup and reports the result."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An operator sees that the newest moments are inexact, and how old the last exact one is."""
+"""The status shows that the newest restore points are inexact, and the last exact point's age."""
 
 from __future__ import annotations
 

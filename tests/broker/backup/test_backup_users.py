@@ -1,4 +1,4 @@
-"""A password opens the new cluster, and brings the users of the old one."""
+"""A user who logs in to the new cluster with a password can restore the old cluster's users."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`restore` named no moment before a damaged manifest, and refused the last one of them."""
+"""`restore` listed no restore point before a damaged manifest, and refused the last such point."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A restore to an earlier moment gave out ids again that the backup's later moments held."""
+"""A restore to an earlier point reissued ids that later restore points contained."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A folder's files got their names before their sync; an empty manifest then ended the backup."""
+"""Backup files were named before they were synced; an empty manifest then stopped the backup."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A broker with things to look at; one for all tests of this folder, which only read."""
+"""A broker with sample data, shared by the read-only tests of this folder."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Changes by way of the console: previewed, confirmed, with the caller's rights, never forged."""
+"""Console changes are previewed, confirmed, authorized and protected against forgery."""
 
 from __future__ import annotations
 

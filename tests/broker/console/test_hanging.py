@@ -1,4 +1,4 @@
-"""From the overview to the record that a group hangs on, by links alone."""
+"""Links lead from the overview to the record that blocks a group."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The pages as HTML: all that they say is there without JavaScript."""
+"""The HTML pages show all their content without JavaScript."""
 
 from __future__ import annotations
 

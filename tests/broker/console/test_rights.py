@@ -1,4 +1,4 @@
-"""Where callers prove who they are, the console shows each of them what they may see."""
+"""With authentication, the console shows callers only what their permissions allow."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Records whose bytes only a schema explains are listed, searched and shown as what they mean."""
+"""Schema-encoded records are listed, searched and shown in decoded form."""
 
 from __future__ import annotations
 

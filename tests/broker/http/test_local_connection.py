@@ -1,4 +1,4 @@
-"""Requests that come over HTTP and pass the pipeline as those of the data port do."""
+"""HTTP requests pass through the same pipeline as requests on the data port."""
 
 from __future__ import annotations
 

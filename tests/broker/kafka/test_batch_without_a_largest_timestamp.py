@@ -1,7 +1,7 @@
-"""Producers misstate a batch's largest timestamp, and retention took its records for expired.
+"""Retention expired records early if a producer misstated a batch's largest timestamp.
 
-Sarama leaves it at -1. `Conn` of kafka-go names the last record's. KafkaJS ignores the records that
-it gives the present time.
+Sarama leaves it at -1. `Conn` of kafka-go uses the last record's timestamp. KafkaJS ignores the
+records that it stamps with the current time.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Members of Kafka's classic groups waited for answers that never came."""
+"""Members of Kafka's classic groups waited for responses that never came."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What tools and consoles ask the listener for Kafka's clients: ids, pages, disks, replicas."""
+"""Admin requests on the Kafka listener: ids, pagination, disks and replicas."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Any input from a Kafka client gets an answer or a disconnect, and harms no other client."""
+"""Any input from a Kafka client gets a response or a disconnect, and harms no other client."""
 
 from __future__ import annotations
 

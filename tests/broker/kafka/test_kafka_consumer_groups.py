@@ -1,4 +1,4 @@
-"""Members of KIP-848 are members of StreamBus's own groups: their coordinator deals partitions."""
+"""KIP-848 members join native groups, whose coordinator assigns the partitions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The broker gives a repeated Kafka request the same answer as a new request."""
+"""The broker gives a repeated Kafka request the same response as a new request."""
 
 from __future__ import annotations
 

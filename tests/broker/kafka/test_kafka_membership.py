@@ -1,4 +1,4 @@
-"""The classic group protocol: whatever members do, the living ones end up in one generation."""
+"""The classic group protocol: live members always converge on one generation."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Regular expressions for topics: they mean what Python's mean, and end in time."""
+"""Topic patterns match like Python's regular expressions, in bounded time."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
 """A broker without a quorum told an idempotent Kafka producer to look for its coordinator.
 
-Such a producer has none. Java's looked for that of the name null, and its thread raised.
+Such a producer has no coordinator. The Java client looked up a null transactional ID, and its
+thread raised an exception.
 """
 
 from __future__ import annotations

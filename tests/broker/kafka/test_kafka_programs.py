@@ -1,4 +1,4 @@
-"""Programs of others, as their users write them, on the listener for Kafka's clients."""
+"""Typical programs that use third-party clients, run against the Kafka listener."""
 
 from __future__ import annotations
 

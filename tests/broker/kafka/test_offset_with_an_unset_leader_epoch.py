@@ -1,4 +1,4 @@
-"""Sarama and kafka-go commit the leader epoch 0 where they know none. No partition has had it.
+"""Sarama and kafka-go commit an unknown leader epoch as 0, which no partition ever has.
 
 A consumer that validates its position (KIP-320) was told that this epoch ends at the log's start,
 and read the partition again.

@@ -1,4 +1,4 @@
-"""A small request of Kafka's asked for an answer of gigabytes.
+"""A small Kafka request could cause a response of gigabytes.
 
 Each refused partition repeated the name of its topic, however long. That needed no grant.
 Each repetition of a partition got the metadata of its committed offset.

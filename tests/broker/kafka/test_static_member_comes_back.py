@@ -1,4 +1,4 @@
-"""A member with a fixed name takes its own place in a classic group, without a rebalance."""
+"""A static member rejoins a classic group without a rebalance."""
 
 from __future__ import annotations
 

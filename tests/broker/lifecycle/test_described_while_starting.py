@@ -1,4 +1,4 @@
-"""A peer asked what group a broker is of while that read its log: it met an error of its own."""
+"""A broker raised an internal error if a peer asked for its Raft group during log replay."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Clients came back all at once as a broker started: what it still had to open ended it."""
+"""A burst of reconnecting clients used up a starting broker's file descriptors and stopped it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Asked for its health between the opening of its two ports, a broker met an error of its own."""
+"""A health check between the opening of a broker's two ports raised an internal error."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The log tells when a broker is out of its cluster, and not of each election."""
+"""A broker logs when it loses contact with its cluster, but not every election."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""A loss of power soon after the first start took the data directory itself, and all in it.
+"""A power loss soon after the first start lost the entire data directory.
 
-The trees synced the directories that they live in, but nobody the one above the data directory.
-Found by ``simulate broker``, seed 3.
+The trees synced their own directories, but the parent of the data directory was never synced. Found
+by ``simulate broker``, seed 3.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A broker and its supervisor: readiness is told, and a hangup means what it should."""
+"""A broker under a supervisor: readiness notification and SIGHUP handling."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Logs whose offsets have gaps, against a plain model: a list of batches that is looked through."""
+"""Logs with offset gaps, compared with a linear scan over a list of batches."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a broker that starts finds of its logs: which there are, where each begins and ends."""
+"""Log discovery at startup: which logs exist, and their start and end offsets."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A partition tells the next batch of a producer from a repeated, a lost and a fenced one."""
+"""A partition distinguishes a producer's next batch from duplicates, gaps and fenced batches."""
 
 from __future__ import annotations
 

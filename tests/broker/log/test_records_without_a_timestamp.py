@@ -1,4 +1,4 @@
-"""Retention deleted records at once whose timestamp is -1, which is Kafka's word for none."""
+"""Retention immediately deleted records with timestamp -1, which means no timestamp in Kafka."""
 
 from __future__ import annotations
 

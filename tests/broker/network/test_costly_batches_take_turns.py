@@ -1,4 +1,4 @@
-"""One request with many well compressed batches held the broker until it had opened them all."""
+"""A request with many highly compressed batches blocked the broker while it decompressed them."""
 
 from __future__ import annotations
 

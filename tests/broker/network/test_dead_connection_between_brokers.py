@@ -1,7 +1,7 @@
-"""Found by the simulator: a connection died without a word to either end (a firewall forgot it).
+"""Found by the simulator: a firewall dropped a connection without notifying either end.
 
-Nothing that the metadata group's leader sends is answered on the connection that carries it. So the
-leader went on writing into it for ever, and the broker behind it was outside the cluster.
+The metadata leader gets no responses on the connection that carries its messages. So it kept
+writing to the dead connection forever, and the peer stayed outside the cluster.
 """
 
 from __future__ import annotations

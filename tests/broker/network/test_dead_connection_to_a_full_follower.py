@@ -1,8 +1,8 @@
-"""A follower that rests from a full disk notices that the connection to its leader is dead.
+"""A follower that is paused by a full disk detects a dead connection to its leader.
 
-A resting partition became due every quarter of a second, which counted as contact with the leader.
-With two requests in flight, the follower waited for ever on a silently dead connection. It also
-polled a hundred times a second.
+A paused partition became due every quarter of a second, which counted as contact with the leader.
+With two requests in flight, the follower waited forever on a dead connection. It also polled a
+hundred times a second.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Places for TLS handshakes: few at a time, and nobody can keep them."""
+"""TLS handshake slots are limited, and no client can hold a slot indefinitely."""
 
 from __future__ import annotations
 

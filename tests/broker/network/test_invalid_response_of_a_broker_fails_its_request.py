@@ -1,4 +1,4 @@
-"""A request to another broker waited for its timeout although an invalid answer had come."""
+"""A request to another broker waited for its timeout although an invalid response had arrived."""
 
 from __future__ import annotations
 

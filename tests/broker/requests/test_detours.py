@@ -1,4 +1,4 @@
-"""Ways around grants: a user tries what a client of good will would not send."""
+"""Attempts to bypass grants with requests that a well-behaved client would not send."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A fetch that repeats the last one at another offset is answered as any other."""
+"""A fetch that repeats the previous fetch at another offset gets the usual response."""
 
 from __future__ import annotations
 

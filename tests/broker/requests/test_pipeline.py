@@ -1,4 +1,4 @@
-"""Every API passes every stage of the pipeline: a rule that refuses is obeyed, at once."""
+"""Every API passes through every pipeline stage, and a denying rule applies immediately."""
 
 from __future__ import annotations
 

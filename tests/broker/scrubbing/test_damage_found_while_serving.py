@@ -1,7 +1,7 @@
-"""Damage that a broker of a cluster meets while it serves is mended, or ends its part in it.
+"""A cluster broker that finds corruption while serving repairs it or stops participating.
 
-Records are copied back in place; with any other damage the broker is rebuilt. It went on, counted
-as in sync, and answered every read of the damaged place with an error.
+Records are repaired in place; any other corruption requires a rebuild. Previously the broker stayed
+in sync and failed every read of the corrupt data.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Damage that is met as the metadata is carried out is said to be damage.
+"""Corruption found while metadata is applied is reported as corruption.
 
 A broker opens its tables when it reads them, which may be for a partition that it learns of from
 the metadata log. It exited with a failed state machine, and gave no remedy.

@@ -1,4 +1,4 @@
-"""Damage that no broker could repair failed every round of scrubbing at that place.
+"""Unrepairable corruption made every scrub fail at the same position.
 
 The broker then read its whole disk again and again, and never checked the logs behind the damage.
 """

@@ -1,4 +1,4 @@
-"""The life of certificates: renewed by themselves, revoked, ended, signed by a new authority."""
+"""The certificate lifecycle: automatic renewal, revocation, expiry and CA rotation."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Grants as a state: what they mean, and that a log and a snapshot give the same."""
+"""Grant semantics, and the equivalence of grants from log replay and from a snapshot."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Grants: every API asks for one, each change holds at once, and refusals name the cure."""
+"""Every API requires a grant, changes apply immediately, and refusals name the remedy."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tokens that others have signed: which are taken, and everything that must not be."""
+"""Externally signed tokens: which are accepted and which must be refused."""
 
 from __future__ import annotations
 

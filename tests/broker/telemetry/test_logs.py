@@ -1,4 +1,4 @@
-"""The broker's log: JSON throughout, also for what libraries have to say."""
+"""The broker's log is all JSON, including messages from libraries."""
 
 from __future__ import annotations
 

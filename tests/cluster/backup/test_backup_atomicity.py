@@ -1,4 +1,4 @@
-"""A restored moment has all records of a transaction, or none."""
+"""A restore point contains all records of a transaction, or none."""
 
 from __future__ import annotations
 

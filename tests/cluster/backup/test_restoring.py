@@ -1,4 +1,4 @@
-"""The metadata's state machine, given a snapshot by another thread while the event loop goes on."""
+"""The metadata state machine receives a snapshot from another thread while the event loop runs."""
 
 from __future__ import annotations
 

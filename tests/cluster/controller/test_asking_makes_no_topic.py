@@ -1,4 +1,4 @@
-"""A look at a topic that does not exist made it, on brokers that create topics on first use."""
+"""Looking up a missing topic created it on brokers that create topics on first use."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Spreading replicas and leaders: even at the end, by few moves, racks kept; rates of copies."""
+"""Rack-aware balancing of replicas and leaders with few moves, and measurement of copy rates."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Brokers with empty directories found a cluster only where their voters have none."""
+"""Brokers with empty directories bootstrap a cluster only if their voters have none."""
 
 import asyncio
 

@@ -1,8 +1,8 @@
-"""A new controller takes nobody for dead who died under an earlier session, and lives in this one.
+"""A new controller does not suspect a live broker because an earlier session of it failed.
 
-Seen from one broker, another one can be gone for long after it is back: it died, and before the two
-could connect again the link between them failed. Once that broker is the controller, the other one
-holds a lease that its predecessor granted. To suspect it would end its session within the lease.
+A broker can appear dead to a peer long after restarting, if the network between them fails before
+they reconnect. If that peer becomes the controller, the broker still holds a lease from the
+previous controller. Suspecting the broker would end its session within that lease.
 """
 
 from __future__ import annotations

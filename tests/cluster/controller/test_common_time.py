@@ -1,4 +1,4 @@
-"""What most brokers take for the time: a minority of wrong clocks deletes nothing."""
+"""Cluster time follows the majority: a minority of wrong clocks deletes nothing."""
 
 from __future__ import annotations
 

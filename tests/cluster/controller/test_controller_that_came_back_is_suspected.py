@@ -1,4 +1,4 @@
-"""Found by the simulator (seed 604082): fenced before the lease was over that its successor gave.
+"""Simulator seed 604082: a former controller was fenced within the lease from its successor.
 
 A controller died, restarted and registered again, all before its successor's first check. The
 successor then suspected it as its silent predecessor.

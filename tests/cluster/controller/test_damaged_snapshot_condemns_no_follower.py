@@ -1,4 +1,4 @@
-"""A snapshot arrived with a wrong checksum, and the follower condemned its own, sound storage."""
+"""A snapshot with a wrong checksum made the follower mark its own intact storage as corrupt."""
 
 from __future__ import annotations
 

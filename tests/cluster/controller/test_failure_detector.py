@@ -1,4 +1,4 @@
-"""The controller's view of who lives."""
+"""The controller's view of which brokers are alive."""
 
 from __future__ import annotations
 

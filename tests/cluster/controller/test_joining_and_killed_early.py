@@ -1,8 +1,8 @@
-"""Found by the simulator: a joining broker was killed when it was a member, and knew nothing else.
+"""Found by the simulator: a joining broker was killed right after it became a member.
 
-Its directory recorded its membership, but not yet the other brokers' addresses. So it never asked
-again, could not answer the leader, and never came back. (The first mend of it was lost for want of
-this test.)
+Its directory recorded its membership, but not yet the other brokers' addresses. So it never retried
+the join, could not respond to the leader, and never came back. (The first fix was lost because this
+test did not exist.)
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""A lease that another controller had granted came when its broker was the controller by then.
+"""A lease from another controller arrived after the broker had become the controller itself.
 
-Found by reading. A controller acts within half a timeout of its own, because its successor waits no
-longer. The late answer to its last keepalive as an ordinary broker gave it a whole one again.
+Found by code review. A controller's own lease lasts half a timeout, because its successor waits no
+longer. The late response to its last keepalive as an ordinary broker gave it a full timeout.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A broker's lease is over before anybody may lead in its place, whatever the order of things."""
+"""A broker's lease expires before another broker may lead, in any order of events."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The level of a cluster: raised once every broker has it, never lowered, and kept by newcomers."""
+"""The cluster version rises once all brokers support it, never falls, and binds new brokers."""
 
 from __future__ import annotations
 

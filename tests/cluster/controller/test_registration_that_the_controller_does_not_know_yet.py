@@ -1,4 +1,4 @@
-"""Found by the simulator: a broker registered, and once more within 70 ms.
+"""Found by the simulator: a broker registered twice within 70 ms.
 
 The first keepalive arrived before the controller had applied the registration. The controller
 reported the session as expired. The second session cost the broker what it led in the first.

@@ -1,4 +1,4 @@
-"""A broker process that is replaced while clients use it: it ends, soon, and says why."""
+"""A broker process that is replaced under load exits promptly and reports why."""
 
 from __future__ import annotations
 

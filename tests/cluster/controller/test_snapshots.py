@@ -1,4 +1,4 @@
-"""The metadata's past is written down as a state before going through it again takes long."""
+"""Metadata is snapshotted before replaying its log becomes slow."""
 
 from __future__ import annotations
 

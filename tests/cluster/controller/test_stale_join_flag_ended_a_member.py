@@ -1,7 +1,7 @@
-"""A member ended itself when ``--join`` named an address that another cluster had by then.
+"""A member exited if ``--join`` named an address that now belonged to another cluster.
 
-That happens when the first broker loses its disk and founds a new cluster. The next restart of
-either other broker took the majority away.
+That happens when the first broker loses its disk and bootstraps a new cluster. The next restart of
+either other broker then lost the majority.
 """
 
 from __future__ import annotations

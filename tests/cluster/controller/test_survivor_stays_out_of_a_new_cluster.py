@@ -1,6 +1,6 @@
-"""Two of three disks were lost, and all brokers were started again with the same ``voters``.
+"""Two of three disks were lost, and all brokers were restarted with the same ``voters``.
 
-The empty brokers founded a new cluster, and wrote its metadata behind that of the survivor.
+The empty brokers bootstrapped a new cluster, and appended its metadata to the survivor's log.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Votes as wishes: what the controller does next, and what it never does."""
+"""The steps that the controller takes, and never takes, toward the desired set of voters."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A broker whose metadata finds no room: it stands still, others lead, and it resumes by itself."""
+"""A broker with a full metadata disk pauses while others lead, and resumes automatically."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Brokers whose storage takes no writes: who leads instead, and when they are tried again."""
+"""Brokers with read-only storage: which broker leads instead, and when writes are retried."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Repairs of logs that are shortened or created around them."""
+"""Repairs that overlap with the deletion of records or the creation of logs."""
 
 from __future__ import annotations
 

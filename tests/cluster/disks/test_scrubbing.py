@@ -1,4 +1,4 @@
-"""Rotten bits are found by reading everything, and copied back from other brokers, in place."""
+"""Scrubbing finds bit rot by reading all data, and repairs it in place from other brokers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Bits rot on one broker after the other, under load; all of it is mended, and nothing is lost."""
+"""Bit rot hits one broker after another under load; all of it is repaired without loss."""
 
 from __future__ import annotations
 

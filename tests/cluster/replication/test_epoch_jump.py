@@ -1,4 +1,4 @@
-"""A snapshot can show a leader that it leads again, without the time in which it did not."""
+"""A snapshot can move a leader to a new epoch, skipping the period in which it did not lead."""
 
 from __future__ import annotations
 

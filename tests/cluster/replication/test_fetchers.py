@@ -1,4 +1,4 @@
-"""The follower's side of replication, where there is nothing to follow, or something goes wrong."""
+"""Replica fetchers that have no partitions to follow, or that encounter errors."""
 
 from __future__ import annotations
 

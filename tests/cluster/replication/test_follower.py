@@ -1,4 +1,4 @@
-"""The session of one follower with one leader: what it asks, and what it does with the answers."""
+"""A follower's session with one leader: its requests, and its handling of responses."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Who waits at a replica for records to be committed."""
+"""Requests that wait at a replica for records to be committed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A follower on a slow line: every batch is sent to it once."""
+"""A follower on a slow connection is sent every batch once."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A leader that throttles a copy looks after it now and then, however much is written."""
+"""A leader checks a throttled copy at a rate that does not depend on the write rate."""
 
 from __future__ import annotations
 

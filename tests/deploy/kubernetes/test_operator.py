@@ -1,4 +1,4 @@
-"""The operator's guide, word by word, and what goes wrong beside it. No send may fail meanwhile."""
+"""The operator's guide, followed verbatim, and related failures. No send may fail meanwhile."""
 
 from __future__ import annotations
 
