@@ -1,4 +1,4 @@
-"""The Kubernetes operator: keeps clusters, topics, users and grants as their resources say.
+"""The Kubernetes operator: reconciles clusters, topics, users and grants with their resources.
 
 Start here: `planning` decides a cluster's next step, and is pure. `observing` gathers its input,
 and `clusters` carries the step out. `topics`, `users` and `grants` reconcile the other resources.

@@ -34,13 +34,13 @@ def files_of(secret: Document) -> dict[str, bytes]:
 
 
 def authority_name(cluster: Document) -> str:
-    """Return the name of the Secret with a cluster's authority; empty for an insecure cluster."""
+    """Return the name of a cluster's CA Secret; empty for an insecure cluster."""
     default = f"{cluster['metadata']['name']}-authority"
     return "" if cluster["spec"]["insecure"] else cluster["spec"].get("securitySecret", default)
 
 
 def found_authority(api: Kubernetes, cluster: Document) -> None:
-    """Create the authority of a new cluster, unless it has one or needs none.
+    """Create a new cluster's CA, unless the cluster already has one or needs none.
 
     The Secret has no owner: like the volumes, it outlives the cluster's resource.
     """
@@ -50,10 +50,10 @@ def found_authority(api: Kubernetes, cluster: Document) -> None:
 
 
 def read_authority(api: Kubernetes, cluster: Document) -> Authority:
-    """Read the authority of a cluster that is not insecure.
+    """Read the CA of a secure cluster.
 
     Raises:
-        BlockedError: Its Secret is missing, or holds no authority.
+        BlockedError: The Secret is missing, or contains no CA.
     """
     name = authority_name(cluster)
     with tempfile.TemporaryDirectory() as folder:
@@ -66,10 +66,10 @@ def read_authority(api: Kubernetes, cluster: Document) -> Authority:
 
 @contextmanager
 def administer(api: Kubernetes, cluster: Document) -> Iterator[Admin]:
-    """Give a client that acts as the user ``admin``; it connects at its first request.
+    """Provide a client for the user ``admin``, which connects on its first request.
 
     Raises:
-        BlockedError: The cluster's authority cannot be read.
+        BlockedError: The cluster's CA cannot be read.
     """
     name = cluster["metadata"]["name"]
     voters = [

@@ -1,4 +1,4 @@
-"""The door to Kubernetes: objects of one namespace, as plain dictionaries."""
+"""The Kubernetes API client: objects of one namespace, as plain dictionaries."""
 
 from __future__ import annotations
 
@@ -47,7 +47,8 @@ class Kubernetes:
     """A connection with the pod's service account, or with the current context of ``kubectl``.
 
     Open one for each pass: Kubernetes rotates the account's token. Reads are never cached. Each
-    method raises `KubernetesError` if the API server refuses, and gives up after ten seconds.
+    method raises `KubernetesError` if the API server rejects the request, and times out after ten
+    seconds.
 
     Attributes:
         namespace: The namespace of the account or context.
@@ -90,7 +91,7 @@ class Kubernetes:
             return dict(merged.to_dict())
 
     def report(self, resource: Document, status: Document) -> None:
-        """Merge fields into the status of a resource, unless it has them already."""
+        """Merge fields into a resource's status, unless they are unchanged."""
         before = resource.get("status", {})
         if before | status == before:
             return
@@ -104,7 +105,7 @@ class Kubernetes:
             self._client.delete(_KINDS[kind], name)
 
     def evict(self, pod: str) -> None:
-        """Delete a pod, unless its disruption budget refuses that."""
+        """Evict a pod, unless its disruption budget forbids the eviction."""
         with _translated(HTTPStatus.NOT_FOUND):
             self._client.create(Pod.Eviction.from_dict({"metadata": {"name": pod}}), name=pod)
 

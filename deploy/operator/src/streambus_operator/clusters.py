@@ -31,13 +31,13 @@ _OPERATOR = {"podSelector": {"matchLabels": {"app.kubernetes.io/name": "streambu
 
 
 def reconcile(api: Kubernetes, cluster: Document) -> Outcome:
-    """Bring a cluster one step nearer to its resource.
+    """Move a cluster one step towards its desired state.
 
     Raises:
-        BlockedError: An object or a volume belongs to another cluster, the authority is missing,
-            or the brokers have founded a new cluster.
+        BlockedError: An object or a volume belongs to another cluster, the CA is missing,
+            or the brokers have bootstrapped a new cluster.
         KubernetesError: The API server refuses a request.
-        ClientError: The brokers refuse the step, or do not answer it.
+        ClientError: The brokers reject the step, or do not respond.
 
     After failure: A step may be half done. The next pass completes it.
     """
@@ -72,7 +72,7 @@ def _founding_fields(cluster: Document) -> str:
 
 
 def _check_claims(api: Kubernetes, cluster: Document) -> None:
-    """Refuse volumes that an earlier resource with other immutable fields has left."""
+    """Reject volumes left by an earlier resource with different immutable fields."""
     for claim in by_broker(api, CLAIM, cluster["metadata"]["name"]).values():
         founded = claim["metadata"].get("annotations", {}).get(FOUNDED)
         if founded not in (None, _founding_fields(cluster)):
@@ -114,7 +114,7 @@ def _apply_manifests(api: Kubernetes, cluster: Document) -> None:
 
 
 def _apply_settings(api: Kubernetes, admin: Admin, cluster: Document) -> None:
-    """Send the settings if the spec has changed, or if the brokers' values have."""
+    """Apply the cluster settings if the spec or the brokers' values have changed."""
     wanted, status = cluster["spec"].get("clusterSettings", {}), cluster.get("status", {})
 
     def in_force(changes: Document | None = None) -> list[str]:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 
 class OperatorError(Exception):
-    """The root of the operator's errors. The operator retries after each of them."""
+    """The base class of the operator's errors, all of which are retried."""
 
 
 class BlockedError(OperatorError):
-    """A person has to act before the resource can be reconciled; the message says how."""
+    """Reconciliation needs manual intervention; the message says what to do."""
 
 
 class KubernetesError(OperatorError):

@@ -1,4 +1,4 @@
-"""Gives a user or a role exactly the rights that its grant resources name together."""
+"""Reconciles a user's or role's permissions with the union of its grant resources."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 def reconcile(admin: Admin, resource: Document, siblings: list[Document]) -> Outcome:
-    """Grant and revoke in one change. An invalid right is left out, and delays no revocation.
+    """Grant and revoke atomically. An invalid permission is skipped, and delays no revocation.
 
     Args:
         admin: A client of the cluster.
@@ -23,7 +23,7 @@ def reconcile(admin: Admin, resource: Document, siblings: list[Document]) -> Out
         siblings: All grant resources of the cluster.
 
     Raises:
-        ClientError: The brokers refuse, or do not answer.
+        ClientError: The brokers reject the request, or do not respond.
     """
     holder, held = resource["spec"]["to"], admin.alter_grants()
     wanted = {

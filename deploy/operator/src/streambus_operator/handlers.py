@@ -36,8 +36,8 @@ _LIVENESS = "http://0.0.0.0:8080/healthz"
 class Handlers:
     """The handlers of one kind of resource.
 
-    Passes over one kind and one cluster take turns. So a deletion never overlaps a creation, and
-    topics that wait for silent brokers do not delay the repair of those brokers.
+    Passes over one kind and one cluster are serialized. So a deletion never overlaps a creation,
+    and topics that wait for unresponsive brokers do not delay the repair of those brokers.
     """
 
     def __init__(self, kind: str) -> None:
@@ -46,7 +46,7 @@ class Handlers:
         self._watched: dict[str, int] = {}
 
     def register(self) -> None:
-        """Hand the handlers to kopf."""
+        """Register the handlers with kopf."""
         resource = (GROUP, VERSION, plural(self._kind))
         kopf.on.event(*resource, id="note")(self._note)
         kopf.timer(*resource, id="reconcile", interval=_TICK_S, backoff=_RETRY_S)(self._tick)
@@ -81,9 +81,9 @@ class Handlers:
             self._watched[meta["uid"]] = meta["generation"]
 
     def _check_watch(self, **_: Any) -> int:
-        """Fail the liveness probe if the watch has missed a change; return the resources' number.
+        """Fail the liveness probe if the watch missed a change; return the resource count.
 
-        Source: nolar/kopf#585, watches that fall silent.
+        Source: nolar/kopf#585, watches that stop delivering events.
         """
         with closing(Kubernetes()) as api:
             listed = [each["metadata"] for each in api.find(self._kind)]

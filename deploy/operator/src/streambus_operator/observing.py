@@ -1,4 +1,4 @@
-"""Reads from Kubernetes and from the brokers what `planning` decides on."""
+"""Gathers the input of `planning` from Kubernetes and from the brokers."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ CLAIM = "PersistentVolumeClaim"
 
 
 def by_broker(api: Kubernetes, kind: str, cluster: str) -> dict[int, Document]:
-    """Read a cluster's pods or claims, by node id. Pod NAME-0 is broker 1."""
+    """Read a cluster's pods or volume claims, by node id. Pod NAME-0 is broker 1."""
     labels = {"app.kubernetes.io/name": "streambus", "app.kubernetes.io/instance": cluster}
     return {
         int(match[1]) + 1: each
@@ -29,7 +29,7 @@ def by_broker(api: Kubernetes, kind: str, cluster: str) -> dict[int, Document]:
 
 
 def observe(api: Kubernetes, admin: Admin, resource: Document, stateful_set: Document) -> Observed:
-    """Describe a cluster. Brokers that do not answer are part of the description, and no error.
+    """Describe a cluster. Unresponsive brokers are reported in the result, without an error.
 
     Raises:
         KubernetesError: The API server refuses a read.

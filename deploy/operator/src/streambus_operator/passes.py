@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 def run(kind: str, name: str) -> Outcome:
     """Reconcile a resource, or clean up after it if it is being deleted.
 
-    Refusals by the brokers or by Kubernetes become the outcome.
+    Errors from the brokers or from Kubernetes are reported in the outcome.
 
     Raises:
         KubernetesError: The resource cannot be read, or its status cannot be written.
@@ -107,7 +107,7 @@ def _clean_up(api: Kubernetes, resource: Document) -> None:
 
 @contextmanager
 def _managing(api: Kubernetes, cluster: Document) -> Iterator[Admin]:
-    """Give a client of the cluster, if its topics, users and grants may be changed now."""
+    """Provide an admin client if the cluster's topics, users and grants may be changed now."""
     if cluster["spec"]["paused"]:
         raise BlockedError("the cluster is paused")
     with administer(api, cluster) as admin:

@@ -1,11 +1,11 @@
-"""The next step that brings a cluster nearer to its resource. Pure.
+"""Chooses the next step towards a cluster's desired state. Pure.
 
 Rules, the most urgent first:
 
 1. The StatefulSet keeps a broker's pod for as long as the broker is a member of the cluster.
 2. A lost volume is replaced if other brokers hold all of its records and a majority of the votes.
 3. An outdated pod that is down is replaced at once, unless the new template is suspect itself.
-   That is the way back from a bad image.
+   This allows a rollback from a bad image.
 4. Surplus brokers are drained one at a time, the last one first. A drained broker's volume is
    deleted only after the cluster has removed the broker.
 5. A serving pod is restarted only while every replica is in sync. "Ready" is not enough
@@ -33,9 +33,9 @@ class Pod(NamedTuple):
     """A broker's pod that is not being deleted.
 
     Attributes:
-        running: Its container runs: it is not unscheduled, without its image, or crashing.
-        ready: It passes its probes.
-        outdated: It was made from an earlier template of the StatefulSet.
+        running: Whether the container is running: scheduled, with its image, and not crashing.
+        ready: Whether the pod passes its probes.
+        outdated: Whether the pod was created from an earlier template of the StatefulSet.
     """
 
     running: bool
@@ -44,11 +44,12 @@ class Pod(NamedTuple):
 
 
 class Claim(NamedTuple):
-    """The claim of a broker's volume.
+    """A broker's PersistentVolumeClaim.
 
     Attributes:
-        lost: Kubernetes or a person has given the volume up.
-        loss_accepted: A person accepts that the volume may hold the last copy of some records.
+        lost: Kubernetes or an administrator has marked the volume as lost.
+        loss_accepted: An administrator accepts that the volume may hold the last copy of some
+            records.
         draining: The operator has begun to remove the broker from this cluster.
     """
 
@@ -67,8 +68,8 @@ class Observed:
         balanced_for: Number of brokers at the last rebalance.
         pods: The pods, by node id.
         claims: The claims, by node id.
-        cluster: The controller's answer; None if there was none.
-        silence: The error, if the controller did not answer.
+        cluster: The controller's response; None if there was none.
+        silence: The error, if the controller did not respond.
         partitions: All partitions, by "topic[number]". Read only if `needs_partitions`.
     """
 
@@ -212,7 +213,7 @@ def _revive(seen: Observed) -> Step | None:
 
 
 def _is_template_suspect(seen: Observed) -> bool:
-    """Tell whether the new template is being tried, and may be worse than the old one."""
+    """Whether the new pod template is still unproven, and may be worse than the old one."""
     current = [pod for pod in seen.pods.values() if not pod.outdated]
     if any(pod.ready for pod in current):
         return False
@@ -223,7 +224,7 @@ def _is_template_suspect(seen: Observed) -> bool:
 
 
 def _is_restartable(seen: Observed, number: int) -> bool:
-    """A claim that somebody has deleted lasts only as long as its pod, so that pod stays."""
+    """Whether a pod is outdated and may restart; a deleted claim lasts only as long as its pod."""
     return seen.pods[number].outdated and not seen.claims.get(number, Claim()).lost
 
 

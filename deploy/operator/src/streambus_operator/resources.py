@@ -14,14 +14,14 @@ CLUSTER, TOPIC, USER, GRANT = (f"StreamBus{each}" for each in ("Cluster", "Topic
 READY, BLOCKED = "Ready", "Blocked"
 
 LOST = f"{GROUP}/lost"
-"""A person annotates a claim with this to have its volume replaced: "true" or `ACCEPT_LOSS`."""
+"""The claim annotation that requests a replacement volume: "true" or `ACCEPT_LOSS`."""
 ACCEPT_LOSS = "accept-data-loss"
 DRAINING = f"{GROUP}/draining"
-"""The operator annotates a claim with this before it removes the broker: the cluster's id."""
+"""The claim annotation that the operator sets to the cluster id before removing the broker."""
 FOUNDED = f"{GROUP}/founded-with"
-"""On a claim: the fields of the cluster's spec that must not change while the volume lives."""
+"""The claim annotation with the spec fields that are immutable for the volume's lifetime."""
 CLUSTER_ID = f"{GROUP}/cluster-id"
-"""A person annotates a cluster with its new id, after all of its volumes were lost."""
+"""The annotation with which an administrator accepts a new cluster id after losing all volumes."""
 
 
 class Outcome(NamedTuple):
@@ -47,7 +47,7 @@ def name_in_cluster(resource: Document) -> str:
 
 
 def is_deleted(document: Document) -> bool:
-    """Tell whether an object only waits for its finalizers."""
+    """Whether an object is being deleted, and is waiting for its finalizers."""
     return "deletionTimestamp" in document["metadata"]
 
 
@@ -66,8 +66,8 @@ def is_owned(document: Document, owner: Document) -> bool:
 def rival_of(resource: Document, siblings: list[Document]) -> str | None:
     """Return the name of another resource that manages the same topic or user, if there is one.
 
-    The oldest resource manages it. A resource that is being deleted yields to every other one, so
-    its deletion never removes a topic or user that is still declared.
+    The oldest resource takes precedence. A resource that is being deleted has the lowest
+    precedence, so its deletion never removes a topic or user that is still declared.
     """
 
     def rank(each: Document) -> tuple[bool, str, str]:
@@ -79,11 +79,11 @@ def rival_of(resource: Document, siblings: list[Document]) -> str | None:
 
 
 def check_identity(cluster: Document, cluster_id: str) -> None:
-    """Check that the brokers are still the cluster that the resource has known.
+    """Check that the brokers still have the cluster id recorded for the resource.
 
     Raises:
-        BlockedError: They have founded a new cluster, and no person has accepted it. Creating its
-            topics would hide the loss, and make it refuse a restore.
+        BlockedError: The brokers have bootstrapped a new cluster that no administrator has
+            accepted. Creating topics there would hide the data loss, and prevent a restore.
     """
     known = cluster.get("status", {}).get("clusterId", cluster_id)
     if cluster_id not in (known, cluster["metadata"].get("annotations", {}).get(CLUSTER_ID)):

@@ -1,4 +1,4 @@
-"""Keeps a topic as its resource says."""
+"""Reconciles a topic with its resource."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ if TYPE_CHECKING:
 
 
 def reconcile(admin: Admin, resource: Document) -> Outcome:
-    """Create the topic, or change what differs from the resource.
+    """Create the topic, or alter it to match the resource.
 
     Raises:
         BlockedError: A setting is invalid. Nothing is changed.
-        ClientError: The brokers refuse, for example fewer partitions, or do not answer.
+        ClientError: The brokers reject the change (such as fewer partitions), or do not respond.
     """
     name, spec = name_in_cluster(resource), resource["spec"]
     wanted, errors = parse_topic_settings(spec.get("config", {}))
@@ -47,10 +47,10 @@ def reconcile(admin: Admin, resource: Document) -> Outcome:
 
 
 def _changes(topic: TopicDescription, wanted: Document, managed: list[str]) -> Document:
-    """Return the settings to change; None resets a setting that has left the resource.
+    """Return the settings to change; None resets a setting that was removed from the resource.
 
-    A setting that the resource never named stays. Resetting the retention of an adopted topic
-    would delete its records.
+    A setting that the resource never specified is left unchanged. Resetting the retention of an
+    adopted topic would delete its records.
     """
     own = {key: text for key, text in topic.config.items() if topic.config_sources[key] == "topic"}
     present, _ = parse_topic_settings(own)

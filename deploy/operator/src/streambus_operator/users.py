@@ -1,4 +1,4 @@
-"""Keeps a user's password equal to the one in its Secret, which is a client profile."""
+"""Synchronizes a user's password with its Secret, which holds a client profile."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ _PASSWORD_BYTES = 16
 def reconcile(api: Kubernetes, admin: Admin, cluster: Document, resource: Document) -> Outcome:
     """Create the Secret and the user; change the password after the Secret has changed.
 
-    The password is also set in a restored cluster, which has the password of the restored moment.
+    The password is also set in a restored cluster, which has the password from the restore point.
 
     Raises:
         BlockedError: The cluster is insecure, an existing user would lose its password, or the
-            password is no text.
+            password is not valid text.
         KubernetesError: The API server refuses a request.
-        ClientError: The brokers refuse, or do not answer.
+        ClientError: The brokers reject the request, or do not respond.
 
     After failure: The Secret is written first, so the brokers never have an unknown password.
     """
@@ -63,10 +63,10 @@ def reconcile(api: Kubernetes, admin: Admin, cluster: Document, resource: Docume
 
 
 def remove(api: Kubernetes, admin: Admin, resource: Document) -> None:
-    """Remove the user with its grants, unless the resource has never taken it over.
+    """Remove the user and its grants, unless the resource never adopted the user.
 
     Raises:
-        ClientError: The brokers refuse, or do not answer.
+        ClientError: The brokers reject the request, or do not respond.
     """
     user = name_in_cluster(resource)
     password = files_of(api.get("Secret", _secret(resource)) or {}).get("password")

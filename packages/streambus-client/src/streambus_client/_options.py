@@ -299,7 +299,7 @@ class ConsumerOptions:
 
 
 def wall_clock_ms() -> int:
-    """The time of day, in milliseconds since 1970-01-01 UTC."""
+    """The wall-clock time, in milliseconds since 1970-01-01 UTC."""
     return time.time_ns() // 1_000_000
 
 
@@ -324,7 +324,8 @@ def check_start(start: Start) -> None:
     """Reject an invalid start position.
 
     Raises:
-        InvalidArgumentError: not an end, an offset of 0 or more, a Timestamp, or an aware datetime.
+        InvalidArgumentError: the value is not "earliest", "latest", an offset of 0 or more, a
+            Timestamp, or an aware datetime.
     """
     if isinstance(start, dt.datetime):
         if start.tzinfo is None:

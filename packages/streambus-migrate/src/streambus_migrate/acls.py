@@ -1,15 +1,15 @@
 """Turn Kafka's ACLs into grants: pure. No user gains a permission.
 
-StreamBus only knows grants, so some rules have no counterpart:
+StreamBus has only grants, so some rules have no counterpart:
 
 - Rules that deny. Permissions that overlap them are not granted either.
 - Rules for one host, or for everybody.
 - Rules that allow a part of what a grant allows, such as to alter a topic and not to delete it.
-- Rules for a name that a grant would read otherwise, such as a literal ``orders*``.
+- Rules for a name that a grant would interpret differently, such as a literal ``orders*``.
 - Rules of several principals that would become one user.
 - Rules for ``__consumer_offsets``, which is a view of a topic that holds more.
 
-These are listed for a person to decide.
+These are listed for manual review.
 """
 
 from __future__ import annotations

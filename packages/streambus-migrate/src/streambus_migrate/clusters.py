@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class Clusters(NamedTuple):
-    """The source, two clients of the target, and the checkpoints that it keeps."""
+    """The source, two clients of the target, and the checkpoints stored on the target."""
 
     source: KafkaCluster
     importer: AsyncImporter

@@ -151,7 +151,7 @@ class Comparison:
 
     @property
     def hashes(self) -> tuple[str, str]:
-        """The rolling hashes of source and copy; equal where all records are."""
+        """The rolling hashes of source and copy, which are equal if all records match."""
         return self._source.hash.hexdigest(), self._copy.hash.hexdigest()
 
     def add(self, source: Iterable[Piece], copy: Iterable[Piece]) -> None:

@@ -99,8 +99,8 @@ async def _rates(
 def planned_settings(name: str, given: dict[str, str]) -> tuple[dict[str, Value], list[str]]:
     """Convert a topic's explicit settings; list those without a counterpart. Pure.
 
-    A dropped setting would mean the target's default. So a value that keeps or takes more records
-    than StreamBus can express becomes the nearest one.
+    A dropped setting would mean the target's default. So a retention or size limit beyond
+    StreamBus's range is clamped to the nearest supported value.
     """
     if given.get("cleanup.policy") == "":  # Kafka neither deletes nor compacts such a topic
         given = given | {"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}

@@ -78,7 +78,7 @@ class ErrorCode(IntEnum):
 
     @property
     def advice(self) -> str:
-        """One sentence for a person: the code's meaning and a remedy."""
+        """A human-readable sentence with the code's meaning and a remedy."""
         return _ADVICE[self]
 
 

@@ -3,7 +3,7 @@
 The standard class compiles a constructor for each class, and the annotation of each field. For
 the messages and records of a broker that took a fifth of the start-up time. This one compiles one
 constructor for each number of fields, and renames its parameters. Type checkers see the standard
-class, and a test holds both to the same behaviour.
+class, and a test checks that both behave alike.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """Adapters for each event loop: waiters, timers, background tasks, wake-ups from threads.
 
 An anyio event is too slow for each proposal: it takes two objects and three checkpoints. asyncio
-has futures, and this module gives trio an equivalent. Nor does a node on asyncio need anyio to run:
-loading that would take a third of a broker's start. Other modules use it on rare paths.
+has futures, and this module gives trio an equivalent. A node on asyncio also avoids importing
+anyio, which would take a third of a broker's start-up time. Other modules use anyio only on rare
+paths.
 """
 
 from __future__ import annotations
@@ -81,7 +82,7 @@ def running_event_loop() -> EventLoop:
 
 
 async def run_blocking(call: Callable[..., T], *args: Any) -> T:
-    """Run a blocking call in a worker thread, to its end, even if the caller is cancelled.
+    """Run a blocking call to completion in a worker thread, even if the caller is cancelled.
 
     On asyncio this uses the loop's own executor instead of anyio's threads. A simulated loop
     runs its executor inline, and so stays deterministic.

@@ -18,7 +18,7 @@ END_OF_KEYS = b"\xff" * (KEY_BYTES_MAX + 1)
 """Greater than every valid key; the upper bound of an unbounded range."""
 
 UNCHECKED_BYTES_MAX = VALUE_BYTES_MAX - 1
-"""Puts leave longer values to `as_value`. CPython compares faster with numbers below 2 ** 30."""
+"""Longer values are checked by `as_value`. CPython compares numbers below 2 ** 30 faster."""
 
 
 def as_key(key: Buffer) -> bytes:

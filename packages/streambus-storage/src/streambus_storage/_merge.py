@@ -113,7 +113,7 @@ def _upper(ranked: tuple[int, Source]) -> bytes:
 def _edge(heads: list[_Head], *, reverse: bool) -> bytes | None:
     """Return the key up to which the current slices can be merged: their smallest last key.
 
-    In reverse, the greatest of their first keys. None: there are no heads.
+    In reverse, the greatest of their first keys. None if there are no heads.
     """
     if reverse:
         return max([head.keys[head.low] for head in heads], default=None)

@@ -32,7 +32,7 @@ class AuditCheck(NamedTuple):
 
 
 def read_audit(session: Session, last: int, deadline: float) -> Operation[list[dict[str, Any]]]:
-    """The newest entries of each live broker, in the order of time."""
+    """Return the newest entries of each live broker, ordered by time."""
     found: list[dict[str, Any]] = []
     yield from refresh(session, (), deadline)
     for _, address in sorted(session.cluster.brokers.items()):

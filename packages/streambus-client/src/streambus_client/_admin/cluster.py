@@ -81,7 +81,7 @@ class PartitionTrouble:
         problem: ``offline``, ``under_min_in_sync``, ``under_replicated`` or ``reassigning``; the
             first one that applies. Replicas that a move adds do not count as missing.
         adding: replicas that a reassignment adds.
-        removing: replicas that leave when those are in sync.
+        removing: replicas that are removed once the added replicas are in sync.
     """
 
     topic: str
@@ -122,7 +122,7 @@ class Election:
     """The result of an election.
 
     Attributes:
-        elected: how many partitions have another leader now.
+        elected: how many partitions have a new leader.
         warnings: warnings for the operator.
     """
 

@@ -93,7 +93,7 @@ class MemberInfo:
         host: where it connects from.
         rack: its rack, or None.
         topics: names and patterns that it reads.
-        state: ``reading``, or ``stalled``: at one record for longer than a minute.
+        state: ``reading``, or ``stalled``: processing one record for longer than a minute.
         busy_ms: how long its program has been processing one record.
         silent_ms: the time since its last heartbeat; -1 in Kafka's classic groups.
     """
@@ -155,10 +155,10 @@ class GroupInfo:
         name: its name.
         kind: ``consumer``.
         state: ``active``, or ``empty`` without members.
-        empty_since_ms: when the last member left; None while there are some.
+        empty_since_ms: when the last member left; None while the group has members.
         members: its members, ordered by id.
         partitions: its partitions that the caller may see, ordered by topic and number.
-        partition_count: the number of its partitions, with those that the caller may not see.
+        partition_count: the number of its partitions, including those that the caller may not see.
     """
 
     name: str
@@ -176,7 +176,7 @@ class GroupInfo:
 
 
 def list_groups(session: Session, deadline: float) -> Operation[list[GroupListing]]:
-    """All groups, by name: every coordinator is asked for its own.
+    """List all groups by name, querying every coordinator.
 
     Raises:
         ClientError: a coordinator could not be reached before the deadline.
@@ -228,7 +228,7 @@ def ask_coordinators(
 def describe_group(
     session: Session, name: str, now_ms: int, deadline: float
 ) -> Operation[GroupInfo]:
-    """One group, with its lag in records and in time; ``now_ms`` is the time of day.
+    """Describe a group, with its lag in records and in time; ``now_ms`` is wall-clock time.
 
     Raises:
         GroupNotFoundError: the group does not exist.
@@ -354,7 +354,7 @@ def delete_group(session: Session, name: str, deadline: float, *, dry_run: bool)
 def _count_markers(
     session: Session, group: GroupDescription, ends: Mapping[TopicPartition, int], deadline: float
 ) -> Operation[dict[TopicPartition, int]]:
-    """Have the leaders count the markers ahead of a group; brokers of earlier releases cannot."""
+    """Count the transaction markers in a group's lag; older brokers do not support this."""
     by_leader: dict[Address, dict[TopicPartition, MarkerQuery]] = {}
     for each in group.partitions:
         where = TopicPartition(each.topic, each.partition)

@@ -162,7 +162,7 @@ def _ask(
 
 
 def _check_batches(batches: bytes) -> None:
-    """Reject corrupt batches before a retry, which only fixes corruption in transit."""
+    """Reject corrupt batches up front: a retry only fixes corruption in transit."""
     try:
         for _, batch in iterate_batches(batches):
             check_batch(batch)

@@ -23,7 +23,7 @@ _POLL_S = 0.1
 
 @dataclass(frozen=True, slots=True)
 class LinkTopic:
-    """One topic of a link. A lag is None while it is unknown, or the topic does not follow.
+    """One topic of a link. A lag is None while it is unknown, or the topic is not mirrored.
 
     Attributes:
         topic: its name in both clusters.
@@ -61,10 +61,10 @@ class LinkStatus:
         state: ``following``; ``draining`` and ``sealed`` during a promotion; then ``promoted``.
         source: addresses of the other cluster, comma-separated.
         topic_patterns: which topics are copied.
-        group_patterns: which groups' offsets follow.
+        group_patterns: which groups' offsets are replicated.
         profile: the name of the brokers' credentials for the source; empty for none.
         problem: a problem of the whole link, or None.
-        group_count: how many groups of the source have offsets to follow; None while unknown.
+        group_count: how many groups of the source have offsets to replicate; None while unknown.
         topics: sorted by name.
     """
 
@@ -142,7 +142,7 @@ def promote_link(
 
 
 def wait_for_link(session: Session, name: str, timeout: float | None) -> Operation[LinkStatus]:
-    """Wait until the recovery point has passed this call, or waiting cannot help."""
+    """Wait until the link has copied all records committed before this call, or cannot proceed."""
 
     def settled(link: LinkStatus, waited_s: float) -> bool:
         if any(each.state in ("stopped", "conflict", "promoted") for each in link.topics):

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from streambus_client._types import TopicPartition
 
 RANGE_BYTES = 8 * 1024 * 1024
-"""Read by one request: a few milliseconds of a broker's time."""
+"""The bytes that one request reads, which takes a broker a few milliseconds."""
 ANSWER_S = 30.0
 """The time limit for one range; a broker that exceeds it is reported."""
 DIFFERENCES_MAX = 10
@@ -119,7 +119,7 @@ def compare_replicas(
 
 
 def _minority(values: dict[int, Any]) -> tuple[int, list[int]]:
-    """A broker with the commonest value (the first among equals), and those with other values."""
+    """Return the first broker with the most common value, and the brokers that disagree."""
     usual = max(values, key=lambda node_id: list(values.values()).count(values[node_id]))
     return usual, [node_id for node_id, value in values.items() if value != values[usual]]
 

@@ -22,7 +22,7 @@ def config_text(config: Mapping[str, object] | None) -> dict[str, str]:
 def alteration_text(
     config: Mapping[str, object | None] | None, argument: str = "config"
 ) -> dict[str, str | None]:
-    """As ``config_text``; None stays, and means the default."""
+    """Like ``config_text``, but keep None, which resets a setting to its default."""
     return {
         name: None if value is None else setting_text(value)
         for name, value in settings_of(config, argument).items()

@@ -309,7 +309,7 @@ def at_controller(
         code_of: Finds the code and the detail in a response.
         deadline: When to give up, in seconds of the session's clock.
         done_code: The error code that means success if an earlier attempt may have taken effect.
-        repeatable: Whether the request is idempotent: then the first attempts are short.
+        repeatable: Whether the request is idempotent: if so, the first attempts time out sooner.
     """
     uncertain = False
     attempts = 0

@@ -29,7 +29,7 @@ class TransactionInfo:
         transaction_id: the transaction's id, which is never reused.
         state: ``open``, ``committed`` or ``aborted``.
         client: the address that its first records came from.
-        began_ms: when it wrote first, milliseconds since 1970-01-01 UTC.
+        began_ms: the time of its first write, in milliseconds since 1970-01-01 UTC.
         expires_ms: how long until it is aborted, in ms; None once it has ended.
         partitions: the partitions that it has written to; after its end, the partitions that still
             lack the marker.

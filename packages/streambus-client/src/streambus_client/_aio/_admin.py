@@ -208,7 +208,7 @@ class AsyncAdmin(AsyncClient):
             name: an existing topic.
             partitions: the new partition count, which cannot decrease; None keeps the count. Keyed
                 records written from then on may go to other partitions than before.
-            config: settings to change; None as a value goes back to the default.
+            config: settings to change; a value of None resets a setting to its default.
             validate_only: only check the request: raise the same errors, but change nothing.
 
         Raises:
@@ -416,8 +416,8 @@ class AsyncAdmin(AsyncClient):
         Args:
             settings: ``default_replication_factor``, ``default_partitions``, a topic default such
                 as ``default_retention_ms``, ``replication_throttle_bytes_per_s`` or
-                ``finalize_upgrade_after_ms``; None as a value leaves it to the brokers. ``level``,
-                the cluster version, can only be raised.
+                ``finalize_upgrade_after_ms``; a value of None restores each broker's own setting.
+                ``level``, the cluster version, can only be raised.
 
         Raises:
             InvalidSettingError: a setting is unknown or out of range.
@@ -683,8 +683,8 @@ class AsyncAdmin(AsyncClient):
     ) -> Any:
         """Call the schema registry's REST API over this client's own connection.
 
-        So neither the address of the HTTP port nor another login is needed. Serializers of
-        Confluent's clients take ``http://HOST:PORT`` instead, that port's address.
+        This needs neither the HTTP port's address nor a second login. Confluent's serializers use
+        the HTTP port instead, as ``http://HOST:PORT``.
 
         Args:
             method: the HTTP method.
@@ -748,7 +748,7 @@ class AsyncAdmin(AsyncClient):
         )
 
     async def begin_restore(self, metadata: bytes) -> None:
-        """Restore saved metadata into an empty cluster; ``Importer`` then brings the records.
+        """Restore saved metadata into an empty cluster; ``Importer`` then loads the records.
 
         Its topics accept only imports until ``end_restore``. A call that was interrupted may be
         repeated.
@@ -853,7 +853,7 @@ class AsyncAdmin(AsyncClient):
             name: the link's name.
             source: other addresses of the same cluster.
             topics: patterns that cover at least the topics copied so far.
-            groups: patterns of the groups whose offsets follow.
+            groups: patterns of the groups whose offsets are replicated.
             profile: the name of other credentials; empty for none.
 
         Raises:
@@ -885,7 +885,7 @@ class AsyncAdmin(AsyncClient):
         return await self._run(promote_link(self._session, name, timeout, now=now))
 
     async def cancel_promotion(self, name: str) -> None:
-        """Let a draining link follow again. Topics that it has closed in the source stay closed.
+        """Resume mirroring on a draining link. Source topics that it has closed stay closed.
 
         Raises:
             BrokerError: the link is sealed or promoted already.

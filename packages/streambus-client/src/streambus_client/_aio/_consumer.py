@@ -78,7 +78,7 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
         connect_timeout_ms: the time limit for opening one connection.
         retry_backoff_ms: the initial retry delay, doubled after each failure.
         retry_backoff_ms_max: the maximum retry delay.
-        metadata_age_ms_max: new partitions are noticed after this, at the latest.
+        metadata_age_ms_max: the maximum delay before new partitions are discovered.
         client_rack: this program's rack, matched against the brokers' ``rack``. Records are read
             from an in-sync replica in that rack, if there is one. Empty reads from leaders.
         isolation: "committed" leaves out records of transactions that are open or were aborted;
@@ -237,7 +237,7 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
         """Return each partition's first offset at or after a time, or else its end offset.
 
         Raises:
-            InvalidArgumentError: not a time or an end.
+            InvalidArgumentError: the argument is not a time, "earliest" or "latest".
             ClientError: brokers or topics could not be found.
         """
         return await self._offsets(time_query(time))
@@ -293,9 +293,9 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
     ) -> None:
         """Handle the records in worker tasks, until ``stop`` or a failure.
 
-        A record is done when its handler has returned. Other records are handled meanwhile. Records
-        that are done beyond a slow one are not delivered again. A topic that is deleted meanwhile
-        causes a warning, and is read again when it is re-created.
+        A record is done when its handler has returned. Other records are handled meanwhile.
+        Finished records are not redelivered, even if an earlier record is still in progress. A
+        topic that is deleted meanwhile causes a warning, and is read again when it is re-created.
 
         With ``commit="manual"`` only ``done`` or ``commit`` finishes a handled record.
 
@@ -306,8 +306,9 @@ class AsyncConsumer(AsyncMemberClient, AsyncConsumerAliases):
                 those of one "partition", or "none".
             retry: how often a handler that raised is called again; None for never.
             dead_letters: a topic for records whose handler raised each time, with the reason in
-                their headers; None to end with that error instead. The write and the offset commit
-                are one transaction, so a killed worker cannot duplicate a dead letter.
+                their headers; with None, ``run`` raises that error instead. The write and the
+                offset commit are one transaction, so a killed worker cannot duplicate a dead
+                letter.
 
         Raises:
             Exception: the handler's error from its last attempt. Its record is not done.

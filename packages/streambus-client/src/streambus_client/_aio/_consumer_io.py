@@ -162,7 +162,7 @@ class AsyncFetchingClient(AsyncClient):
             await self._ask_ahead()
 
     async def _next_columns(self, timeout: float | None) -> RecordColumns | None:
-        """The next batch; None when nothing came for ``timeout`` seconds."""
+        """Return the next batch, or None if no record arrives within ``timeout`` seconds."""
         fetcher = self._core.fetcher
         patience_s = self._session.options.request_timeout_s if timeout is None else timeout
         while True:
@@ -247,7 +247,7 @@ class AsyncFetchingClient(AsyncClient):
             self._unreachable = None
 
     async def _settled_for(self, topic: str, partition: int) -> None:
-        """A seek right after ``subscribe`` needs the assignment, which needs metadata."""
+        """Resolve the assignment if necessary, so that a seek can directly follow ``subscribe``."""
         if TopicPartition(topic, partition) not in self._core.fetcher.readers:
             await self._settle(self._deadline())
 
@@ -354,7 +354,7 @@ class AsyncFetchingClient(AsyncClient):
 
 
 class _Batches:
-    """The iterator behind ``batches``: it needs no clean-up when it is left."""
+    """The iterator that ``batches`` returns; it needs no clean-up after an early exit."""
 
     __slots__ = ("_consumer", "_timeout")
 

@@ -69,7 +69,7 @@ class AsyncRunner:
             )
 
     async def run(self, operation: Operation[T], pool: AsyncConnectionPool | None = None) -> T:
-        """Execute an operation in the caller's task: perform what it yields until it returns."""
+        """Execute each step that an operation yields, in the caller's task."""
         self.check_open()
         try:
             return await self._perform(operation, pool or self._pool)
@@ -153,7 +153,7 @@ class AsyncClient:
             )
 
     def __reduce__(self) -> NoReturn:
-        """Refuse to be pickled, as `multiprocessing` does with what it sends to a new process."""
+        """Reject pickling, which `multiprocessing` attempts when it starts a process."""
         raise unpicklable(self)
 
     async def start(self) -> Self:

@@ -37,7 +37,7 @@ T = TypeVar("T")
 
 COMMIT_S = 1.0
 _ALONE_S_MAX, _TURN_S = 0.1, 0.001
-"""A program that awaits nothing else sleeps this often, and this long: heartbeats need the loop."""
+"""The interval and length of the sleeps that let heartbeats run if the program never yields."""
 _AFTER_BUG_S = 0.5
 _log = logging.getLogger("streambus_client")
 CHECK_S = 0.1

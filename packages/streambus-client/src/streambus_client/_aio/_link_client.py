@@ -1,4 +1,4 @@
-"""The client by which a broker reaches the source of a link."""
+"""The client that a broker uses to connect to a link's source cluster."""
 
 from __future__ import annotations
 

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class AsyncConnectionPool:
-    """Opens connections when they are first needed, and again when they were lost.
+    """Opens connections on demand, and reopens lost connections.
 
     Args:
         session: the client's session.

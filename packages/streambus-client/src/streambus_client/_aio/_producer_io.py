@@ -56,7 +56,7 @@ _SENDS_AT_ONCE_MAX = 64
 """The most concurrent sends of an idempotent producer: each needs its own producer id."""
 
 _ALONE_S_MAX = 0.005
-"""How long a program may submit before the event loop must run, to send and to see Ctrl-C."""
+"""How long ``submit`` may run without yielding; sending and Ctrl-C need the event loop."""
 
 
 class AsyncSendingClient(AsyncClient):
@@ -275,7 +275,7 @@ class AsyncSendingClient(AsyncClient):
         return AsyncSendManyFuture(parts, self._background.done)
 
     async def _wait_for_room(self, size_bytes: int) -> None:
-        """Wait while the buffer is full; a program that only submits lets others run, too."""
+        """Wait while the buffer is full, and periodically yield to other tasks."""
         if self._session.clock() >= self._pause_at:
             await anyio.lowlevel.checkpoint()
             self._pause_at = self._session.clock() + _ALONE_S_MAX
@@ -319,7 +319,7 @@ class AsyncSendingClient(AsyncClient):
         return await self._run(count_for(self._session, topic, partition, deadline))
 
     async def _batch_count(self, topic: str, partition: int | None) -> int:
-        """As `_fresh_count`, but an old count serves during an outage: records are buffered."""
+        """Like `_fresh_count`, but use a stale count in an outage, so buffering continues."""
         cluster = self._session.cluster
         route = cluster.topics.get(topic)
         if route is None or (partition or 0) >= len(route.partitions):

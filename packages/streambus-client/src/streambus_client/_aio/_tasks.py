@@ -36,7 +36,7 @@ def current_loop() -> object:
 
 
 def start_in(loop: Any, function: Callable[[], Coroutine[Any, Any, None]]) -> None:
-    """Run a function as a task of ``current_loop``'s result; from any thread, or a finalizer."""
+    """Start a task on a loop from ``current_loop``. Safe from any thread or finalizer."""
     tasks = Tasks()
 
     async def run() -> None:
@@ -101,7 +101,7 @@ class Tasks:
         self.ending = False
 
     def start(self, function: Callable[..., Coroutine[Any, Any, None]], *arguments: object) -> Work:
-        """Run ``function(*arguments)`` until it ends, or the client does."""
+        """Run ``function(*arguments)`` until it returns or the client closes."""
         work = Work(function, arguments)
         self._begin(work)
         return work

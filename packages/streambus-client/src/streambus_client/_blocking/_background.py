@@ -1,7 +1,7 @@
 """The threads behind ``submit``: one for each leader that has batches, and one for upkeep.
 
-Each loop looks, under the producer's lock, for something that is due, does its request without the
-lock, and reports. ``_producer.sender`` makes all decisions.
+Each loop takes due work under the producer's lock, sends the request without the lock, and reports
+the result. ``_producer.sender`` makes all decisions.
 """
 
 from __future__ import annotations
@@ -74,7 +74,7 @@ class Background:
         self.rouse()
 
     def give_way(self, where: TopicPartition) -> None:
-        """Let the threads run for a moment, until they have caught up with a partition."""
+        """Yield briefly to the background threads, until they catch up with a partition."""
         if not owned(self._lock):
             self.ended.wait_for(lambda: not self._core.accumulator.is_behind(where), GIVE_WAY_S)
 
@@ -88,7 +88,7 @@ class Background:
         return self.ended.wait_for(lambda: all(each.done for each in outcomes), timeout_s)
 
     def stop(self) -> None:
-        """End all threads; the pool is closed by then, so that none waits for a broker.
+        """Stop all threads. The pool is already closed, so no thread is waiting for a broker.
 
         Returns when they have ended. A connecting thread cannot be interrupted. It ends by itself
         when the attempt times out.

@@ -5,7 +5,7 @@ Rules:
        request costs one ``send`` and one ``recv`` and nothing else. Windows lacks ``MSG_DONTWAIT``
        and uses Python's timeouts, where sending and receiving share one value.
     2. One thread at a time uses a connection: ``_pool`` lends it.
-    3. Whatever interrupts a request, Ctrl-C included, closes the connection: its response could
+    3. Any interruption of a request, including Ctrl-C, closes the connection: its response could
        otherwise be mistaken for that of a later request. The next request opens a new one.
 """
 
@@ -167,8 +167,8 @@ class BlockingConnection:
     def is_usable(self) -> bool:
         """Whether an idle connection is still open; it is closed if the broker has ended it.
 
-        Nobody reads an idle connection. A request on an ended one has an unknown outcome, and
-        with ``acks=0`` it is lost unnoticed.
+        Idle connections are not read, so a disconnect goes undetected. A request on such a
+        connection has an unknown outcome, and with ``acks=0`` it is lost unnoticed.
         """
         if not self.closed and time.monotonic() - self.idle_since > IDLE_S:
             with contextlib.suppress(ConnectionLostError):
@@ -201,7 +201,7 @@ class BlockingConnection:
         """Wait for the response to a sent request: a message or the broker's error.
 
         Args:
-            correlation_id: of the request.
+            correlation_id: the request's correlation id.
             timeout_s: the time limit, in seconds.
             gives_up: called periodically while the response is overdue; True ends the wait.
             overdue_s: seconds until the first such call.
@@ -343,7 +343,7 @@ class BlockingConnection:
         self.close()
 
     def _is_time_over(self, error: OSError) -> bool:
-        """Whether a read has ended by the socket's own timeout: the kernel's, or else Python's."""
+        """Whether a read hit the socket's own timeout, enforced by the kernel or by Python."""
         if self.socket.gettimeout() is None:
             return isinstance(error, BlockingIOError)
         return isinstance(error, BlockingIOError | TimeoutError)

@@ -355,7 +355,7 @@ class FetchingClient(Client):
             self._unreachable = None
 
     def _settled_for(self, topic: str, partition: int) -> None:
-        """A seek right after ``subscribe`` needs the assignment, which needs metadata."""
+        """Resolve the assignment if necessary, so that a seek can directly follow ``subscribe``."""
         if TopicPartition(topic, partition) not in self._core.fetcher.readers:
             self._settle(self._deadline())
 

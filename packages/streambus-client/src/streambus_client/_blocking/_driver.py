@@ -37,7 +37,7 @@ class Runner:
         self.pool = ConnectionPool(self.session)
 
     def run(self, operation: Operation[T]) -> T:
-        """Perform what an operation yields until it returns.
+        """Execute each step that an operation yields, until the operation returns.
 
         Its own steps run under the lock; requests and pauses do not.
 
@@ -135,7 +135,7 @@ class Client:
             self._live()
 
     def __reduce__(self) -> NoReturn:
-        """Refuse to be pickled, as `multiprocessing` does with what it sends to a new process."""
+        """Reject pickling, which `multiprocessing` attempts when it starts a process."""
         raise unpicklable(self)
 
     def __enter__(self) -> Self:

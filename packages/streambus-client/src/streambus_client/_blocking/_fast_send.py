@@ -35,7 +35,7 @@ class FastPath:
         where: The partition.
         address: The address of its leader.
         idle: The pool's idle connections there.
-        template: The frame, all but the record.
+        template: The prebuilt frame, without the record.
         topic_id: The topic's id, as last known.
     """
 

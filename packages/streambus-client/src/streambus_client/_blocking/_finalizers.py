@@ -55,7 +55,7 @@ def watch(client: _Client) -> None:
 def end_when_dropped(
     client: _Client, connections: Connections, threads: Threads | None
 ) -> weakref.finalize[..., _Client]:
-    """End these parts when the client is garbage collected, unless the result is detached."""
+    """Shut down these parts when the client is collected, unless the finalizer is detached."""
     finalizer = weakref.finalize(client, _dropped, type(client).__name__, connections, threads)
     finalizer.atexit = False
     return finalizer

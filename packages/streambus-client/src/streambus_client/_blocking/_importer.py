@@ -27,10 +27,11 @@ class Importer(Client):
 
     A topic that is imported has the setting ``importing``. Producers cannot write to it until that
     setting is removed. The log's end is the checkpoint: an importer that was killed asks
-    ``position``, and continues there. Every call is retried until ``request_timeout_ms`` is over.
+    ``position``, and continues there. Every call is retried until ``request_timeout_ms`` expires.
 
     Args:
-        brokers: ``"host:port,host:port"``, or a sequence of such strings; any of the cluster.
+        brokers: ``"host:port,host:port"``, or a sequence of such strings; any brokers of the
+            cluster.
         request_timeout_ms: the time limit of one call, retries included.
         client_id: the client's name in the brokers' logs.
         random: the source of jitter; seed it for reproducible runs.

@@ -175,8 +175,8 @@ class MemberClient(FetchingClient):
         """Iterate over records indefinitely.
 
         In a group a record is done when the next one is asked for. After ``break``, or an
-        exception, the last one is not: the partition's next owner gets it, unless this consumer
-        asks for more or calls ``done``.
+        exception, the last record is not done: the partition's next owner gets it, unless this
+        consumer asks for more or calls ``done``.
         """
         return super().__iter__() if self._member is None else self._each()
 

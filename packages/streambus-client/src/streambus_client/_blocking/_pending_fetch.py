@@ -98,7 +98,7 @@ class FastFetch:
         self.answer = response
 
     def serves(self, reader: PartitionReader, changes: int, now: float) -> bool:
-        """Whether it still equals the request of the general path."""
+        """Whether the prepared request still matches what the general path would send."""
         return (
             reader is self.reader
             and changes == self._changes

@@ -1,12 +1,12 @@
-"""The open connections of one client: lent to one request at a time.
+"""A client's connection pool; each connection serves one request at a time.
 
 Rules:
-    1. A request takes a connection out, and gives it back once its response was read whole. If an
+    1. A request borrows a connection, and returns it after reading the whole response. If an
        exception keeps a connection from being returned, garbage collection closes it. So no lock is
-       held while a broker is waited for.
+       held while waiting for a broker.
     2. At most `CONNECTIONS_MAX` connections lead to one address; further requests wait.
     3. When a connection turns out to be dead, the idle connections to that address are closed too:
-       the same firewall may have forgotten them.
+       the same firewall may have dropped them.
     4. A broker that keeps failing is skipped briefly (``_circuit``).
     5. Requests without a response (``acks=0``) have a pool of their own. Only their connection
        keeps them in order, so no other request may take it or close it.
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 CONNECTIONS_MAX = 4
 _LOOK_S = 0.1
-"""How often a request that waits for a connection checks whether a lent one was dropped."""
+"""How often a waiting request checks whether a borrowed connection was garbage collected."""
 
 
 class ConnectionPool:
@@ -42,7 +42,7 @@ class ConnectionPool:
 
     Args:
         session: the client's session.
-        is_one_way: whether this is the pool of rule 5.
+        is_one_way: whether this pool serves requests without a response (rule 5).
 
     Attributes:
         closed: whether the pool is closed.
@@ -167,7 +167,7 @@ class ConnectionPool:
         return response
 
     def lost(self, address: Address, error: ConnectionLostError | RequestTimedOutError) -> None:
-        """A connection could not be opened, or ended: rules 3 and 4."""
+        """Record a connection failure, and close the address's idle connections (rules 3, 4)."""
         reason = error.reason if isinstance(error, ConnectionLostError) else str(error)
         self._session.circuits.failed(address, reason, time.monotonic())
         idle = self.idle(address)

@@ -463,7 +463,7 @@ class SendingClient(Client):
             self._core.raise_unseen()
 
     def _count_for_batches(self, topic: str, partition: int | None) -> int:
-        """The partition count. The background renews old metadata, so that no outage blocks."""
+        """The partition count. Metadata is refreshed in the background, so outages never block."""
         cluster = self._session.cluster
         if time.monotonic() > self._core.fresh_until(topic):
             with self._lock:

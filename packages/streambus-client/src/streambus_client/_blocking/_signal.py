@@ -2,12 +2,13 @@
 
 A condition takes its lock again after a wait. An exception from a signal handler at that moment
 leaves the lock in a wrong state. Here a thread waits without the lock, on a waiter of its own: an
-exception at any point leaves nothing to be put right.
+exception at any point leaves the state consistent.
 
 Rules:
-    1. A thread checks its state and enrols its waiter under the client's lock, then waits without.
-    2. ``notify`` may come without the lock, from a finalizer too. Such a caller changes the state
-       first, and waiting threads check the state once more after they enrolled.
+    1. A thread checks its state and enrols its waiter under the client's lock, then waits without
+       the lock.
+    2. ``notify`` may be called without the lock, from a finalizer too. Such a caller changes the
+       state first, and waiting threads check the state once more after they enrolled.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ of operating systems do. An echo between two virtual cores took 27 instead of 45
 CPU time did not rise, because sleeping and waking cost as much.
 
 Rules:
-    1. Bounded: at most `SPIN_S`, then the kernel waits.
+    1. Bounded: at most `SPIN_S`, then the thread blocks in the kernel.
     2. Disabled if this process has only one core: spinning would delay the broker.
     3. Skipped for the next `REST_REQUESTS` requests after a miss: a distant broker, or a broker
        that syncs first, cannot respond so soon.

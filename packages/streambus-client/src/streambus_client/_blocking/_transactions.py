@@ -69,7 +69,7 @@ class _TransactionBackground(Background):
         return super()._rest(waiter, _LOOK_S if pause_s is None else min(pause_s, _LOOK_S))
 
     def flush(self, timeout_s: float | None) -> bool:
-        """Send from this thread if one leader is due, then flush.
+        """Flush, sending from the calling thread if all due batches go to one leader.
 
         An exception may leave that request unreported. It aborts the transaction, which ends all
         batches.

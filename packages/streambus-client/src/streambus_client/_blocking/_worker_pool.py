@@ -29,13 +29,13 @@ class WorkerThreads:
         count: how many threads.
         workers: the records that were taken.
         group: the member, to which workers report finished records.
-        lock: guards both.
+        lock: guards ``workers`` and ``group``.
         handle: the program's function.
         dead_letter: stores a record whose retries are exhausted; None stops the run instead.
 
     Attributes:
         caller: the thread that called ``run``.
-        failure: why no further record may be begun.
+        failure: the error that prevents further records from starting.
     """
 
     def __init__(

@@ -120,7 +120,7 @@ class RowSplitter:
         return line.rstrip(b"\r")
 
     def _narrow(self, line: bytes) -> None:
-        """Keep the delimiters that a row's first line has too; a title above it may have none."""
+        """Narrow the candidate delimiters by a row's first line; a title line may have none."""
         if not self._is_declared:
             outside = _QUOTED_TEXT.sub(b"", line) if b'"' in line else line
             shared = [each for each in self._delimiters if each in outside]

@@ -3,8 +3,8 @@ r"""Lines to records and back, byte for byte. Pure.
 A line is the bytes before a delimiter, usually ``\n``; nothing else ends one, and nothing is
 decoded. A last line without its delimiter becomes a record with the header
 ``streambus-no-newline``, and is written without one again. So ``consume`` reproduces the input of
-``produce`` byte for byte. (Should a record of another partition follow such a line in the output,
-the delimiter is put in between after all.)
+``produce`` byte for byte. (If a record of another partition follows such a line, a delimiter still
+separates them.)
 """
 
 from __future__ import annotations

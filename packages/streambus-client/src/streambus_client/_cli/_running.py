@@ -128,7 +128,7 @@ def _warn_of_unknown_variables() -> None:
 
 
 def say(message: str) -> None:
-    """Print a message on standard error, apart from the data."""
+    """Print a message on stderr, so that it stays separate from the data."""
     sys.stderr.write(f"streambus: {message}\n")
 
 

@@ -1,4 +1,4 @@
-"""SIGTERM, as `timeout`, systemd and Docker send it, ends a command as Ctrl-C does."""
+"""Handles SIGTERM (from `timeout`, systemd or Docker) like Ctrl-C."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def interrupted_by_sigterm() -> Iterator[None]:
 
 
 class Delay:
-    """Within ``with``, the `KeyboardInterrupt` of a signal waits for the end of the block.
+    """A context manager that defers a signal's ``KeyboardInterrupt`` until the block exits.
 
     A second signal is not delayed, and neither is the end of `GRACE_S`.
     """

@@ -129,9 +129,10 @@ class ConsumerCore:
         return bool(fetcher.unresolved(now) or fetcher.topics_without_leader(now))
 
     def settle(self, deadline: float) -> Operation[None]:
-        """Bring metadata up to date, take over new partitions, and resolve starts to offsets.
+        """Refresh metadata, assign new partitions, and resolve start positions to offsets.
 
-        Failures are kept in the fetcher: retriable ones as a pause, others for the caller.
+        Failures are kept in the fetcher: retriable errors cause a backoff, and other errors are
+        raised to the caller.
 
         Raises:
             BrokerUnreachableError: no broker was ever reached.
@@ -192,7 +193,7 @@ class ConsumerCore:
         self.fetcher.changes += 1
 
     def look_around(self, calls: Sequence[FetchCall]) -> Operation[None]:
-        """Ask other brokers than the overdue ones for the leaders of these calls' partitions."""
+        """Refresh the leaders of these calls' partitions from brokers that are not overdue."""
         session = self.session
         addresses = [session.cluster.brokers.get(call.node_id) for call in calls]
         topics = sorted({reader.where.topic for call in calls for reader, _ in call.readers})
@@ -314,7 +315,7 @@ def query_for(start: Start | None) -> int | None:
 
 
 def time_query(time: Start) -> int:
-    """The ListOffsets time for a time or an end.
+    """Convert a time, "earliest" or "latest" to a ListOffsets timestamp.
 
     Raises:
         InvalidArgumentError: the value is neither.

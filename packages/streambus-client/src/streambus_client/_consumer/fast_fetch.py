@@ -1,7 +1,7 @@
 """The fast path for single-partition fetches: a prebuilt frame that lacks only the offset.
 
-A consumer that asks for one record at a time waits for every step, so these are measured against a
-bare TCP echo.
+A consumer that asks for one record at a time pays the latency of every step, so this path is
+benchmarked against a bare TCP echo.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _UINT_64 = b"\xcf"
 
 
 class FetchTemplate:
-    """The frame of a fetch request for one partition, all but the offset.
+    """A prebuilt fetch request frame for one partition, lacking only the offset.
 
     Args:
         request: for one partition, at any offset.

@@ -147,9 +147,9 @@ class _Run(NamedTuple):
     Attributes:
         reader: the reader of their partition.
         batch: the batch that holds the records.
-        first: index of the first one there.
+        first: the index of the run's first record in the batch.
         records: the run's records; records cut off the end are not delivered.
-        iterator: over ``records``: knows how many are left.
+        iterator: an iterator over ``records``, which tracks the number remaining.
     """
 
     reader: PartitionReader
@@ -267,7 +267,7 @@ class FetchBuffer:
             reader.position = batch.position
 
     def take_records(self, records_max: int) -> list[Record]:
-        """Up to ``records_max`` records; of several partitions if one has not enough.
+        """Take up to ``records_max`` records, from several partitions if necessary.
 
         Raises:
             ProtocolViolationError: a batch is corrupt; the preceding records were already

@@ -64,7 +64,7 @@ _new_tuple = tuple.__new__
 
 @dataclass(frozen=True, slots=True)
 class FetchCall:
-    """One request for one broker, and which partitions of which generation it is for."""
+    """A fetch request to one broker, with its partitions and their generations."""
 
     node_id: int
     request: FetchRequest
@@ -196,7 +196,7 @@ class Fetcher(FetchBuffer):
         )
 
     def plan(self, now: float, calls: list[FetchCall] | None = None) -> list[FetchCall]:
-        """The requests that should be in flight and are not.
+        """Build the fetch requests that are due and not yet in flight.
 
         Args:
             now: the current time, in seconds.
@@ -295,7 +295,7 @@ class Fetcher(FetchBuffer):
     def took_one(
         self, reader: PartitionReader, high_watermark: int, batches: bytes
     ) -> Record | None:
-        """As ``took``; a single plain record is delivered at once, and not kept."""
+        """Like ``took``, but deliver a single plain record directly, without buffering."""
         record = read_lone_record(batches)
         if record is None or record[0] < reader.fetch_offset:
             self.took(reader, high_watermark, batches)
@@ -363,7 +363,7 @@ class Fetcher(FetchBuffer):
         return call
 
     def lost(self, known: Container[int]) -> list[FetchCall]:
-        """The fetches that a signal handler has interrupted: their brokers are not ``known``."""
+        """Return the fetches to brokers outside ``known``, which a signal handler interrupted."""
         return [call for node, call in self._busy.items() if node not in known]
 
     # --- Answers ----------------------------------------------------------------------------------
@@ -450,7 +450,7 @@ class Fetcher(FetchBuffer):
                 self._failure = error
 
     def note_offline(self, topic: str) -> None:
-        """Tie positions to the epochs of fresh metadata: an unclean election may follow."""
+        """Record each position's current leader epoch, because an unclean election may follow."""
         for where, reader in self._readers.items():
             if where.topic == topic and reader.start is None:
                 reader.leader_epoch = self.leader_epoch(where)

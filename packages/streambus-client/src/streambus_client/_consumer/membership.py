@@ -3,9 +3,9 @@
 Rules:
     1. A member reads a partition from its assignment until its revocation. It then finishes the
        record in progress, commits, and releases the partition.
-    2. Its session lasts from the moment at which it sent the last heartbeat that was answered.
-       After that, other members may own its partitions. So it delivers nothing until a heartbeat is
-       answered again.
+    2. The session timeout counts from the send time of the last acknowledged heartbeat. Once the
+       session expires, other members may own the partitions, so the member delivers nothing until
+       another heartbeat is acknowledged.
     3. After a disconnect, both coordinator and member use a shorter session timeout.
     4. A response applies only to the session that sent the request. An evicted member rejoins
        automatically with a new id.
@@ -117,7 +117,7 @@ class Claim:
         self.moved_s = now
 
     def worker_begins(self, offset: int, now: float) -> None:
-        """A worker begins with a record."""
+        """Record that a worker has started processing a record."""
         self.with_workers[offset] = now
         self.begun(now)
 
@@ -358,7 +358,7 @@ class Membership:
                 self.gave_up(claim)
 
     def asks(self, now: float) -> None:
-        """The program asks for records, or has finished one: it is not stalled."""
+        """Record that the program polled or finished a record, so it is not stalled."""
         if self.stalled(now):
             self._hurries = True
             self._stalled_at = ()

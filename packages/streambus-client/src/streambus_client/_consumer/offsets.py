@@ -32,8 +32,9 @@ def list_offsets(
     """Find offsets by time, EARLIEST or LATEST; partitions of one leader share a request.
 
     Returns:
-        For each partition its offset; -1 if no record is that late. Also -1 for a ``stalled``
-        partition whose new leader cannot tell its end: for other partitions that is retried.
+        For each partition its offset; -1 if no record is at or after that time. Also -1 for a
+        ``stalled`` partition whose new leader cannot tell its end: for other partitions that is
+        retried.
 
     Raises:
         ClientError: as for ``at_leader``, of any of the partitions.
@@ -70,7 +71,7 @@ def _offsets_of(
     patience_s: float,
     stalled: Collection[TopicPartition],
 ) -> Operation[ClientError | None]:
-    """One request; fills ``found`` and returns a retriable failure, or raises another."""
+    """Send one request and fill ``found``; return a retriable error, and raise any other."""
     request = ListOffsetsRequest(
         tuple(OffsetQuery(where.topic, where.partition, queries[where]) for where in partitions),
         session.committed,

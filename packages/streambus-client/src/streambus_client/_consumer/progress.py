@@ -31,7 +31,7 @@ class Progress:
 
     Args:
         offset: The next offset to be delivered; `UNKNOWN` until ``begin``.
-        finished: Ranges beyond it that somebody has finished already, ascending.
+        finished: Already finished ranges beyond that offset, ascending.
 
     Attributes:
         done_to: Everything below this is finished.
@@ -61,7 +61,7 @@ class Progress:
         self._finished = []
 
     def move(self, offset: int) -> None:
-        """Go on at another offset; unfinished records before it stay unfinished."""
+        """Move to another offset; unfinished records before that offset stay unfinished."""
         if offset <= self.done_to or self.done_to == self.handed_to:
             self.begin(offset)
             return

@@ -59,7 +59,7 @@ class ReadReplica:
             self._backoff.succeeded()
 
     def failed(self, now: float) -> None:
-        """The preferred replica failed, refused, or is not known: rule 2."""
+        """Fall back to the leader: the preferred replica failed, refused or is unknown (rule 2)."""
         self.replica = NO_NODE
         self._until = now + self._backoff.next_wait_s()
 

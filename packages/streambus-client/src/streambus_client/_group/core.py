@@ -1,7 +1,8 @@
 """The logic of a group member, which connects membership, progress and fetcher.
 
-Two sides meet here, and the I/O layers hold a lock around each step. The *program's* side takes
-records and learns of assignments and revocations. The *background* sends heartbeats and commits.
+Two sides share this state, and the I/O layers hold a lock around each step. The *program's* side
+takes records and learns of assignments and revocations. The *background* sends heartbeats and
+commits.
 
 A record is *in progress* from its delivery until it is finished. The program finishes it
 explicitly, or by asking for the next record. A revoked partition is released once none of its
@@ -42,7 +43,7 @@ if TYPE_CHECKING:
 
 _UNFINISHED_WARNED = 10_000
 HANDLING: ContextVar[tuple[Claim, int] | None] = ContextVar("handling", default=None)
-"""The claim and offset of the record whose handler is the running code."""
+"""The claim and offset of the record that the current handler is processing."""
 
 
 class Span(NamedTuple):
@@ -157,7 +158,7 @@ class GroupCore:
             self.membership.gave_back(claim)
 
     def part(self) -> Operation[None]:
-        """Commit finished records and leave; a named member may return, so it only commits."""
+        """Commit finished records and leave; a static member may return, so it only commits."""
         self._warn_of_unfinished()
         yield from self.commit_done()
         if self.options.member_name is None:
@@ -241,10 +242,11 @@ class GroupCore:
         self._seen_changes = changes
 
     def _forget_lost_offsets(self) -> None:
-        """Forget the progress of partitions that are read again, as their logs end before it.
+        """Reset the progress of partitions that were rewound because their logs end earlier.
 
         Otherwise new records at those offsets would count as finished. A partition with unfinished
-        records goes back to the coordinator first: they must not finish the new ones.
+        records is released first, so that finishing the old records cannot mark new records as
+        done.
         """
         set_back = self._core.fetcher.set_back
         for claim in filter(None, map(self.membership.reads, set_back)):

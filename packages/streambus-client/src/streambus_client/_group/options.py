@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from streambus_client._waits import Waiting
 
 CommitMode: TypeAlias = Literal["done", "manual"]
-"""When a record is done: when the program asks for the next one, or only when it says so."""
+"""Whether a record is done when the program asks for the next one, or only when marked done."""
 
 Order: TypeAlias = Literal["key", "partition", "none"]
 """The scope of ordering in ``run``: per key, per partition, or none."""

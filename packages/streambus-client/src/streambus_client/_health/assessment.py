@@ -107,7 +107,7 @@ def assess_cluster(facts: ClusterFacts) -> ClusterHealth:
 
 
 def as_status(response: BrokerStatusResponse | HealthResponse) -> BrokerStatusResponse:
-    """Derive a status from the components of a broker that gave nothing else."""
+    """Derive a status from component health if the broker sent only a ``HealthResponse``."""
     if not isinstance(response, HealthResponse):
         return response
     failed = _failed(response)

@@ -1,4 +1,4 @@
-"""Assembles a broker's status from other requests than BROKER_STATUS.
+"""Assembles a broker's status without the BROKER_STATUS request.
 
 That is needed for brokers of earlier releases, and for users who may not describe the cluster.
 """

@@ -47,8 +47,8 @@ class HealthProblem:
 
     Attributes:
         code: its kind, such as ``partition_offline``; stable across releases.
-        message: what is wrong, for people.
-        remedy: what to do about it. Commands stand between backticks.
+        message: a human-readable description.
+        remedy: what to do about it. Commands are enclosed in backticks.
         prevents: which of ``write``, ``read`` and ``lose_broker`` it rules out.
         brokers: the node ids concerned; for an offline partition, those that its election awaits.
         partitions: the partitions concerned.
@@ -71,7 +71,7 @@ class ClusterHealth:
         can_read: whether every acknowledged record can be read, by consumer groups too.
         can_lose_broker: whether both would still hold after the loss of any one broker.
         problems: faults that need an operator, the worst first.
-        warnings: findings that may be intended or pass by themselves, such as a single broker.
+        warnings: findings that may be intended or transient, such as a single broker.
         brokers: the components of each broker, except fenced brokers that do not respond.
         troubles: the replicas of each partition that needs attention or is being reassigned.
         partition_count: how many partitions were assessed.

@@ -227,7 +227,7 @@ class ConnectionCore:
 class Arrival:
     """The idle timeout of a pending response, extended whenever more bytes arrive.
 
-    So a dead connection is noticed soon, and a slow one has all the time that it needs.
+    This detects a dead connection quickly, without timing out a slow transfer.
 
     Args:
         core: The connection's state.

@@ -320,7 +320,7 @@ def confirm_missing(
     deadline: float,
     attempt_s_min: float = 0.0,
 ) -> Operation[None]:
-    """Ask the controller about partitions that another broker has just left out: it may lag."""
+    """Confirm missing partitions with the controller, because other brokers may lag."""
     count_of = session.cluster.partition_count
     topics = {
         each.topic for each in partitions if each.partition >= (count_of(each.topic) or math.inf)
@@ -473,7 +473,7 @@ def at_leader(
         deadline: when to give up, in seconds of the session's clock.
         retries_max: attempts after the first; None means unlimited.
         answered: False for a request without a response.
-        repeatable: whether the request is idempotent: then the first attempts are short.
+        repeatable: whether the request is idempotent: if so, the first attempts time out sooner.
         on_failure: called after each attempt that failed and may be repeated.
 
     Returns:

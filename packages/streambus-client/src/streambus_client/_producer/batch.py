@@ -31,9 +31,9 @@ class PendingBatch:
         timestamp_deltas: milliseconds after ``timestamp_ms``; None while all are 0.
         timestamp_ms: the timestamp of the first record.
         size_bytes: an estimate of the encoded size, compression aside.
-        pinned: runs of indexes; these records are for this partition and no other.
-        opened_at: seconds, when its first record came.
-        deadline: seconds; it fails if it is not acknowledged by then.
+        pinned: index ranges of the records whose partition the caller chose.
+        opened_at: when the first record arrived, in seconds.
+        deadline: when the batch fails unless acknowledged, in seconds.
         attempts: how often it was sent.
         retry_at: the earliest time for a retry, in seconds.
         encoded: the wire form, once made; kept for retries.

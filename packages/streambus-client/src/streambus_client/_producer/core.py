@@ -130,7 +130,8 @@ class ProducerCore:
     def get_sequencer(self, deadline: float, attempt_s_min: float) -> Operation[None]:
         """Get the sender's sequencer; the timeouts are as in `ask_any`.
 
-        The operation's last step hands it over. A step later, another transaction may be open.
+        The sequencer is installed within the operation's last step, because another transaction may
+        be open afterwards.
         """
         self.sender.sequencer = yield from self.new_sequencer(deadline, attempt_s_min)
 

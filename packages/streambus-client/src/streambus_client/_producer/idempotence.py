@@ -7,12 +7,12 @@ Rules:
     1. Pure, and not thread-safe: a sequencer has one user at a time.
     2. Each producer id has at most one batch per partition in flight. A batch is resent with the
        same sequence number and bytes until its outcome is known or it times out. So the background
-       has a sequencer of its own, and every ``send`` in progress at the same time another.
+       has a sequencer of its own, as does each concurrent ``send``.
     3. A batch that is abandoned may be in the log or not. Later batches would wait forever, or be
        refused. So the partition continues in the next epoch of the id, from number 0. If the old
        batch arrives later, the broker refuses its stale epoch.
 
-An epoch belongs to a partition here: brokers keep it for each partition apart, and no other
+An epoch belongs to a partition here: brokers track it separately for each partition, and no other
 producer has the id. So the producer raises the epoch without asking a broker.
 
 Source: KIP-98 (idempotent producer), KIP-360 (epoch bump after errors).

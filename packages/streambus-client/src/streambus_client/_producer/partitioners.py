@@ -61,8 +61,8 @@ def murmur2(data: bytes) -> int:
 class _Sticky:
     """One random partition per topic until its batch closes, then another.
 
-    Records without a key need no spread record by record; keeping them together makes few large
-    batches instead of many small ones. Source: KIP-480.
+    Records without a key need not be distributed individually; keeping them together makes few
+    large batches instead of many small ones. Source: KIP-480.
     """
 
     __slots__ = ("_current", "_random")

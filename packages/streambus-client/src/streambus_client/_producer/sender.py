@@ -162,10 +162,10 @@ class Sender:
         return pause_s
 
     def time_to_look(self, now: float) -> tuple[float, float]:
-        """The deadline of a request for leaders or a producer id, and the seconds of one attempt.
+        """Return the deadline and per-attempt timeout for a metadata or producer id request.
 
         Retries end soon, because other batches may be due. An attempt that has begun lasts long
-        enough for a broker far away, unless a batch expires before.
+        enough for a distant broker, unless a batch expires first.
         """
         attempt_s = min(self._session.attempt_s, self._accumulator.next_expiry() - now)
         return now + _LOOK_AROUND_S, max(attempt_s, _LOOK_AROUND_S)

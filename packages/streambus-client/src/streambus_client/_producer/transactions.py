@@ -159,8 +159,8 @@ class TransactionCore:
     def _new_sequencer(self, deadline: float, attempt_s_min: float = 0.0) -> Operation[Sequencer]:
         """Get the sequencer of the open transaction.
 
-        The background may have asked for a transaction that was aborted meanwhile. A later one
-        keeps the id that it has by then: its records carry it.
+        The background may have asked for a transaction that was aborted meanwhile. A later
+        transaction keeps any id that it already has, because its records carry that id.
 
         Raises:
             ClientError: no broker has assigned an id, or the coordinator is not known.

@@ -1,4 +1,4 @@
-"""Paths as users write them, and the bytes behind them."""
+"""Expands user-supplied paths, and reads files, pipes and stdin."""
 
 from __future__ import annotations
 

@@ -47,7 +47,7 @@ _OFFSET = r"(?i)(?:UTC|GMT)?([+-])(\d\d?)(?::?([0-5]\d)(?::?([0-5]\d))?)?(?: \(?
 
 
 class Moment(NamedTuple):
-    """A time that was read.
+    """A parsed point in time.
 
     Attributes:
         ms: Milliseconds since 1970; an earlier time gives 0.
@@ -116,7 +116,7 @@ def _year_first(text: str) -> str:
 
 
 def _is_complete(found: re.Match[str]) -> bool:
-    """Whether the parts form a time. Digits without a colon need a sign that they are a clock."""
+    """Whether the parts form a time. Bare digits need a date, am/pm, a ``T`` prefix or a zone."""
     clock, zone = found["clock"], found["zone"] or ""
     if clock is None:
         return bool(found["date"]) and not zone.startswith(("+", "-"))

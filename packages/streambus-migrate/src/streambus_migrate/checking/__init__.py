@@ -1,5 +1,5 @@
 """Verify that a copy matches its source.
 
-Start here: ``comparison`` compares two streams of batches without I/O, ``verifier`` reads them from
-both clusters.
+Start here: ``streambus_migrate.comparison`` compares two streams of batches without I/O,
+``verifier`` reads them from both clusters.
 """

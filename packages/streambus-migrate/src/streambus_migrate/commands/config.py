@@ -1,4 +1,4 @@
-"""The command that converts Kafka's configuration files: a thin shell around `config`.
+"""The command that converts Kafka's configuration files, using `streambus_migrate.config`.
 
 Exit codes:
 

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from streambus_migrate.source.cluster import KafkaCluster
 
 _UNWRAPPED = 10_000
-"""The width of a table in a pipe: a row stays on one line, whatever its topic is called."""
+"""The table width for piped output, so that a long topic name never wraps a row."""
 
 PlanFile = Annotated[str, typer.Argument(metavar="PLAN", help="The plan, as `plan` wrote it.")]
 Topics = Annotated[

@@ -22,7 +22,7 @@ class OutputFormat(enum.StrEnum):
 
 
 def say(message: str) -> None:
-    """Print a message on standard error, apart from the data."""
+    """Print a message on stderr, so that it stays separate from the data."""
     from streambus_migrate.config.conversion import printable
 
     print(printable(message), file=sys.stderr)

@@ -8,7 +8,7 @@ Rules:
 - If Kafka's default behaves differently from StreamBus's, it is converted as if the file had stated
   it. Its finding has line 0.
 - No setting is written that would expose a listener that Kafka protected.
-- A value that may be secret never enters a finding, nor does one of a key that no table knows.
+- A value that may be secret never enters a finding, nor does the value of an unknown key.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class Finding:
 
     Attributes:
         line: Its number from 1; 0 for a default of Kafka that the file does not hold.
-        key: As written; a placeholder where it does not look like a key and may be a secret.
+        key: As written; a placeholder if it does not look like a key and may be a secret.
         fate: The outcome of the conversion.
         reason: Why, or how it was converted; may be empty if nothing needs saying.
         given: The value as written; None if it must not be shown.
@@ -69,7 +69,7 @@ class Conversion:
 
     @property
     def complete(self) -> bool:
-        """Whether everything that was asked for has a counterpart."""
+        """Whether every requested setting has a counterpart."""
         return not any(finding.fate.lost for finding in self.findings)
 
 
@@ -212,7 +212,7 @@ def _resolve_ranks(findings: list[Finding], ranks: dict[int, int]) -> list[Findi
 
 
 def _defaults(findings: list[Finding], given: dict[str, Entry], table: Table) -> list[Finding]:
-    """Write down the defaults of Kafka that differ, unless the file decides the setting."""
+    """Add the Kafka defaults that differ from StreamBus's, unless the file overrides them."""
     decided = {finding.setting for finding in findings}
     implied = []
     for key, value in table.defaults.items():

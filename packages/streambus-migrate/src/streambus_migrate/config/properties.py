@@ -28,8 +28,8 @@ from streambus_migrate.errors import NotPropertiesError, UnreadableFileError
 BYTE_ORDER_MARK = BOM_UTF8.decode("latin-1")
 FILE_BYTES_MAX = 256 * 1024  # Kafka's own longest sample has 8 KiB
 JOINING_BYTES_MAX = 32 * 1024 * 1024
-"""Bytes looked at while continued lines are joined: the parser looks at all that came before, once
-for each of them. 1,000 lines of certificates cost as much; half a file of backslashes far more."""
+"""The limit on bytes scanned to join continuation lines; each line rescans the preceding text.
+1,000 lines of certificates cost this much; half a file of backslashes costs far more."""
 EXIT_NOT_FOUND, EXIT_NOT_ALLOWED, EXIT_USAGE = 5, 4, 2
 
 _DESCRIBE_HEADING = re.compile(
@@ -66,9 +66,9 @@ class Section:
 
     Attributes:
         name: The entity a listing names; empty for a properties file.
-        kind: ``server`` or ``topic`` where a listing says so, else None.
+        kind: ``server`` or ``topic`` if a listing says so, else None.
         entries: In order of lines, duplicates included.
-        ignored: Lines that hold no entry and are no comment: ``(line, why)``.
+        ignored: Lines that are neither entries nor comments: ``(line, why)``.
         unneeded: Variables that configure a container image, not Kafka: ``(line, name)``.
     """
 

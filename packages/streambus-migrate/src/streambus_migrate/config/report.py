@@ -38,7 +38,7 @@ _USAGE = {
 
 
 def as_object(path: str, conversion: Conversion) -> dict[str, Any]:
-    """Represent one conversion as JSON does."""
+    """Convert one conversion to a JSON object."""
     return {
         "file": path,
         "entity": conversion.name or None,
@@ -51,7 +51,7 @@ def as_object(path: str, conversion: Conversion) -> dict[str, Any]:
 
 
 def finding_object(finding: Finding) -> dict[str, Any]:
-    """Represent one finding as JSON does; ``line`` is null for a default of Kafka."""
+    """Convert one finding to a JSON object; ``line`` is null for a Kafka default."""
     return {
         "line": finding.line or None,
         "key": finding.key,
@@ -79,7 +79,7 @@ def as_json_lines(results: Sequence[tuple[str, Conversion]]) -> Iterator[str]:
 
 
 def print_table(console: Console, path: str, conversion: Conversion) -> None:
-    """Print one table: a row for each finding. Text of the file is never taken for markup."""
+    """Print a table with a row for each finding. File content is never interpreted as markup."""
     title = printable(f"{path} {conversion.name}".strip())
     table = RichTable(title=Text(f"{title} ({conversion.kind} settings)"), title_justify="left")
     table.add_column("line", justify="right")

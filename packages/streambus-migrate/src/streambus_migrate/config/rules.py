@@ -1,6 +1,6 @@
 """The possible outcomes for a Kafka key: the vocabulary in which the tables are written.
 
-A table maps each key to its `Rule`; to several only where one key feeds several settings. A rule
+A table maps each key to its `Rule`; to several only if one key feeds several settings. A rule
 either converts (``convert`` and ``target``), or states an outcome with its reason. ``harmless``
 recognises the values of an unsupported key that match StreamBus's behaviour anyway.
 """
@@ -28,7 +28,7 @@ class Fate(enum.StrEnum):
 
     @property
     def lost(self) -> bool:
-        """Whether something that was asked for has no counterpart."""
+        """Whether a requested setting has no counterpart."""
         return self in {Fate.NOT_SUPPORTED, Fate.UNKNOWN, Fate.INVALID}
 
 
@@ -70,7 +70,7 @@ class Rule:
     """How one key is converted.
 
     Attributes:
-        fate: The outcome; CONVERTED where there is a ``target`` (which may turn out SAME).
+        fate: The outcome; CONVERTED if there is a ``target`` (which may turn out SAME).
         reason: Why, or how it is converted; one sentence without a full stop.
         target: Name of the StreamBus setting.
         convert: Text to value; raises what `values` defines.
@@ -95,8 +95,8 @@ class Table:
         rules: Key → its rules, at least one.
         families: Beginning of keys (``*`` stands for any part) → rule, tried in order.
         targets: The settings that rules may name.
-        defaults: Kafka key → value that Kafka takes where the key is missing, for keys whose
-            default in StreamBus differs in what a program would notice.
+        defaults: Kafka key → Kafka's default, for keys whose StreamBus default behaves noticeably
+            differently.
         pairs: Settings of which the first must not exceed the second.
         withheld: Kafka keys and values of a file → settings that must not result from it, each with
             the reason: they would expose a protected listener.

@@ -1,4 +1,4 @@
-"""Conversions of broker values that are more than a unit: directories, numbers."""
+"""Conversions of broker values that need more than a unit change: directories and numbers."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def data_dir(value: str) -> str:
 
 
 def unlimited_bytes(value: str) -> int:
-    """Convert a byte limit of which any negative number means none."""
+    """Convert a byte limit for which any negative number means unlimited."""
     number = integer(value)
     if number < 0:
         raise NoCounterpartError("there is always a limit; the default is kept")

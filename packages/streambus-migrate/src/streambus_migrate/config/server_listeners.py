@@ -1,4 +1,4 @@
-"""Listeners: the one address for clients, and what keeps it from being converted.
+"""Converts the client listener's address, unless that would expose a protected listener.
 
 A Kafka listener has a name and a security protocol. The protocol follows from the name, or from
 ``listener.security.protocol.map``. TLS, SASL and ACLs are not carried over. So a protected
@@ -55,7 +55,7 @@ def advertise(value: str) -> str:
 
 
 def plain_map(value: str) -> bool:
-    """Whether a protocol map protects no listener that Kafka would not protect by its name.
+    """Whether every listener maps to plaintext, or to the protocol that its name implies.
 
     Args:
         value: The value of ``listener.security.protocol.map``, in any case.

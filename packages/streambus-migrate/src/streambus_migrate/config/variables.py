@@ -30,7 +30,7 @@ _IMAGE_VARIABLE = re.compile(
 _BROKER_KEYS = frozenset(
     {"broker.id", "node.id", "listeners", "advertised.listeners", "process.roles"}
 )
-"""Keys that tell a broker from the consoles and proxies beside it, which use the prefix too."""
+"""Keys that distinguish a broker from consoles and proxies, which use the same prefix."""
 
 _COMPOSE_FILE = re.compile(rb"^[ \t]+(?:environment|env_file)[ \t]*:|^services:\s*$", re.MULTILINE)
 _ENV_FILE = re.compile(rb"^(?:\xef\xbb\xbf)?[ \t]*(?:export[ \t]+)?KAFKA_\w+[ \t]*=", re.MULTILINE)

@@ -107,7 +107,7 @@ class Copier:
 
     @property
     def has_caught_up(self) -> bool:
-        """Whether every running copy has all that its source had at the start."""
+        """Whether every running copy has reached the source's initial end offset."""
         return all(one.has_caught_up for one in self.going)
 
     async def run(self, *, until_caught_up: bool) -> None:

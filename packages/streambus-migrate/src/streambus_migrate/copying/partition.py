@@ -1,6 +1,6 @@
 """The copy state of one partition: read position, write position and stop reason. Pure.
 
-The copy's log is the checkpoint: it tells the next offset, and the leader epoch that its last
+The copy's log is the checkpoint: it gives the next offset, and the leader epoch that its last
 record had in the source. So a killed copier resumes at the exact offset. The epoch reveals whether
 the source still has the same log there.
 """
@@ -142,7 +142,7 @@ class PartitionCopy:
     def _chunks(self, batches: list[bytes | memoryview], end: int, epoch: int) -> Iterator[Chunk]:
         """Divide batches into requests; the last one reaches to where the source was read.
 
-        A request without batches passes on a deletion in a source that gets no new records.
+        A request without batches propagates record deletion from an idle source.
         """
         pieces: list[bytes] = []
         size_bytes = count = 0

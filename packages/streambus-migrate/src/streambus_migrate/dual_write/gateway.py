@@ -232,7 +232,7 @@ class _UnsupportedApiError(MigrateError):
 
 
 def _versions(code: KafkaErrorCode) -> ApiVersionsResponse:
-    """List the served APIs. After an error clients ask again, in a version that they find here."""
+    """List the served APIs. After an error, clients retry with a version from this list."""
     offered = tuple(
         # Advertise Produce from version 0, as Kafka does (KAFKA-18659).
         ApiVersion(api.key, api.version_min * (api.key != _PRODUCE), _OFFERED[api.name])

@@ -32,9 +32,9 @@ class Writing(NamedTuple):
 
     Attributes:
         address: ``host:port`` for producers.
-        decides: ``Kafka`` or ``StreamBus`` for each topic.
+        decides: Each topic's primary cluster, ``Kafka`` or ``StreamBus``.
         follower: Keeps the other cluster current.
-        ended: Ends with the error after which this address is closed.
+        ended: Completes with the error that closes the gateway.
     """
 
     address: str

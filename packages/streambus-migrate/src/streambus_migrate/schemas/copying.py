@@ -1,7 +1,7 @@
 """Copy schemas with their ids and versions, so that stored records can still be read.
 
-A record names its schema by the id. So a schema whose id means another one in the target stops
-everything before anything is written.
+Records refer to schemas by id. If an id belongs to a different schema in the target, the copy stops
+before writing anything.
 """
 
 from __future__ import annotations

@@ -33,7 +33,7 @@ async def fetch_committed(
 ) -> Committed:
     """Fetch committed records in an offset range, with one request.
 
-    Reads in the same lane share a connection to each broker.
+    Reads with the same `lane` share a connection to each broker.
 
     Raises:
         SourceError: The leader is unreachable, or has nothing there.

@@ -122,7 +122,7 @@ async def committed_offsets(source: KafkaCluster, group: str) -> dict[tuple[str,
 
 
 def _name_of(topic: Any, names: Mapping[bytes, str]) -> str:
-    """The name of a response's topic; the newest versions only tell its id."""
+    """Return the name of a response's topic; the newest versions carry only the topic id."""
     return topic.name or names.get(getattr(topic, "topic_id", NO_ID), "")
 
 

@@ -31,7 +31,7 @@ _DECIDING = {
     "retention.ms", "retention.bytes", "cleanup.policy", "delete.retention.ms",
     "min.compaction.lag.ms", "max.message.bytes", "message.timestamp.type",
 }  # fmt: skip
-"""The settings that decide which records a topic takes and keeps."""
+"""The settings that decide which records a topic accepts and retains."""
 
 
 async def offsets_at(
@@ -107,8 +107,9 @@ async def _ask_leader(
 async def settings_of(source: KafkaCluster, topics: Iterable[str]) -> dict[str, dict[str, str]]:
     """Return each topic's explicitly set settings, under Kafka's names.
 
-    A value that a topic inherits from its brokers counts, too, if it decides about records.
-    Otherwise the target's defaults would apply after the cutover, and might delete records.
+    A value that a topic inherits from its brokers is included if it affects which records are
+    accepted or retained. Otherwise the target's defaults would apply after the cutover, and might
+    delete records.
 
     Raises:
         SourceError: No broker responds, or the caller may not see the settings.

@@ -48,7 +48,7 @@ async def move_group(clusters: Clusters, group: str, topics: Collection[str]) ->
     A group that has members on the target is left alone, and offsets are never rewound.
 
     Returns:
-        A row for people: the action taken, and how many partitions it concerned.
+        A report row: the action taken, and how many partitions it concerned.
 
     Raises:
         SourceError, ClientError: One of the clusters does not respond.

@@ -157,7 +157,7 @@ class ReverseCopy:
 
         Raises:
             StoppedError: Another producer writes to Kafka, or a record is deleted or refused.
-            SourceError, ClientError: One of the clusters does not respond; `open` finds the place.
+            SourceError, ClientError: One of the clusters does not respond; call `open` to resume.
         """
         self.log = await self._clusters.importer.position(self.where)
         if self.expired and accept_loss:

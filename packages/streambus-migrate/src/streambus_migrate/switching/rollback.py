@@ -80,7 +80,8 @@ class Rollback:
         """Copy a topic's new records back; return a row for each partition that may have any.
 
         Raises:
-            StoppedError: Records cannot go back. The topic stays writable if that was foreseen.
+            StoppedError: Records cannot be copied back. The topic stays writable if this was
+                detected in advance.
         """
         state = await state_of(self._clusters.admin, self._plan, topic)
         if state is State.FOREIGN:
@@ -109,7 +110,7 @@ class Rollback:
         return rows
 
     async def _are_equal(self, topic: PlannedTopic, ways: list[ReverseCopy]) -> bool:
-        """Report whether Kafka has kept the offsets, and the times that LogAppendTime replaces."""
+        """Whether Kafka preserved the offsets and timestamps; LogAppendTime replaces timestamps."""
         if any(way.checkpoint.shift for way in ways):
             return False
         for way in ways:

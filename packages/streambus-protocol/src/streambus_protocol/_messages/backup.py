@@ -61,7 +61,7 @@ class BackupPauseRequest(NamedTuple):
 
 
 class BackupPauseResponse(NamedTuple):
-    """Without an error, the partitions have committed the markers of the earlier commits."""
+    """Success means that the markers of all earlier commits are committed in their partitions."""
 
     error: UInt16
     detail: str | None

@@ -333,7 +333,7 @@ class KeepaliveRequest(NamedTuple):
 
 
 class KeepaliveResponse(NamedTuple):
-    """The keepalive's acknowledgement, or the reason why the registration is over.
+    """The keepalive's acknowledgement, or the reason why the registration has ended.
 
     ``lease_ms``: for how long after it sent the request the broker may act as a leader. The value
     -1 means its whole timeout. ``time_ms``: the time according to a majority of brokers; -1 if

@@ -1,8 +1,8 @@
 """Messages for the handshake, metadata, produce, fetch and topics; ``apis`` pairs them.
 
 Results for several topics or partitions are in the order in which the request named them, so
-names are not repeated. Every ``error`` is an ErrorCode number; every ``detail`` is a sentence for a
-person, or None.
+names are not repeated. Every ``error`` is an ErrorCode number; every ``detail`` is a human-readable
+sentence, or None.
 """
 
 from typing import Annotated

@@ -107,7 +107,8 @@ class GroupHeartbeatResponse(NamedTuple):
 class ClaimOffset(NamedTuple):
     """The position of the claim ``epoch``: ``offset`` is the next record to read.
 
-    An offset below the committed one counts only with ``rewinds``: it may be a late message.
+    An offset below the committed one is accepted only with ``rewinds``, because the message may be
+    delayed.
     """
 
     epoch: Int64
@@ -209,7 +210,7 @@ class CountMarkersRequest(NamedTuple):
 class CountMarkersResponse(NamedTuple):
     """The markers found, in the request's order; 0 for a partition that the broker lacks.
 
-    One request reads a limited amount. So a long range may need several until all are found.
+    One request reads a limited amount. So a long range may need several requests.
     """
 
     counts: tuple[Int64, ...]

@@ -41,7 +41,7 @@ def transaction_id(producer_id: int, number: int, coordinator: int) -> int:
 
 
 class EndTransactionRequest(NamedTuple):
-    """Commit a transaction or abort it. A retry gets the first response.
+    """Commit a transaction or abort it. A retry gets the original response.
 
     ``wrote``: whether it has written records. With a ``group``, ``claims`` holds the member's
     offsets, which are stored atomically with the commit.
@@ -197,7 +197,7 @@ class CheckTransactionsRequest(NamedTuple):
 
 
 class CheckTransactionsResponse(NamedTuple):
-    """For each transaction ``open`` if the coordinator will send a marker.
+    """The state of each transaction: ``open`` if the coordinator will send a marker.
 
     Otherwise ``committed`` or ``aborted``: the leader has to write this marker itself.
     """

@@ -140,7 +140,7 @@ def _zstd(data: bytes, bytes_max: int) -> bytes:
 def _into(
     function: Callable[..., Any], data: bytes, size: int, bytes_max: int, *, exact: bool = True
 ) -> bytes:
-    """Decompress into a buffer of ``size`` bytes; a bound may be above the cap, a size may not."""
+    """Decompress into ``size`` bytes. An upper bound may exceed the cap; an exact size may not."""
     if size > bytes_max:
         if exact:
             raise BatchTooLargeError("decompressed records", size, bytes_max)

@@ -66,7 +66,7 @@ class DecoderCompiler:
         self._run.clear()
 
     def _structure(self, declaration: type[tuple[Any, ...]]) -> str:
-        """Read one structure; the expression that builds it."""
+        """Emit code to read one structure; return the expression that builds it."""
         values: list[str] = []
         tagged: list[tuple[Field, str]] = []
         for field in fields_of(declaration, self._version):
@@ -106,7 +106,7 @@ class DecoderCompiler:
                 source.add(f"at = {stop}")
 
     def _field(self, field: Field) -> str:
-        """Read one field; the expression for its value."""
+        """Emit code to read one field; return the expression for its value."""
         if field.is_array:
             return self._array(field)
         if not isinstance(field.kind, str):

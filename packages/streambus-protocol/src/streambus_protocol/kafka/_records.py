@@ -226,7 +226,7 @@ def _columns(
 
 
 def read_length(data: bytes, at: int) -> tuple[int, int]:
-    """Read a number without undoing its zigzag."""
+    """Read a varint without zigzag decoding."""
     number, at = read_zigzag(data, at)
     return (number << 1 if number >= 0 else ~(number << 1)), at
 

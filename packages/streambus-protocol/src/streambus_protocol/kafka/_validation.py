@@ -165,7 +165,7 @@ def _run_at(data: bytes, at: int, done: int, count: int) -> tuple[int, int, int]
 
 
 def _largest_delta(data: bytes, first: range, stop: int, stride: int) -> int:
-    """The largest timestamp delta of a run; the first record's delta takes the places ``first``."""
+    """Return a run's largest timestamp delta; ``first`` is the byte range of its first delta."""
     if len(first) == 1:
         column = data[first.start : stop : stride]
         above_last = column.translate(None, _BYTES[: column[-1] + 1])  # mostly empty

@@ -31,8 +31,8 @@ class ScramKeys(NamedTuple):
     Attributes:
         salt: Random, new with each password.
         iterations: How often the password is hashed.
-        stored_key: Checks the client.
-        server_key: Proves the server.
+        stored_key: Verifies the client's proof.
+        server_key: Authenticates the server to the client.
     """
 
     salt: bytes

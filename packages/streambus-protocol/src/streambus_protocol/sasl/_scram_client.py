@@ -1,7 +1,7 @@
 """The client's half of a SCRAM login (RFC 5802, 7677). Bytes in, bytes out.
 
-The server proves itself, too: it has to know the password's keys. An impostor that pretends to be
-the broker learns nothing that helps to log in there.
+Authentication is mutual: the server has to know the password's keys. An impostor that pretends to
+be the broker learns nothing that helps to log in there.
 """
 
 from __future__ import annotations

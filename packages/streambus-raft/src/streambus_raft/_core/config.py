@@ -112,7 +112,7 @@ class Config:
 
     @property
     def lease_seconds(self) -> float:
-        """How long no other leader can be elected after a quorum was asked.
+        """How long after the start of a confirmed heartbeat round no other leader can be elected.
 
         One tick less than ``election_ticks``, because a follower's next tick may come at once.
         """

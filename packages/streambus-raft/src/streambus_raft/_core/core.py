@@ -369,7 +369,7 @@ class RaftCore:
         """Report that the state machine holds the effects of all entries up to ``index``.
 
         Raises:
-            InvalidArgumentError: no ready has handed out that entry.
+            InvalidArgumentError: no ``Ready`` has returned that entry.
         """
         node = self._node
         if index > node.handed_out:
@@ -489,7 +489,7 @@ class RaftCore:
         return node.quarantine
 
     def _hint_is_due(self) -> bool:
-        """Whether the written commit is behind, and no other write will update it."""
+        """Whether the stored commit index is stale, and no other write will update it."""
         node = self._node
         if not node.writes.hint_wanted or node.quarantine is not None:
             return False

@@ -1,4 +1,4 @@
-"""Elections: asking for votes, giving them, and becoming leader.
+"""Elections: requesting and granting votes, and becoming leader.
 
 Rules:
 
@@ -89,8 +89,7 @@ def leader_gone(node: Node, leader: NodeId) -> None:
     """Stop following a leader whose process has ended, and campaign soon.
 
     The voters campaign one after another, by id, two ticks apart. If all of them campaigned at
-    once, none would win. A voter that hears of the end late has protected the dead leader until
-    then.
+    once, none would win. A voter keeps refusing votes until it learns that the leader has exited.
     """
     if node.role == Role.LEADER or node.leader != leader:
         return

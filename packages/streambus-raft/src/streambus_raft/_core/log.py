@@ -159,7 +159,7 @@ class Log:
         )
 
     def meeting_point(self, index: Index, term: Term) -> tuple[Index, Term]:
-        """The last entry up to ``index`` with at most ``term``: two logs may agree there.
+        """Find a possible match point: the last entry up to ``index`` with at most ``term``.
 
         So one exchange of messages skips a whole term instead of one entry (paper, end of 5.3).
         """

@@ -100,7 +100,7 @@ class Progress:
         self.active = False
         """The leader has heard from this member since its last check for a quorum."""
         self.commit_sent: Index = 0
-        """The highest commit that was sent."""
+        """The highest commit index sent to the member."""
         self.storage_id = 0
         """The storage id in the member's responses; 0 if unknown."""
         self.foreign = False

@@ -151,7 +151,7 @@ def confirmed_at(node: Node, now_seconds: float) -> float | None:
 
 
 def lease_index(node: Node, now_seconds: float) -> Index | None:
-    """The commit, if no other node can lead at ``now_seconds``; else None."""
+    """Return the commit index if the lease is valid at ``now_seconds``, otherwise None."""
     if node.is_only_voter():
         return node.commit if node.committed_in_term() else None
     if not node.config.check_quorum or node.lease_forfeited or now_seconds < node.now:

@@ -7,8 +7,8 @@
     4. apply ``ready.committed``                     (then ``core.applied(last index)``)
     5. serve ``ready.reads`` as they become due, fail ``ready.reads_failed``
 
-Three jobs may run side by side, each any number of readies behind: 1, 2, and 3 to 5. Each job
-keeps the order of the readies.
+Three jobs may run concurrently: step 1, step 2, and steps 3 to 5. Each job may lag by any number of
+``Ready`` batches, but must process them in order.
 
 The core hands out nothing that depends on a write before ``persisted`` has reported that write.
 This holds for votes, acknowledgements and entries to apply. So no driver can send a message too

@@ -59,7 +59,7 @@ def _scan_memberships(node: Node) -> None:
 
 
 def _take_up_position(node: Node, applied: Index | None) -> None:
-    """Continue applying after ``applied``, or begin with the snapshot."""
+    """Resume applying after ``applied``, or restore the snapshot first."""
     snapshot = node.storage.state().snapshot
     node.commit = max(snapshot.index, node.writes.hard_state.commit, applied or 0)
     if applied is not None and applied >= snapshot.index:

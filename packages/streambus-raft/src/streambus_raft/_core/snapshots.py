@@ -60,7 +60,7 @@ def count_idle_tick(progress: Progress) -> None:
 
 
 def stop_if_caught_up(node: Node, progress: Progress) -> None:
-    """Go back to entries if the member has acknowledged enough of them meanwhile."""
+    """Resume log replication if the member has caught up enough to skip the snapshot."""
     if progress.match + 1 >= node.log.first():
         progress.become_probe()
 

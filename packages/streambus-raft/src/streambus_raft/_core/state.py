@@ -51,9 +51,9 @@ class Reads:
         self.next_ticket = random.randrange(1, NUMBER_MAX // 2)
         """Starts at random, so that responses from before a restart match no ticket."""
         self.answered: list[ReadState] = []
-        """Confirmed reads, for the next ready."""
+        """Confirmed reads, for the next ``Ready``."""
         self.failed: list[int] = []
-        """Failed reads, for the next ready."""
+        """Failed reads, for the next ``Ready``."""
 
 
 class Writes:
@@ -77,7 +77,7 @@ class Writes:
         self.vote_sequence = 0
         """The sequence number of the latest write that changed the term or the vote."""
         self.gated: deque[tuple[int, Message]] = deque()
-        """(sequence, message): the message leaves when the write is durable."""
+        """(sequence, message): each message is sent once its write is durable."""
 
 
 class Transfer:
@@ -123,9 +123,9 @@ class Node:
         self.handed_out: Index = state.snapshot.index
         self.applied: Index = state.snapshot.index
         self.applying = Backlog()
-        """Handed out and not yet applied."""
+        """Entries that a ``Ready`` has returned and that are not yet applied."""
         self.restore: SnapshotMeta | None = None
-        """A durable snapshot that the next ready gives to the state machine."""
+        """A durable snapshot that the next ``Ready`` gives to the state machine."""
 
         # Time, in ticks.
         self.ticks = 0
@@ -159,7 +159,7 @@ class Node:
         self.reads = Reads(random)
         self.writes = Writes(HardState(self.term, self.vote, state.hard_state.commit))
         self.messages: list[Message] = []
-        """Outgoing messages, for the next ready."""
+        """Outgoing messages, for the next ``Ready``."""
         self.partial: SnapshotMeta | None = state.partial
         """The snapshot that is being received."""
         self.partial_bytes = state.partial_bytes
@@ -188,7 +188,7 @@ class Node:
     # Durability
 
     def is_dirty(self) -> bool:
-        """Whether the next ready has a write that messages or members may depend on."""
+        """Whether the next ``Ready`` has a write that messages or members may depend on."""
         writes, written = self.writes, self.writes.hard_state
         return self.quarantine is None and (
             self.log.handed < self.log.last
@@ -204,11 +204,11 @@ class Node:
         return bool(under_way) and self.ticks - under_way[0][1] > self.config.storage_stall_ticks
 
     def send(self, message: Message) -> None:
-        """Send a message that claims nothing about this node's storage, at once."""
+        """Immediately send a message that does not depend on this node's durable state."""
         self.messages.append(message)
 
     def send_durable(self, message: Message) -> None:
-        """Send a message when everything that this node has decided until now is durable."""
+        """Send a message once all of this node's state changes so far are durable."""
         writes = self.writes
         if self.is_dirty():
             writes.gated.append((writes.sequence + 1, message))
@@ -220,12 +220,12 @@ class Node:
     # Timers
 
     def draw_timeout(self, *, again: bool = False) -> None:
-        """Draw the time to wait for a leader; a node with a lower priority waits longer.
+        """Choose a random election timeout; a node with a lower priority waits longer.
 
         Args:
-            again: this node campaigns already, and its priority delays it no more. The nodes with a
-                higher priority have had their chance. A quicker candidate that cannot win would
-                otherwise always be a term ahead, and keep this one from winning.
+            again: whether this node is already campaigning, in which case priority adds no delay.
+                The nodes with a higher priority have had their chance. A quicker candidate that
+                cannot win would otherwise always be a term ahead, and keep this one from winning.
         """
         ticks = self.config.election_ticks
         handicap = 0 if again else (PRIORITY_MAX - self.config.priority) * 2 * ticks // PRIORITY_MAX

@@ -1,4 +1,4 @@
-"""A copy of a node's state, for people and metrics."""
+"""A copy of a node's state, for diagnostics and metrics."""
 
 from __future__ import annotations
 

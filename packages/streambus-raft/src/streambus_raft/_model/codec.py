@@ -202,7 +202,7 @@ class Codec:
 
 
 def _entries(checked: list[object]) -> list[Entry]:
-    """Make entries of an append request's columns."""
+    """Build entries from an append request's columns."""
     term, prev_index, prev_term, columns = checked[2], checked[4], checked[5], checked[7]
     assert isinstance(term, int)
     assert isinstance(prev_index, int)

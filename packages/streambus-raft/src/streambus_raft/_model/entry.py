@@ -35,7 +35,7 @@ class Entry(NamedTuple):
     index: Index  # type: ignore[assignment]  # hides tuple.index on purpose
     term: Term
     kind: int
-    """A value of ``EntryKind``; a plain integer where it came from the wire."""
+    """A value of ``EntryKind``; a plain integer if it came from the wire."""
     data: bytes
 
 

@@ -6,7 +6,7 @@ node appended the entry.
 
 Grammar (msgpack): ``[version, node, ticket, commands]``, or ``[version, node, ticket, commands,
 requests]`` if a command belongs to a client session. ``requests[i]`` is ``nil`` or ``[session,
-sequence, acknowledged_below]``. A command of its own opens a session: it is empty, and
+sequence, acknowledged_below]``. A dedicated command opens a session: it is empty, and
 ``requests[i] = [0, expire_after_entries, 0]``.
 """
 
@@ -89,7 +89,7 @@ def encode_envelope(envelope: Envelope) -> bytes:
 def decode_envelope(data: bytes) -> Envelope:
     """Decode an entry's content.
 
-    Every node, of every later version too, must come to the same verdict about the same bytes.
+    All nodes, including later versions, must agree on whether the same bytes are valid.
     Otherwise one node would apply an entry that another skips.
 
     Raises:

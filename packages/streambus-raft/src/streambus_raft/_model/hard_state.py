@@ -10,9 +10,9 @@ from streambus_raft._types import NO_NODE, Index, NodeId, Term
 class HardState(NamedTuple):
     """Term, vote and commit. Term and vote must be durable before another node hears of them.
 
-    ``commit`` may be older than the true one. It never exceeds the index that was durable when it
-    was written. So a log that ends before it has lost acknowledged entries, and the core goes into
-    quarantine.
+    ``commit`` may lag behind the true commit index. It never exceeds the index that was durable
+    when it was written. So a log that ends before it has lost acknowledged entries, and the core
+    goes into quarantine.
     """
 
     term: Term = Term(0)

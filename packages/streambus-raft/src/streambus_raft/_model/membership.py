@@ -101,7 +101,7 @@ class Membership(NamedTuple):
 
 
 def take_changes(changes: Iterable[object]) -> list[Change]:
-    """Return a caller's changes, checked one by one; whether they fit together is not checked.
+    """Validate each of a caller's changes; their combination is not checked.
 
     Raises:
         InvalidTypeError: a change is not a pair of kind and node id.

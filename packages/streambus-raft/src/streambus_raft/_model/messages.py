@@ -1,4 +1,4 @@
-"""The messages between cores. Pure data; ``codec`` makes bytes of them.
+"""The messages between cores. Pure data; ``codec`` encodes them.
 
 Every message begins with ``sender``, ``to`` and ``term``. The term is the sender's; in a
 pre-vote it is the term that the candidate would enter. A network may lose, repeat, delay and
@@ -32,7 +32,7 @@ class VoteRequest(NamedTuple):
 
 
 class VoteReply(NamedTuple):
-    """A voter's response. A granted vote was durable before this message left.
+    """A voter's response. A granted vote was durable before this message was sent.
 
     ``term`` is the request's if the vote is granted, else the voter's own.
     """

@@ -94,7 +94,7 @@ class Write(NamedTuple):
     entries: list[Entry]
     """Append these. First drop the log from the first entry's index on."""
     must_sync: bool
-    """Whether the write needs a sync. A write of a new commit alone does not."""
+    """Whether the write needs a sync; a write that only updates the commit index does not."""
 
 
 class LogReader(Protocol):

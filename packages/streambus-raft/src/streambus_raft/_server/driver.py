@@ -490,7 +490,7 @@ class Driver:
         self.core.applied(self.applied_index)
 
     def _skip_entry(self, index: int, term: int, problem: EnvelopeError) -> None:
-        """Skip an entry that no node can read, and tell its callers, if they wait here."""
+        """Skip an entry that no node can decode, and notify any local callers that await it."""
         self.unreadable_entries += 1
         logger.error("node %d skips entry %d: %s", self._node_id, index, problem)
         group = self.proposals.applied(None, index, term)

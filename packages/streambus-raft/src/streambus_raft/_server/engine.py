@@ -49,7 +49,7 @@ class Engine:
         transport: The network.
         watch: The tasks that watch this node.
         random: Seeds the randomness of this run.
-        forward: Whether proposals are sent on to the leader.
+        forward: Whether proposals are forwarded to the leader.
         snapshot_log_bytes: Bytes of applied entries after which a snapshot is taken; 0 for
             never.
         keep_entries: Entries before a snapshot that stay in the log.

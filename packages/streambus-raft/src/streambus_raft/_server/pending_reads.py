@@ -65,7 +65,7 @@ class PendingReads:
         self._retry += self._asked.pop(ticket, ())
 
     def ask_again(self) -> bool:
-        """Retry failed reads now that a leader is known; return whether there are reads."""
+        """Retry failed reads now that a leader is known; return whether there are any."""
         self._fresh, self._retry = [*self._retry, *self._fresh], []
         return bool(self._fresh)
 

@@ -54,8 +54,7 @@ class Group:
         deadline_tick: The tick at which a forwarded group times out.
         pause_until_tick: This node does not send it again before this tick.
         unanswered: Leaders that were asked to append it and have not refused.
-        repeatable: All its commands belong to client sessions, so two entries with them do no
-            harm.
+        repeatable: All its commands belong to client sessions, so a duplicate entry is harmless.
     """
 
     ticket: int
@@ -245,7 +244,7 @@ def answer(waiters: Sequence[Waiter[Any]], answers: Sequence[Any]) -> None:
 
 
 def fail(waiters: Sequence[Waiter[Any]], make_error: Callable[[], Exception]) -> None:
-    """Raise a new error object to each waiter."""
+    """Fail each waiter with its own exception object."""
     for waiter in waiters:
         if not waiter.done():
             waiter.set_exception(make_error())

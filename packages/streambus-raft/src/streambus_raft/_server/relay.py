@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from streambus_raft._transport.interface import Transport
 
 SEEN_MAX: Final = 4096
-"""How many forwarded groups of each node a leader remembers, to recognise repetitions."""
+"""How many forwarded groups per node a leader remembers, to detect duplicates."""
 _REASONS: Final = {NotLeaderError: NOT_LEADER, BusyError: BUSY, ProposalTooLargeError: TOO_LARGE}
 
 
@@ -80,7 +80,7 @@ class Relay:
     # --- local proposals ---
 
     def propose(self) -> None:
-        """Propose new groups, and groups whose pause is over."""
+        """Propose new groups, and groups whose retry delay has expired."""
         groups = self._proposals.take_groups()
         if self._held:
             held, self._held = self._held, []
@@ -194,7 +194,7 @@ class Relay:
 
 
 def _give_up(group: Group, make_error: Callable[[], Exception]) -> None:
-    """Raise an error to a group's callers; "unknown" if some leader may have appended it."""
+    """Fail a group's callers; the outcome is unknown if a leader may have appended it."""
     if group.unanswered:
         fail(
             group.waiters,

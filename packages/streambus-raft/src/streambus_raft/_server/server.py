@@ -447,7 +447,7 @@ class RaftServer:
     def leader_gone(self, leader: int) -> None:
         """Report that a node's process has ended: if it led, the other nodes elect at once.
 
-        Call it at every node whose operating system reports the end, for example by a refused
+        Call it at every node whose operating system reports the exit, for example by a refused
         connection. Has no effect if that node is not the leader, or this server does not run. A
         leader that is still alive is deposed; its lease reads (:meth:`read`) may be outdated for a
         while.

@@ -1,9 +1,9 @@
 """Client sessions: a retried command is applied once (thesis, section 6.3).
 
-Rules, equal on every node because they use the log alone:
+These rules depend only on the log, so every node applies them identically:
 
 - A command opens a session. The session's number follows from the position of that command.
-- Each node keeps a result until the client says that it has it, and ``ANSWERS_MAX`` results at
+- Each node keeps a result until the client acknowledges it, and ``ANSWERS_MAX`` results at
   most. A retry gets the kept result and changes nothing.
 - A session expires when it is not used for ``expire_after_entries`` log positions. The least
   recently used one also expires when there are ``SESSIONS_MAX``. A request of an expired session
@@ -36,7 +36,7 @@ class _Session:
         self.floor = floor
         """Requests below this number are refused."""
         self.answers: dict[int, bytes] = {}
-        """Sequence to packed result, in the order of application."""
+        """Maps sequence numbers to encoded results, in the order applied."""
 
 
 class Sessions:
@@ -61,7 +61,7 @@ class Sessions:
         return self._last_number
 
     def check(self, index: int, request: SessionRequest) -> tuple[Any] | SessionError | None:
-        """Decide about a request at this log position.
+        """Decide whether to apply a request at this log position.
 
         Returns:
             None: apply the request, and give its result to :meth:`keep`. A tuple: a retry, and

@@ -94,7 +94,7 @@ class Snapshotter:
         return meta
 
     async def save_quietly(self) -> None:
-        """Write a snapshot; log an error, and try again after as many entries."""
+        """Write a snapshot; a failure is logged, and retried after another snapshot interval."""
         try:
             await self.save()
         except (StorageError, MembershipError, BusyError) as exc:

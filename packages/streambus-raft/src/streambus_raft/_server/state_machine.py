@@ -31,9 +31,9 @@ class StateMachine(Protocol):
 
         Returns:
             As many results as commands. A result that is an exception is raised to the
-            proposer. A result of a command of a client session must be a value that msgpack can
-            hold, so no exception: otherwise every node stops. A retry gets that value back from
-            msgpack, which does not tell tuples from lists.
+            proposer. In a client session, a result must be serializable by msgpack, which excludes
+            exceptions; otherwise every node stops. A retry gets that value back from msgpack, which
+            does not tell tuples from lists.
         """
 
     def query(self, query: Any) -> Any:
@@ -43,13 +43,13 @@ class StateMachine(Protocol):
         """Capture the whole state as it is now, as one stream of bytes.
 
         Another thread reads the iterable later, while commands are applied. The iterable must
-        therefore use a copy, or on values that never change. Chunks of up to about a megabyte are
+        therefore use a copy, or immutable values. Chunks of up to about a megabyte are
         best.
         """
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Replace the whole state by a snapshot's.
+        """Replace the whole state with the contents of a snapshot.
 
-        The chunks have other boundaries than those of ``snapshot``. No other method is called
+        The chunk boundaries may differ from those of ``snapshot``. No other method is called
         meanwhile.
         """

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from streambus_raft._server.driver import Driver
 
 _EARLY = 0.05
-"""A timer may fire early by this share of a tick: event loops round."""
+"""The fraction of a tick by which a timer may fire early, because event loops round times."""
 
 
 class Ticker:

@@ -1,4 +1,4 @@
-"""Tasks that wait for a node's new role, term or leader, or for its end."""
+"""Notifies tasks when a node's role, term or leader changes, or when the node stops."""
 
 from __future__ import annotations
 

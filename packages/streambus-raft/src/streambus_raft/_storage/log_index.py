@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from streambus_raft._types import Index, Term
 
 _SLICE_ENTRIES = 4096
-"""Cached entries that are measured at a time, for a limit in bytes."""
+"""The number of cached entries measured at a time when applying a byte limit."""
 _first = itemgetter(0)
 _segment_and_position = itemgetter(1, 2)
 

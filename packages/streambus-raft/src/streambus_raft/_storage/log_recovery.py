@@ -3,7 +3,7 @@
 The outcomes, worst first:
 
 - *Corruption*: synced data is corrupt. ``LogDamagedError`` names file and offset. Nothing is
-  changed on the disk, so a backup or an expert can still look at it.
+  changed on the disk, so the files can still be backed up or inspected.
 - *Torn tail*: a power cut has left a part of the last writes. It is truncated and reported; no
   node had acknowledged it.
 """
@@ -71,8 +71,8 @@ def segment_name(number: int) -> str:
 def recover_log(files: FileSystem, directory: str) -> Recovered:
     """Read all segments. Cost: linear in the bytes of the log.
 
-    It only changes a torn tail, which it cuts off, and removes a last segment without a first
-    record.
+    The only changes on disk are truncating a torn tail, and removing a last segment that has no
+    first record.
 
     Raises:
         LogDamagedError: synced data is corrupt.

@@ -7,11 +7,11 @@ number and the record's position. So a record at a wrong place is never valid: o
 block, for example, or from a misdirected write.
 
 Every record has ``synced``, the position up to which the segment was durable when the record was
-written. This tells a torn tail from corruption. A power cut may change anything after the last
-synced position, and nothing before it. So a bad record at position p is *corruption* in two cases:
-a valid record after it has ``synced > p``, or a later segment exists. (A segment is synced whole
-before the next one begins, whose header has its length.) Otherwise it is a *torn tail*, which no
-node had acknowledged.
+written. This distinguishes a torn tail from corruption. A power cut may change anything after the
+last synced position, and nothing before it. So a bad record at position p is *corruption* in two
+cases: a valid record after it has ``synced > p``, or a later segment exists. (A segment is synced
+whole before the next one begins, whose header has its length.) Otherwise it is a *torn tail*, which
+no node had acknowledged.
 """
 
 from __future__ import annotations

@@ -59,7 +59,7 @@ class _Stored(NamedTuple):
 
 
 class Partial(NamedTuple):
-    """A snapshot that is arriving; ``size_bytes`` are here."""
+    """A partially received snapshot, of which ``size_bytes`` have arrived."""
 
     meta: SnapshotMeta
     size_bytes: int
@@ -84,7 +84,7 @@ class SnapshotFiles:
         self.partial: Partial | None = None
 
     def recover(self) -> None:
-        """Find the complete snapshots, and remove the remains of a crash.
+        """Find the complete snapshots, and remove files left by a crash.
 
         Raises:
             LogDamagedError: a snapshot's metadata is corrupt, or its bytes are missing.
@@ -236,7 +236,7 @@ class SnapshotFiles:
     def save(
         self, index: Index, term: Term, membership: Membership, chunks: Iterable[bytes]
     ) -> SnapshotMeta:
-        """Write a snapshot of this node's own, durably.
+        """Durably write a snapshot of the local state machine.
 
         After failure: nothing has changed but for a file that the next start removes.
         """

@@ -1,11 +1,11 @@
 """The interface of a network between servers. It may lose messages.
 
-A transport of your own needs two methods. The core tolerates loss, repetition, delay and
+A transport of your own needs two methods. The core tolerates loss, duplication, delay and
 reordering, so a transport need not retry, acknowledge or store anything. It must not change
 messages, deliver them to the wrong node, or block the event loop.
 
-A ``Forward`` must not be repeated: it carries proposals, and a leader recognises only recent
-repetitions.
+A ``Forward`` must not be duplicated: it carries proposals, and a leader recognises only recent
+duplicates.
 """
 
 from __future__ import annotations

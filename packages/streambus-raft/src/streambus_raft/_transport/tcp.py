@@ -198,7 +198,7 @@ class TcpTransport:
         """See ``Transport``.
 
         Raises:
-            OSError: the address is in use, or is none of this machine.
+            OSError: the address is in use, or does not belong to this machine.
         """
         host, port = self._listen
         listener: Any = await anyio.create_tcp_listener(
@@ -244,7 +244,7 @@ class TcpTransport:
         self._group.start_soon(self._keep_connected, peer)
 
     async def _keep_connected(self, peer: _Peer) -> None:
-        """Connect to a peer and send messages; connect again after a pause, until it is removed."""
+        """Connect to a peer and send messages; reconnect with backoff until the peer is removed."""
         options = self.options
         pause = options.backoff_seconds_min
         with peer.scope:
@@ -348,7 +348,7 @@ class TcpTransport:
     # --- receiving ---
 
     async def _listen_on(self, listener: Any) -> None:
-        """Accept connections. After an error, such as too many open files, go on after a pause."""
+        """Accept connections; retry with a delay after errors such as too many open files."""
         while True:
             try:
                 await listener.serve(self._accept)

@@ -23,7 +23,7 @@ class StateMachineFaultError(AssertionError):
     """The state machine under test broke a rule; the message says which, and where.
 
     Attributes:
-        seed: Pass ``seeds=[seed]`` to see the same again.
+        seed: Pass ``seeds=[seed]`` to reproduce the failure.
         commands: The committed commands in the order of the log, up to the fault. Apply them to one
             state machine to look at the fault without a cluster.
     """

@@ -45,7 +45,7 @@ class Image:
         self.hard_state = HardState()
         self.snapshot = snapshot
         self.offset: Index = snapshot.index + 1
-        """The index of the first one in ``entries``. The entry before it was compacted, and has
+        """The index of ``entries[0]``. The preceding entry was compacted, and has ``term``.
         ``term``."""
         self.term: Term = snapshot.term
         self.entries: list[Entry] = []
@@ -59,7 +59,7 @@ class Image:
         return self.offset + len(self.entries) - 1
 
     def apply(self, write: Write, parts: int = 4, entries_max: int | None = None) -> None:
-        """Apply the first ``parts`` of a write, of four, and at most ``entries_max`` entries."""
+        """Apply the first ``parts`` of a write's four parts, up to ``entries_max`` entries."""
         if write.hard_state is not None and parts > 0:
             self.hard_state = write.hard_state
         if parts > 1:
@@ -203,9 +203,9 @@ class SimulatedDisk:
         """Lose power.
 
         Args:
-            kept: how many unsynced writes are on the disk all the same.
+            kept: how many unsynced writes survive.
             parts: how many parts of the next write are on the disk, 0 to 4.
-            entries_max: how many of its entries are, if ``parts`` is 4.
+            entries_max: how many entries of that write survive, if ``parts`` is 4.
         """
         self.sync_first(min(kept, len(self.unsynced)))
         if self.unsynced:

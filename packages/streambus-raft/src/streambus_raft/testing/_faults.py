@@ -19,7 +19,7 @@ MEMBERS_MAX = 7
 
 
 class Faults:
-    """Draws faults, causes them, and counts them by kind."""
+    """Injects random faults, and counts them by kind."""
 
     def __init__(self, simulation: World) -> None:
         self.simulation = simulation
@@ -31,7 +31,7 @@ class Faults:
         """A voter with a new disk, until it is a voter again."""
 
     def begin(self) -> None:
-        """Cause faults from now on."""
+        """Start injecting faults."""
         if self._names:
             self._plan_next()
         self.simulation.kernel.after(1.0, self._readmit)

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 class Registers:
-    """Named registers; counts what it has applied, so that a repetition would be noticed."""
+    """Named registers; applied commands are counted, so that a duplicate is detected."""
 
     def __init__(self) -> None:
         self.values: dict[str, object] = {}

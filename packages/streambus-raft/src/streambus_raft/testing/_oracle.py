@@ -11,8 +11,8 @@ cause. The rules are those of figure 3 of the paper, and their consequences:
 - *State-machine safety*: no two nodes apply different entries at an index. Each node applies
   every entry once, in order.
 - *Same answers*: every node's state machine gives the same result for an entry.
-- *Monotony*: a node's term never falls, not even by a restart. Its commit never falls while it
-  runs.
+- *Monotonicity*: a node's term never decreases, even across a restart. Its commit index never
+  decreases while the node runs.
 - *Fresh reads*: a read's index is not below any index acknowledged before the read.
 """
 

@@ -15,7 +15,7 @@ class Plan:
     """Voters at the beginning, 1 to 5."""
     learners: int
     seconds: float
-    """How long there are faults. Then all of them end."""
+    """The duration of fault injection, after which all faults end."""
     tick_seconds: float = 0.1
     heartbeat_ticks: int = 3
     election_ticks: int = 10

@@ -26,7 +26,7 @@ class Subject(NamedTuple):
     make_machine: Callable[[], StateMachine]
     """Creates an empty state machine."""
     make_command: Callable[[Random], bytes]
-    """Draws a command."""
+    """Generates a random command."""
     invariant: Callable[[Any], object]
     """Raises if a state machine's state is wrong; called after each command."""
     state: Callable[[Any], object]
@@ -42,7 +42,7 @@ class HostedMachine:
     """The state machine of one simulated node.
 
     Args:
-        subject: How to make and judge it.
+        subject: How to create and check the state machine.
         index: The last entry whose effects ``data`` holds.
         data: A snapshot to begin with; empty for none.
     """

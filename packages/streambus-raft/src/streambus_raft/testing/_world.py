@@ -127,7 +127,7 @@ class SimulatedNode:
         self.disk = disk
         self.random = Random(f"{plan.seed}/{node_id}")
         self.rate = 1.0 + self.random.uniform(-plan.skew_max, plan.skew_max)
-        """Seconds of this node's clock in a true second."""
+        """The rate of this node's clock relative to true time."""
         self.clock_offset = self.random.uniform(0, 1000)
         self.sync_max = plan.sync_max
         self.hung = False
@@ -138,7 +138,7 @@ class SimulatedNode:
         self.paused_until = 0.0
         self.machine = HostedMachine(simulation.subject)
         self.saved_machine: tuple[int, Index, bytes] = (0, 0, b"")
-        """The durable state machine, where the plan has one: (storage, index, bytes)."""
+        """The durable state machine, if the plan has one: (storage, index, bytes)."""
         self.config = Config(
             node_id=node_id,
             heartbeat_ticks=plan.heartbeat_ticks,
@@ -374,7 +374,7 @@ class SimulatedNode:
             self.saved_machine = (self.disk.storage_id, machine.index, machine.save())
 
     def _settle_skipped(self) -> None:
-        """End the proposals whose place in the log went to another entry."""
+        """Resolve the proposals whose log index was taken by another entry."""
         applied = self.machine.index
         for key in [each for each in self.proposals if each[0] <= applied]:
             skipped_by_snapshot = key[0] <= self.disk.memory.offset - 1

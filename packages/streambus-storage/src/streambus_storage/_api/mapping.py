@@ -17,7 +17,7 @@ class Mapping(Readable):
     __slots__ = ()
 
     def _set(self, key: Buffer, value: Buffer | None) -> None:
-        """Store a value; None: remove the key."""
+        """Store a value, or remove the key if the value is None."""
         raise NotImplementedError  # pragma: no cover - each subclass has its own
 
     def __setitem__(self, key: Buffer, value: Buffer) -> None:

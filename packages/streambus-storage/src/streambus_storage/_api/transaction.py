@@ -56,7 +56,7 @@ class Changes:
             self._order = None
 
     def find(self, key: bytes) -> tuple[bool, bytes | None]:
-        """Return (known, value); (True, None): deleted here."""
+        """Return (known, value); (True, None) means that this transaction deleted the key."""
         if key in self.values:
             return True, self.values[key]
         return inside(self.deleted, key), None

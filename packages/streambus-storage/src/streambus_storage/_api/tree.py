@@ -514,7 +514,7 @@ class LSMTree(Mapping, Prefixable["TreeView"], Durable, TreeAliases):
         write_checkpoint(self, self._store, as_path(directory))
 
     def verify(self) -> VerifyReport:
-        """Read and check every block of every table; damage is reported, not raised."""
+        """Read and check every block of every table; corruption is reported, not raised."""
         from streambus_storage._maintenance.verify import verify_store
 
         return verify_store(self._store)

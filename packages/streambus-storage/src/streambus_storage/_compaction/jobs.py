@@ -164,7 +164,7 @@ class Merging:
         return [pair[0] for pair in alive], [pair[1] for pair in alive]
 
     def _filter(self, decide: CompactionFilter, keys: list[bytes], values: list[Any]) -> list[Any]:
-        """Turn filtered entries into deletes, so that no older version reappears."""
+        """Turn filtered entries into tombstones, so that no older version reappears."""
         kept: list[Any] = []
         for key, value in zip(keys, values, strict=True):
             if value is None:

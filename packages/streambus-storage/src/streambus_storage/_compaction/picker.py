@@ -87,7 +87,7 @@ Plan = Drop | Move | Merge
 
 
 class Targets(NamedTuple):
-    """The shape that a tree should have.
+    """The target level sizes of a tree.
 
     Attributes:
         base: The level that level 0 is merged into.
@@ -215,7 +215,7 @@ def _from_level0(version: Version, base: int, where: bytes) -> Plan:
 
 
 def _from_level(version: Version, level: int) -> Plan:
-    """Move or merge the table of a level that overlaps the least below it."""
+    """Move or merge the table that has the least overlap with the next level."""
     below = level + 1
 
     def cost(table: TableMeta) -> tuple[float, bytes]:
@@ -249,7 +249,7 @@ def closure(
 
 
 def whole_range(version: Version, start: bytes, stop: bytes, *, force: bool) -> Merge | None:
-    """Return the plan that brings [start, stop) into one level.
+    """Return a plan that compacts [start, stop) into one level.
 
     None if it is in one level already, without deletes or holes. ``force`` merges anyway, so that a
     compaction filter sees the entries.

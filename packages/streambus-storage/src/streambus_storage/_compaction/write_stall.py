@@ -101,7 +101,7 @@ class WriteThrottle:
         self._paid = 0.0  # when the accumulated delay ends
 
     def seconds(self, now: float) -> float:
-        """Return how long the next write has to wait; 0: it may proceed."""
+        """Return the delay before the next write, or 0 if the write may proceed."""
         left = self._paid - now
         return min(left, WAIT_SECONDS_MAX) if left >= SLEEP_SECONDS_MIN else 0.0
 

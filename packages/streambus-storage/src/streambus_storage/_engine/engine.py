@@ -155,7 +155,7 @@ def seal(store: Store) -> None:
 
 
 def release_files(store: Store, lock: FileLock | None) -> None:
-    """Close every handle of this process; ``lock``: None if the tree was opened read-only."""
+    """Close all of this process's handles; ``lock`` is None for a read-only tree."""
     with store.write_lock:
         store.closing = True
         store.state = None

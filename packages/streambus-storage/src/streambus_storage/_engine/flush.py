@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger("streambus_storage")
 
 KEPT_SHARE = 0.5
-"""Values stay in a log segment if they make up this share of it; the rest is wasted space."""
+"""A WAL segment becomes a value log if values fill this fraction of it; the rest is wasted."""
 
 SMALL_ENTRY_BYTES = 512
 """Entries up to this mean size in the log are sorted faster in packed runs, which copy them."""

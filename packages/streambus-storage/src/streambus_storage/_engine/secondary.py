@@ -5,7 +5,7 @@ Rules:
 - All files of a version are opened before any of them is read: a file that the writer removes
   meanwhile can still be read. If a file is gone already, the manifest has changed, and is read
   again.
-- A failure counts as damage only if the writer has changed nothing since the last attempt.
+- A failure counts as corruption only if the writer has changed nothing since the last attempt.
 - `Secondary.catch_up` reads the records appended to the log since, into memtables of its own, and
   opens the new tables. Each record becomes visible atomically, in the log's order.
 """
@@ -68,10 +68,10 @@ class Tail:
     """How far a WAL segment was read.
 
     Attributes:
-        seed: The seed of its records' checksums: tells it from another segment of the same number.
+        seed: The seed of its records' checksums, which distinguishes segments with the same number.
         memtable: Holds its writes.
-        place: Where the next record begins, and its sequence number; None: nothing was read yet.
-            They change together, so that an interrupted reader continues where it was.
+        place: Where the next record begins, and its sequence number; None before the first read.
+            Both change atomically, so an interrupted reader can resume.
     """
 
     seed: int

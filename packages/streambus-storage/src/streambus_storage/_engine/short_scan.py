@@ -62,8 +62,7 @@ def short_scan(
 def _nearest(store: Store, low: bytes, high: bytes, count: int, reverse: bool) -> Slice:
     """Return the nearest ``count`` entries, deletes included; raises as `short_scan`.
 
-    The memtables come last, so that few of their entries are touched: those lie scattered in
-    memory.
+    The memtables come last, to minimize access to their entries, which are scattered in memory.
     """
     state = store.present()
     active = state.active
@@ -115,7 +114,7 @@ def _overlay(
     count: int,
     reverse: bool,
 ) -> None:
-    """Put newer entries among ``keys`` and ``values``, and keep the nearest ``count``."""
+    """Merge newer entries into ``keys`` and ``values``, and keep the nearest ``count``."""
     if not keys:
         keys += newer_keys
         values += newer_values

@@ -188,7 +188,7 @@ class Store:
         )
 
     def _value_log_segment(self, part: LogPart) -> ValueLogSegment:
-        """Return the segment that holds values of a table; all its tables share one."""
+        """Return a table's value log segment, shared by all tables that refer to the segment."""
         kept = self._kept.get(part.segment)
         if kept is None:
             path = segment_path(self.directory, part.segment)
@@ -255,7 +255,7 @@ class Store:
             raise TreeFailedError(self.failure) from self.failure
 
     def view(self) -> tuple[View, Release]:
-        """Return a view of this moment, and the function that releases it.
+        """Return a snapshot view, and the function that releases it.
 
         Raises:
             ClosedError: The tree is closed.

@@ -1,13 +1,13 @@
 """Runs large flushes and compactions in a helper process.
 
 Threads share one interpreter lock: while a flush sorts and encodes, an event loop in the same
-process waits for its turns. So large jobs go to a second process. It reads the frozen log segment,
+process is delayed. So large jobs go to a second process. It reads the frozen log segment,
 or the inputs of a merge, writes the tables and returns their descriptions. The tree alone changes
 the manifest, allocates table numbers, and removes files.
 
 Rules:
 
-- The helper is optional. It may fail to start, die, find damage, or be unable to import the
+- The helper is optional. It may fail to start, die, find corruption, or be unable to import the
   key partitioner. The worker's thread then does the job, and raises any error.
 - The helper starts at the first large job, and stops when it has been idle for a while.
 - The helper exits when its stdin closes, so it never outlives the tree.
@@ -141,7 +141,7 @@ class Helper:
         """Run a job in the helper process.
 
         Returns:
-            The tables, as `TableBuilder.finish` does; None: the helper could not do it.
+            The tables, as `TableBuilder.finish` does; None if the helper could not run the job.
 
         Raises:
             OSError: A file operation failed, for instance because the disk is full.
@@ -161,7 +161,7 @@ class Helper:
     def _converse(
         self, job: Job, cancelled: Callable[[], bool], paths: list[str]
     ) -> list[TableMeta] | None:
-        """Send the job, give out numbers, and wait for the outcome."""
+        """Send the job, allocate table numbers on request, and wait for the result."""
         self.begin(job)
         if self._begun is None:
             return None

@@ -204,7 +204,7 @@ class RealAppendFile:
             return False
 
     def reserve(self, length: int) -> None:
-        """See `AppendFile.reserve`: fallocate(2), and truncate(2) to give back."""
+        """See `AppendFile.reserve`: fallocate(2), and truncate(2) to release space."""
         if length > self.size:
             allocate(self._fd, self.path, length)
         else:
@@ -248,7 +248,7 @@ class RealReadFile:
         return os.fstat(self._fd).st_size
 
     def prefetch(self) -> None:
-        """See `ReadFile.prefetch`: posix_fadvise(2), a piece at a time, as Linux wants it."""
+        """See `ReadFile.prefetch`: posix_fadvise(2), in chunks, as Linux requires."""
         if hasattr(os, "posix_fadvise"):  # pragma: no branch - missing on macOS
             for offset in range(0, self.size(), _PREFETCH_BYTES):
                 os.posix_fadvise(self._fd, offset, _PREFETCH_BYTES, os.POSIX_FADV_WILLNEED)

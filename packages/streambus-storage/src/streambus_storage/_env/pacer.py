@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from streambus_storage._env.scheduler import Scheduler
 
 YIELD_SECONDS = 0.000_1
-"""Sleep between slices: above the time in which a sleeping thread wakes up (about 50 µs)."""
+"""The sleep between slices, which must exceed a thread's wake-up latency (about 50 µs)."""
 
 
 class Cancelled(Exception):  # noqa: N818 - not an error: the tree is closing

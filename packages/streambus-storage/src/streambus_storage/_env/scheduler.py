@@ -111,7 +111,7 @@ class ThreadWorker:
             self._bell.release()
 
     def _start(self) -> bool:
-        """Start the thread; False: the system refuses. Under the lock."""
+        """Start the thread; return False if the system refuses. Requires the lock."""
         thread = self._thread = threading.Thread(target=self._run, name=self._name, daemon=True)
         try:
             thread.start()

@@ -1,8 +1,8 @@
 """Identifies the format version of every file of a tree before a repair changes anything.
 
 A later format may move or redefine the checksum of its header or footer, so a wrong checksum does
-not prove damage. A file with our magic and an unknown version counts as damaged only if the
-checksum matches once a known version is put in: then the version field itself is the damage.
+not prove corruption. A file with our magic and an unknown version counts as corrupt only if the
+checksum matches once a known version is substituted: then the version field itself is corrupt.
 """
 
 from __future__ import annotations

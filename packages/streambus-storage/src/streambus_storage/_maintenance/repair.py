@@ -5,8 +5,8 @@ Rules:
 - All readable data is kept, and every guess is reported.
 - All new files are written first; then one new manifest replaces the old one. A repair that is
   interrupted leaves the tree as it was, or repaired.
-- Corrupt files stay, under a name that ends in ``.damaged``. A missing file leaves an empty one of
-  such a name: the tree's owner recognises a repair by these names.
+- Corrupt files stay, under a name that ends in ``.damaged``. A missing file is represented by an
+  empty file with that suffix: the tree's owner recognises a repair by these names.
 - A file that the system refuses to open, for example for lack of permission, is not corrupt. It
   aborts the repair. So does a file of an unknown format version. Neither changes the directory.
 """
@@ -60,7 +60,7 @@ if TYPE_CHECKING:
 _DAMAGE_ERRNOS = frozenset(
     (errno.ENOENT, errno.EIO, errno.EBADMSG, errno.ENODATA, getattr(errno, "EUCLEAN", errno.EIO))
 )
-"""The file is gone, its sectors are bad, or the file system found its own structures damaged."""
+"""Errors that indicate a missing file, bad sectors or file system corruption."""
 
 
 class Loss(NamedTuple):
@@ -341,7 +341,7 @@ class _Repair:
     # -- the end -----------------------------------------------------------------------------
 
     def _with_log(self, version: Version, state: ManifestState) -> Version:
-        """Return the version with the writes of the log on top."""
+        """Return the version with the WAL's writes added as the newest data."""
 
         def lose(exc: CorruptionError | StorageIOError) -> None:
             self._lose(exc, None, None, None)

@@ -151,7 +151,7 @@ def _damaged(error: CorruptionError, start: bytes, stop: bytes) -> Scrubbed:
 
 
 def _hidden(store: Store, table: Table) -> list[Range]:
-    """The ranges of a table that nobody reads, because they were deleted or merged since."""
+    """Return a table's ranges that are no longer read, because they were deleted or merged."""
     state = store.present()
     if table.number not in state.tables.by_number:
         return [(table.meta.lower, table.meta.upper)]

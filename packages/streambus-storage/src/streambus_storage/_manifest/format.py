@@ -157,7 +157,7 @@ def _table_row(level: int, table: TableMeta) -> list[Any]:
 def decode_manifest(data: bytes, number: int, path: str) -> tuple[ManifestState, int]:
     """Decode a manifest; return the state and where the valid edits end.
 
-    A damaged last edit counts as torn by a power cut: it is left out. (Had it been acknowledged,
+    A corrupt last edit is treated as a torn write, and ignored. (Had it been acknowledged,
     then a segment or table that it replaced would be missing, which recovery reports.)
 
     Raises:
@@ -204,7 +204,7 @@ def apply_edits(state: ManifestState, data: bytes, begin: int, number: int, path
 
 
 def _record_at(data: bytes, offset: int, number: int) -> bytes | None:
-    """Return the payload of the record at ``offset`` if it is whole and undamaged."""
+    """Return the payload of the record at ``offset`` if it is complete and intact."""
     if offset + _RECORD.size > len(data):
         return None
     checksum, length = _RECORD.unpack_from(data, offset)
@@ -216,7 +216,7 @@ def _record_at(data: bytes, offset: int, number: int) -> bytes | None:
 
 
 def _any_record_after(data: bytes, offset: int, number: int) -> bool:
-    """Report whether an undamaged record begins anywhere from ``offset`` on."""
+    """Report whether an intact record begins anywhere from ``offset`` on."""
     at = data.find(b"\x88\xa3add", offset)  # how every edit's payload begins
     while at >= 0:
         begin = at - _RECORD.size

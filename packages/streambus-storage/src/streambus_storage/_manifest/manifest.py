@@ -52,9 +52,9 @@ class Manifest:
         *,
         values_in_log: bool = False,
     ) -> None:
-        """Write a new manifest for ``state`` and make it the valid one.
+        """Write a new manifest for ``state`` and make it current.
 
-        ``values_in_log``: Edits may bring tables with values in the log (`MANIFEST_VERSION`).
+        ``values_in_log``: Whether edits may add tables with values in the log (`MANIFEST_VERSION`).
 
         Raises:
             OSError: Writing failed; either the previous manifest or this one is valid.

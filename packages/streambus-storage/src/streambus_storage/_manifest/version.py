@@ -70,7 +70,7 @@ class VersionEdit:
         added: (level, table) to add.
         removed: Numbers of tables to remove. A number both removed and added is moved.
         deleted: Ranges deleted, at `sequence`.
-        sequence: Everything up to this sequence number is in tables, or None: as before.
+        sequence: Everything up to this sequence number is in tables, or None if unchanged.
     """
 
     added: list[tuple[int, TableMeta]] = field(default_factory=list)

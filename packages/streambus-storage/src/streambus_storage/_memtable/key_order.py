@@ -15,7 +15,7 @@ Rules:
   that merge the same span concurrently get equal results, so either may be kept.
 - A reader may find keys that were added after its snapshot, and must filter them by sequence
   number.
-- A signal handler may raise at any function call; see `_memtable`.
+- A signal handler may raise at any function call; see `_memtable.memtable`.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ LATE_KEYS_MAX = 512
 """Maximum number of sorted keys outside runs; copying this many takes half a microsecond."""
 
 SPAN_KEYS = 2048
-"""Keys of a span when its bounds are drawn: merging them takes 0.2 to 0.5 ms.
+"""The initial number of keys per span; merging them takes 0.2 to 0.5 ms.
 
 Shorter pieces of runs would cost more for each key: `list.sort` merges none below 32 to 64 keys.
 """
@@ -222,7 +222,7 @@ def _cut(keys: list[bytes], low: bytes, high: bytes, count: int, reverse: bool) 
 
 
 def _draw(runs: list[list[bytes]]) -> _Spans:
-    """Return spans of about equal size, nothing merged yet."""
+    """Split the keys into unmerged spans of about equal size."""
     sample = [key for run in runs for key in run[SAMPLE_STEP // 2 :: SAMPLE_STEP]]
     sample.sort()
     step = SPAN_KEYS // SAMPLE_STEP

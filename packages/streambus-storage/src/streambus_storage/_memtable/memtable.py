@@ -12,9 +12,9 @@ Rules:
 - A sequence number only orders a write against views, range deletes and `places`. Until the first
   of them sets `is_numbered`, writes store their values bare. A bare value counts as the memtable's
   first write: newer than all earlier memtables, and older than every numbered write.
-- Range deletes are an immutable `RangeTombstones`, replaced atomically **after** the points of the
-  same batch are in. A reader that takes the intervals first and the dict second sees each key
-  either before or after the batch.
+- Range deletes are an immutable `RangeTombstones`, replaced atomically **after** the point writes
+  of the same batch are applied. A reader that reads the range tombstones first and the dict second
+  sees each key either before or after the batch.
 - Writing is guarded by the tree's write lock; `newest`, `at` and `slices` are not.
 - A signal handler may raise at any function call, in the middle of a method, too. So
   related fields are changed by operators alone, after all calls.
@@ -181,7 +181,7 @@ class MemTable:
         return None if stored is None else self.numbered(stored)
 
     def newest(self, key: bytes) -> tuple[bool, bytes | None]:
-        """Return (known, value) of the newest version; (True, None): deleted here.
+        """Return (known, value) of the newest version; (True, None) indicates a tombstone.
 
         Lock-free: see the module's rules for the order of the two reads.
         """
@@ -246,7 +246,7 @@ class MemTable:
 
 
 def values_of(found: Iterable[Stored]) -> list[Any]:
-    """Return the newest value of each; None for a delete."""
+    """Return the newest value of each key, or None for a tombstone."""
     return [stored if type(stored) is bytes else stored[1] for stored in found]
 
 

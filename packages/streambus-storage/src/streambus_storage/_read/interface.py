@@ -105,8 +105,8 @@ class Readable:
         avoid loading large values, use `keys`, or a `cursor`, which loads them on demand.
 
         Args:
-            start: First key; None: from the beginning.
-            stop: End, exclusive; None: to the end.
+            start: The first key, or None for no lower bound.
+            stop: The exclusive end, or None for no upper bound.
             prefix: Only keys with this prefix; combines with start and stop.
             reverse: Iterate in descending key order.
             limit: Maximum number of entries, or None for all.

@@ -87,7 +87,7 @@ class Capture(NamedTuple):
 
 
 Shape = tuple[bool, int | None, bool, int]
-"""How entries come out of a scan: (reverse, limit, with values, skip).
+"""The options of a scan: (reverse, limit, with values, skip).
 
 Reverse: from the largest key to the least. Limit: the most entries to return, or None. Without
 values, large ones are not read. Skip: the length of a prefix that is left out of the keys.

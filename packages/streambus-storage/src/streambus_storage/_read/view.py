@@ -151,7 +151,7 @@ class Tables:
         deleted: list[Range],
         reading: Reading,
     ) -> Iterator[Slice]:
-        """Yield the slices of disjoint tables, one after the other, around the holes."""
+        """Yield the slices of disjoint tables in order, skipping deleted ranges."""
         few, reverse, keep = reading
         for table in reversed(chain) if reverse else chain:
             holes = union(self.holes.get(table.number, []), deleted)

@@ -1,7 +1,7 @@
 """Bloom filters, blocked: one 64-bit word per key, four bits in it.
 
-One hash, one word, one comparison: that is what a pure-Python reader can afford (about 0.25 µs).
-With 10 bits per key the false positive rate is about 2 %.
+A lookup takes one hash, one word and one comparison, which is cheap even in pure Python (about 0.25
+µs). With 10 bits per key the false positive rate is about 2 %.
 
 For a filter of n words and h = xxh3_64(key): the word is ``h mod n``. The bits in it are the four
 6-bit numbers that make up the top 24 bits of h.

@@ -57,13 +57,13 @@ _LOW_BYTE = 0 if sys.byteorder == "little" else 7
 
 
 class RawValue(NamedTuple):
-    """A raw value's location: in its table's file, or in a WAL segment that was kept."""
+    """A raw value's location: in its table's file, or in a value log segment."""
 
     offset: int
     length: int
     checksum: int
     segment: int = 0
-    """Number of the segment; 0: the table's own file."""
+    """The segment number, or 0 for the table's own file."""
 
 
 StoredValue = bytes | RawValue | None

@@ -84,7 +84,7 @@ class Table:
         meta: The manifest's description of the table.
         path: Its file.
         blocks: The blocks that the cache keeps, by their number; managed by the cache.
-        kept: The WAL segment that holds its other values; None if there are none.
+        kept: The value log segment that holds some of its values; None if there are none.
     """
 
     def __init__(

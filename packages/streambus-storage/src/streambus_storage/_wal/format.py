@@ -6,7 +6,7 @@ Rules:
   salt. So a record is valid in its own file only. Recovery searches a torn tail for
   records. Without the salt, a value that holds a copy of another log could pass as a record.
 - Every record carries the sequence number up to which the log was known to be durable when it
-  was written. That is how recovery tells a torn tail from damage: see `_wal.reader`.
+  was written. That is how recovery distinguishes a torn tail from corruption: see `_wal.reader`.
 - Sequence numbers are consecutive over all records of all segments.
 
 All integers are little-endian.
@@ -245,7 +245,7 @@ def decode_puts(
     put ends the run, and is left to `decode_record`.
 
     Returns:
-        The joined record; None: no run of at least two begins here.
+        The joined record; None if no run of at least two puts begins here.
     """
     unpack, size = _WHOLE_PUT.unpack_from, len(data)
     keys: list[bytes] = []

@@ -134,7 +134,7 @@ class GroupCommit:
             self._worker.wake()
 
     def _step(self) -> bool:
-        """Serve the waiters: sync for the newest, then call all that the sync covers."""
+        """Sync for the newest waiter, then run every callback that the sync covers."""
         with self._waiters_lock:
             if not self._waiters:
                 return False

@@ -6,9 +6,9 @@ The possible faults of a log, and their meaning:
   are dropped and reported, along with everything after them (later segments too: replaying them
   would leave a hole).
 - Invalid bytes at a place that had been made durable. Either the manifest sealed the segment beyond
-  that place, or a later valid record in any segment marks it as durable. That is damage:
+  that place, or a later valid record in any segment marks it as durable. That is corruption:
   `CorruptionError`.
-- A live segment is missing: damage. Segments are made durable before they are used.
+- A missing live segment is corruption. Segments are made durable before they are used.
 
 The pure part is `scan_segment` and `classify_tail`; `replay` only reads the files.
 """
@@ -138,7 +138,7 @@ def apply_batch(
     ranges: list[tuple[int, bytes, bytes]],
     snapshot: int,
 ) -> None:
-    """Store a batch that has range deletes: points first, see the memtable's rules."""
+    """Store a batch with range deletes, point writes first; see the memtable's rules."""
     memtable.is_numbered = True
     at = {position for position, _, _ in ranges}
     places = (place for place in range(len(keys) + len(ranges)) if place not in at)
@@ -162,7 +162,7 @@ def classify_tail(
         sealed: The segment's length according to the manifest, if sealed.
 
     Returns:
-        The error, or None: a torn tail.
+        The error, or None for a torn tail.
     """
     if sealed is not None and offset < sealed:
         return CorruptionError(path, offset, f"{reason}, in a log that was durable up to {sealed}")
@@ -188,7 +188,7 @@ def replay(
         report: Receives the results.
 
     Raises:
-        CorruptionError: A segment is missing, or damaged where it had been durable.
+        CorruptionError: A segment is missing, or its durable part is corrupt.
         FormatVersionError: A segment has a newer format version.
         StorageIOError: A segment cannot be read.
     """

@@ -220,7 +220,7 @@ class DB(_Writable):
 
     @translate_errors
     def get_property(self, name: bytes) -> bytes | None:
-        """Return one of LevelDB's properties as text, or None: there is no such property."""
+        """Return one of LevelDB's properties as text, or None if the property is unknown."""
         if not isinstance(name, bytes):
             raise TypeError(f"a property's name must be bytes, not {type(name).__name__}")
         stats = self._entries.stats()

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class NotAContainer:
-    """As in plyvel, ``in`` is refused: it would go through all entries."""
+    """Rejects the ``in`` operator, as plyvel does, because it would scan all entries."""
 
     def __contains__(self, key: object) -> bool:
         raise TypeError("__contains__ is not supported; use get(key) is not None")

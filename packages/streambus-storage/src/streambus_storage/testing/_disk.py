@@ -176,7 +176,7 @@ class SimulatedFileSystem:
         return after
 
     def _names_after_cut(self, source: random.Random, mode: CutMode) -> dict[int, dict[str, Node]]:
-        """Durable names of the directories that a kept change touches, by directory id."""
+        """Return the names after a power cut, by id, of each directory with a surviving change."""
         journal = self._journal
         if mode == "drop" or not journal:
             return {}

@@ -2,7 +2,7 @@
 
 Invariants of a `File`:
 
-- ``data[:synced]`` is on the platter, except for the ``lost`` ranges in it, which a failed sync
+- ``data[:synced]`` is durable, except for the ``lost`` ranges in it, which a failed sync
   dropped. They can still be read, and are gone after a power cut.
 - ``data[synced:]`` is in the page cache alone.
 - A file without a writer may share its ``data`` with its clones. Opening it for writing makes a
@@ -148,9 +148,9 @@ Node = File | Directory
 
 
 class NameChange:
-    """One change to names, atomic: a power cut keeps the whole of it or nothing.
+    """An atomic directory change: it survives a power cut entirely or not at all.
 
-    ``gone`` is the name that ends, ``made`` the name that begins; a rename has both.
+    ``gone`` is the removed name and ``made`` the created name; a rename has both.
     """
 
     __slots__ = ("gone", "made", "node")

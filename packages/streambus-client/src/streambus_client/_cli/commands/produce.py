@@ -295,7 +295,7 @@ def _send_rows(
 
 
 def _warn_of_mark(path: str, head: bytes, *, has_keys: bool) -> None:
-    """Lines are never decoded, so point out a byte order mark that would spoil the records."""
+    """Warn of a byte order mark, which would end up in a record: lines are never decoded."""
     encoding, mark_bytes = detect_encoding(head)
     if mark_bytes and (has_keys or encoding != UTF_8):
         say(
