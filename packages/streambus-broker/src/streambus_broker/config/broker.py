@@ -125,7 +125,7 @@ class BrokerConfig(ConfigAliases):
         check=check_optional_address,
     )
     kafka_check_records: bool = setting(
-        True, "look into each batch of Kafka's clients: a broken one would stop its consumers"
+        True, "validate each batch from Kafka clients; an invalid one would stop its consumers"
     )
     http: str = setting(
         LeftOpen("127.0.0.1:9192"),
@@ -138,7 +138,7 @@ class BrokerConfig(ConfigAliases):
         " means the cluster's id",
     )
     console_writes: bool = setting(
-        False, "let people change things in the console, as far as they were granted that"
+        False, "allow changes through the console, subject to the user's permissions"
     )
     security: str = setting(
         "",
@@ -201,7 +201,10 @@ class BrokerConfig(ConfigAliases):
         "", "where this broker stands; replicas are spread over racks, consumers there read here"
     )
     broker_timeout_ms: int = setting(
-        1800, "silence in ms after which a broker counts as dead", minimum=200, maximum=HOUR_MS
+        1800,
+        "time in ms without a heartbeat until a broker is fenced",
+        minimum=200,
+        maximum=HOUR_MS,
     )
     replica_lag_ms_max: int = setting(
         10 * SECOND_MS,
@@ -242,7 +245,7 @@ class BrokerConfig(ConfigAliases):
         unlimited=True,
     )
     backup_rehearsal_bytes: int = setting(
-        128 * MIB, "bytes of records that such a restore takes", minimum=MIB, maximum=INT64_MAX
+        128 * MIB, "bytes of records that a restore test reads", minimum=MIB, maximum=INT64_MAX
     )
     backup_compaction_lag_ms: int = setting(
         600_000,
@@ -282,7 +285,7 @@ class BrokerConfig(ConfigAliases):
     handshake_request_bytes_max: int = setting(
         64 * KIB, "largest request in bytes before the handshake", minimum=KIB, maximum=MIB
     )
-    connections_max: int = setting(10_000, "connections in all", minimum=1, maximum=1_000_000)
+    connections_max: int = setting(10_000, "maximum connections", minimum=1, maximum=1_000_000)
     connections_per_address_max: int = setting(
         256, "connections from one address", minimum=1, maximum=1_000_000
     )
@@ -293,7 +296,7 @@ class BrokerConfig(ConfigAliases):
         maximum=1_000_000,
     )
     idle_timeout_ms: int = setting(
-        10 * MINUTE_MS, "silence in ms after which a connection is closed", minimum=100,
+        10 * MINUTE_MS, "idle time in ms after which a connection is closed", minimum=100,
         maximum=24 * HOUR_MS,
     )  # fmt: skip
     handshake_timeout_ms: int = setting(
@@ -303,21 +306,21 @@ class BrokerConfig(ConfigAliases):
         30 * SECOND_MS, "time in ms to finish a frame once begun", minimum=100, maximum=HOUR_MS
     )
     queued_bytes_per_connection_max: int = setting(
-        32 * MIB, "bytes of answers queued for one connection before its reading pauses",
+        32 * MIB, "bytes of responses queued for one connection before its reading pauses",
         minimum=64 * KIB, maximum=16 * GIB,
     )  # fmt: skip
     queued_bytes_max: int = setting(
-        256 * MIB, "bytes of requests and answers held for all connections before reading pauses",
+        256 * MIB, "bytes of requests and responses held for all connections before reading pauses",
         minimum=MIB, maximum=256 * GIB,
     )  # fmt: skip
     fetch_wait_ms_max: int = setting(
         30 * SECOND_MS, "longest time in ms that a fetch may wait", minimum=0, maximum=HOUR_MS
     )
     fetch_bytes_max: int = setting(
-        16 * MIB, "most bytes of records in one fetch answer", minimum=KIB, maximum=GIB
+        16 * MIB, "maximum record bytes in a fetch response", minimum=KIB, maximum=GIB
     )
     busy_poll_us: int = setting(
-        50, "time in µs to stay awake for the next request, where there is a core to spare",
+        50, "time in µs to busy-poll for the next request, if a core is idle",
         minimum=0, maximum=1000,
     )  # fmt: skip
     shutdown_timeout_ms: int = setting(
@@ -352,7 +355,7 @@ class BrokerConfig(ConfigAliases):
         minimum=10, maximum=10_000_000,
     )  # fmt: skip
     default_partitions: int = setting(
-        1, "partitions of a topic that does not say how many", minimum=1, maximum=10_000
+        1, "default partition count of new topics", minimum=1, maximum=10_000
     )
     default_replication_factor: int = setting(
         -1,
@@ -423,7 +426,7 @@ class BrokerConfig(ConfigAliases):
         unlimited=True,
     )
     scrub_bytes_per_s: int = setting(
-        4 * MIB, "bytes per second read by such a round", minimum=KIB, maximum=INT64_MAX
+        4 * MIB, "bytes per second read by a scrub", minimum=KIB, maximum=INT64_MAX
     )
 
     disk_free_bytes_min: int = setting(

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 ConnectionT = TypeVar("ConnectionT")
 ConnectionT_contra = TypeVar("ConnectionT_contra", contravariant=True)
-RouteT = TypeVar("RouteT")
+TargetT = TypeVar("TargetT")
 
 
 class Tracer(Protocol):
@@ -43,12 +43,12 @@ class CoalescingQueue(Protocol[ConnectionT_contra]):
         """Serve a connection's waiting requests with the next batch."""
 
 
-class ServerContext(Protocol[ConnectionT, RouteT]):
+class ServerContext(Protocol[ConnectionT, TargetT]):
     """The routes, limits, counters, memory budget and flush queue that connections share."""
 
     loop: asyncio.AbstractEventLoop
     tick: int
-    routes: dict[int, RouteT]
+    routes: dict[int, TargetT]
     fast_path_generation: int
     busy_poll: BusyPoll
     tracer: Tracer | None

@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from streambus_broker.requests.fast_path import FetchFastPath
     from streambus_protocol import FetchPartition
 
-_ROOM_BYTES = 256 * 1024  # reserved in a frame foreverything but records
+_ROOM_BYTES = 256 * 1024  # reserved in a frame for everything but records
 NO_REPLICA = -1
 FetchResult = tuple[int, str | None, int, int, bytes, int, int]
 """The fields of a `FetchedPartition`."""

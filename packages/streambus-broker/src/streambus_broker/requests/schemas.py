@@ -39,7 +39,7 @@ class SchemasApi:
         from streambus_broker.schemas.rest import Ask, answer  # most brokers are never asked
 
         async def pay() -> None:
-            if call.meter is not None:  # the wait comes with the response, as forevery request
+            if call.meter is not None:  # the wait comes with the response, as for every request
                 call.meter.spend(CHANGES, 1, call.connection.server.loop.time())
                 call.rest_ms_max = WRITER_REST_MS_MAX
 
