@@ -22,7 +22,7 @@ from streambus_client.errors import InvalidArgumentError
         ("a:1,a:1", [("a", 1)]),
     ],
 )
-def test_addresses_are_read(text: str, expected: list[tuple[str, int]]) -> None:
+def test_addresses_are_parsed(text: str, expected: list[tuple[str, int]]) -> None:
     assert parse_addresses(text) == tuple(Address(*one) for one in expected)
     assert parse_addresses([text]) == parse_addresses(text)
 
@@ -30,7 +30,7 @@ def test_addresses_are_read(text: str, expected: list[tuple[str, int]]) -> None:
 @pytest.mark.parametrize(
     "text", ["", " , ", "a:b", "a:0", "a:65536", ":1", "[::1", "[::1]x", "a:-1"]
 )
-def test_what_is_no_address_is_refused(text: str) -> None:
+def test_invalid_address_is_rejected(text: str) -> None:
     with pytest.raises(InvalidArgumentError, match="brokers"):
         parse_addresses(text)
 
@@ -39,5 +39,5 @@ def test_what_is_no_address_is_refused(text: str) -> None:
     host=st.sampled_from(["h", "127.0.0.1", "::1", "fe80::1", "my.host"]),
     port=st.integers(1, 65535),
 )
-def test_written_address_is_read_again(host: str, port: int) -> None:
+def test_formatted_address_round_trips(host: str, port: int) -> None:
     assert parse_addresses(str(Address(host, port))) == (Address(host, port),)

@@ -48,7 +48,7 @@ WRONG_RECORDS: list[tuple[dict[str, Any], str]] = [
 
 
 @pytest.mark.parametrize("name", SHELLS)
-def test_wrong_record_is_refused_alone(name: str, address: str, new_topic: Any) -> None:
+def test_only_invalid_record_is_rejected(name: str, address: str, new_topic: Any) -> None:
     topic = new_topic()
 
     async def scenario(shell: Shell) -> None:
@@ -81,7 +81,7 @@ def test_wrong_record_is_refused_alone(name: str, address: str, new_topic: Any) 
 
 
 @pytest.mark.parametrize("name", SHELLS)
-def test_what_can_be_understood_is_taken_over(name: str, address: str, new_topic: Any) -> None:
+def test_compatible_argument_types_are_converted(name: str, address: str, new_topic: Any) -> None:
     """Whole numbers of any type, headers as a dict, columns of any kind; copied where mutable."""
     topic = new_topic(partitions=3)
 
@@ -119,7 +119,7 @@ def test_what_can_be_understood_is_taken_over(name: str, address: str, new_topic
         ([("localhost", 9092)], "write it as"),
     ],
 )
-def test_what_is_no_address_is_refused_at_once(brokers: Any, message: str) -> None:
+def test_invalid_address_is_rejected_immediately(brokers: Any, message: str) -> None:
     for client in (Producer, AsyncProducer, Consumer, Admin):
         with pytest.raises(InvalidArgumentError, match=message):
             client(brokers)
@@ -143,7 +143,7 @@ def test_what_is_no_address_is_refused_at_once(brokers: Any, message: str) -> No
         {"partitioner": "best"},
     ],
 )
-def test_wrong_option_is_refused_at_once(option: dict[str, Any]) -> None:
+def test_wrong_option_is_rejected_immediately(option: dict[str, Any]) -> None:
     with pytest.raises(InvalidArgumentError):
         Producer("localhost", **option)
 
@@ -227,9 +227,7 @@ def test_wrong_calls_of_an_admin_send_nothing(address: str) -> None:
         assert admin.list_topics() is not None
 
 
-def test_a_request_timeout_without_an_end_works(
-    address: str, new_topic: Callable[..., str]
-) -> None:
+def test_infinite_request_timeout_works(address: str, new_topic: Callable[..., str]) -> None:
     with Producer(address, request_timeout_ms=float("inf")) as producer:
         assert producer.send(new_topic(), b"").offset == 0
 
@@ -314,7 +312,7 @@ def test_every_argument_of_every_method_is_checked(
     assert checked >= 9
 
 
-def test_a_header_name_that_cannot_be_encoded_takes_no_neighbour_with_it(
+def test_unencodable_header_name_fails_only_its_record(
     address: str, new_topic: Callable[..., str]
 ) -> None:
     topic, futures = new_topic(), []
@@ -327,7 +325,7 @@ def test_a_header_name_that_cannot_be_encoded_takes_no_neighbour_with_it(
 
 
 @pytest.mark.parametrize("name", ["authority", "user", "password", "token"])
-def test_a_secret_of_a_wrong_type_is_refused_at_once(name: str) -> None:
+def test_secret_of_wrong_type_is_rejected_immediately(name: str) -> None:
     wrong: dict[str, Any] = {name: b"bytes"}
     with pytest.raises(InvalidArgumentError, match=f"^{name} is"):
         Security(**wrong)

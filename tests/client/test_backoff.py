@@ -11,7 +11,7 @@ from streambus_client._backoff import Backoff, BackoffPolicy, wait_before_retry_
 
 
 @given(seed=st.integers(), failures=st.integers(1, 200))
-def test_waits_stay_within_their_bounds_and_reach_the_top(seed: int, failures: int) -> None:
+def test_waits_stay_in_bounds_and_reach_maximum(seed: int, failures: int) -> None:
     policy = BackoffPolicy(first_s=0.1, max_s=2.0, factor=2.0, jitter=0.5)
     backoff = Backoff(Random(seed), policy)
     quick = [0.1, *[0.15] * 20]  # 3 s: what a failover may take
@@ -22,7 +22,7 @@ def test_waits_stay_within_their_bounds_and_reach_the_top(seed: int, failures: i
     assert backoff.failures == failures
 
 
-def test_same_seed_gives_the_same_waits_and_another_seed_others() -> None:
+def test_waits_are_determined_by_seed() -> None:
     def waits(seed: int) -> list[float]:
         backoff = Backoff(Random(seed))
         return [backoff.next_wait_s() for _ in range(5)]
@@ -30,12 +30,12 @@ def test_same_seed_gives_the_same_waits_and_another_seed_others() -> None:
     assert waits(1) == waits(1) != waits(2)
 
 
-def test_a_first_wait_beyond_the_quick_ones_is_kept() -> None:
+def test_long_initial_backoff_is_honoured() -> None:
     backoff = Backoff(Random(1), BackoffPolicy(first_s=1.0, max_s=4.0, jitter=0.0))
     assert [backoff.next_wait_s() for _ in range(4)] == [1.0, 2.0, 4.0, 4.0]
 
 
-def test_success_begins_anew() -> None:
+def test_success_resets_backoff() -> None:
     backoff = Backoff(Random(1), BackoffPolicy(jitter=0.0))
     first_s = backoff.next_wait_s()
     backoff.next_wait_s()
@@ -43,7 +43,7 @@ def test_success_begins_anew() -> None:
     assert backoff.next_wait_s() == first_s
 
 
-def test_retry_ends_at_the_deadline_and_with_the_retries() -> None:
+def test_retry_stops_at_deadline_or_retry_limit() -> None:
     backoff = Backoff(Random(1), BackoffPolicy(first_s=1.0, max_s=1.0, jitter=0.0))
 
     def wait(now: float, attempts: int, retries_max: int | None) -> float | None:

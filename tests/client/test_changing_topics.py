@@ -71,7 +71,7 @@ def test_missing_topics_do_not_keep_others_from_being_read(
     run_on(name, scenario)
 
 
-def test_a_lone_missing_topic_costs_a_request_now_and_then(address: str) -> None:
+def test_single_missing_topic_is_polled_infrequently(address: str) -> None:
     from streambus_client import Consumer
 
     with Consumer(address, "nowhere", start="earliest") as consumer:
@@ -86,7 +86,7 @@ def test_a_lone_missing_topic_costs_a_request_now_and_then(address: str) -> None
 
 @pytest.mark.parametrize("name", SHELLS)
 @pytest.mark.parametrize("new_count", [2, 30])
-def test_topic_that_is_made_again_is_read_from_its_first_record(
+def test_recreated_topic_is_read_from_first_record(
     name: str, new_count: int, address: str, new_topic: Callable[..., str], caplog: Any
 ) -> None:
     """With more records than the old one had, and with fewer; the consumer is away meanwhile."""
@@ -114,7 +114,7 @@ def test_topic_that_is_made_again_is_read_from_its_first_record(
 
 
 @pytest.mark.parametrize("name", SHELLS)
-def test_topic_that_is_made_again_with_fewer_partitions_is_used_on(
+def test_topic_recreated_with_fewer_partitions_stays_usable(
     name: str, address: str, new_topic: Callable[..., str]
 ) -> None:
     topic = new_topic(partitions=5)
@@ -145,7 +145,7 @@ def test_topic_that_is_made_again_with_fewer_partitions_is_used_on(
 
 
 @pytest.mark.parametrize("name", SHELLS)
-def test_records_on_their_way_to_a_partition_that_is_gone_go_to_others(
+def test_records_for_removed_partition_are_rerouted(
     name: str, address: str, new_topic: Callable[..., str], caplog: Any
 ) -> None:
     """All records move, except records with an explicit partition, even within one batch."""
@@ -198,7 +198,7 @@ def test_records_on_their_way_to_a_partition_that_is_gone_go_to_others(
     assert "rerouting pending records" in caplog.text
 
 
-def test_a_partitioner_that_fails_while_records_move_ends_them(
+def test_partitioner_error_fails_rerouted_records(
     address: str, new_topic: Callable[..., str]
 ) -> None:
     topic = new_topic(partitions=3)

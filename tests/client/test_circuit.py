@@ -38,7 +38,7 @@ def test_a_circuit_opens_after_failures_in_a_row_and_tries_one_connection() -> N
     assert circuits.states(0.2) == ()
 
 
-def test_a_trial_that_fails_leaves_the_broker_alone_for_longer() -> None:
+def test_failed_probe_keeps_circuit_open_longer() -> None:
     circuits = make()
     now, pauses = 0.0, []
     for _ in range(FAILURES_MAX - 1):
@@ -52,7 +52,7 @@ def test_a_trial_that_fails_leaves_the_broker_alone_for_longer() -> None:
     assert pauses[0] < pauses[-1] <= 2.0
 
 
-def test_a_trial_that_was_cut_off_blocks_nobody_for_ever() -> None:
+def test_interrupted_probe_does_not_block_forever() -> None:
     circuits = make()
     for _ in range(FAILURES_MAX):
         circuits.failed(HERE, "x", 0.0)
@@ -79,7 +79,7 @@ def test_the_address_that_failed_last_is_tried_last(silent: list[int]) -> None:
     assert endpoints.ordered(found)[: len(well) + 1].count(found[order[-1]]) == 1
 
 
-def test_a_wait_is_told_of_after_a_second_and_then_less_and_less_often() -> None:
+def test_wait_is_logged_after_one_second_with_backoff() -> None:
     now = 0.0
     said: list[str] = []
     waits = Waits(lambda: now, said.append)

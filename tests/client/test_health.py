@@ -29,7 +29,7 @@ FAST: dict[str, Any] = {"retry_backoff_ms": 10, "retry_backoff_ms_max": 100}
 
 @pytest.mark.parametrize("name", SHELLS)
 @pytest.mark.parametrize("way", ["send", "submit", "poll", "admin"])
-def test_a_broker_that_is_away_is_told_of_after_a_second(name: str, way: str, caplog: Any) -> None:
+def test_unavailable_broker_is_logged_after_one_second(name: str, way: str, caplog: Any) -> None:
     (port,) = free_ports(1)
     address = f"127.0.0.1:{port}"
 
@@ -124,7 +124,7 @@ def test_health_of_a_producer_includes_its_transactions(
 
 
 @pytest.mark.parametrize("name", SHELLS)
-def test_a_broker_that_hangs_up_at_once_may_be_at_a_limit(name: str) -> None:
+def test_immediate_disconnect_suggests_broker_limit(name: str) -> None:
     with closing(socket.create_server(("127.0.0.1", 0))) as server:
 
         def hang_up() -> None:

@@ -90,7 +90,7 @@ def test_producer_works_on_both_sides_of_a_fork(
     assert all(log[offset] == b"parent" for offset in told)
 
 
-def test_what_was_submitted_before_a_fork_is_sent_by_the_parent_alone(
+def test_records_submitted_before_fork_are_sent_only_by_parent(
     address: str, new_topic: Callable[..., str]
 ) -> None:
     topic = new_topic()
@@ -140,7 +140,7 @@ def test_a_fork_amid_other_threads_leaves_the_child_no_held_lock(
     assert values(address, topic).count(b"child") == 20
 
 
-def test_consumer_and_admin_go_on_in_a_child(address: str, new_topic: Callable[..., str]) -> None:
+def test_consumer_and_admin_continue_in_child(address: str, new_topic: Callable[..., str]) -> None:
     topic = new_topic()
     with Producer(address) as producer:
         for number in range(5):
@@ -165,9 +165,7 @@ def run(program: str, *arguments: str) -> subprocess.CompletedProcess[str]:
     )  # fmt: skip
 
 
-def test_a_program_that_ends_without_close_sends_what_it_submitted(
-    address: str, new_topic: Callable[..., str]
-) -> None:
+def test_exit_without_close_flushes_records(address: str, new_topic: Callable[..., str]) -> None:
     topic = new_topic()
     program = (
         "import sys; from streambus_client import Producer; p = Producer(sys.argv[1])\n"
@@ -195,7 +193,7 @@ def test_a_child_of_multiprocessing_sends_what_it_submitted(
     assert values(address, topic) == [b"parent", b"child", b"child"]
 
 
-def test_a_program_that_ends_says_how_many_records_it_lost(broker_process: BrokerProcess) -> None:
+def test_exit_reports_lost_record_count(broker_process: BrokerProcess) -> None:
     topic = broker_process.new_topic()
     program = (
         "import os, signal, sys; from streambus_client import Producer\n"
@@ -266,7 +264,7 @@ def test_a_connection_in_a_garbage_cycle_closes_without_a_warning(address: str) 
 
 
 @pytest.mark.parametrize("client", [Producer, Consumer, Admin, AsyncProducer])
-def test_a_client_that_is_sent_to_another_process_says_what_to_do(client: Any) -> None:
+def test_pickling_client_raises_helpful_error(client: Any) -> None:
     with pytest.raises(TypeError, match="open one there"):
         pickle.dumps(client("127.0.0.1:1"))
 
@@ -326,7 +324,7 @@ def test_sys_exit_within_the_block_flushes_and_ctrl_c_counts_the_losses(
     assert caplog.text.count("closed before 1 submitted record(s)") == 1
 
 
-def test_an_async_producer_writes_all_that_it_accepted_while_it_was_closed(
+def test_async_producer_writes_records_accepted_during_close(
     address: str, new_topic: Callable[..., str]
 ) -> None:
     topic, accepted = new_topic(), []

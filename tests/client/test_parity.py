@@ -45,7 +45,7 @@ def public(kind: type) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize(("blocking", "awaited"), PAIRS)
-def test_both_have_the_same_methods_with_the_same_arguments(blocking: type, awaited: type) -> None:
+def test_blocking_and_async_methods_match(blocking: type, awaited: type) -> None:
     assert set(public(blocking)) == set(public(awaited))
     for name, member in public(blocking).items():
         here = inspect.signature(member).parameters
@@ -57,7 +57,7 @@ def test_both_have_the_same_methods_with_the_same_arguments(blocking: type, awai
 
 
 @pytest.mark.parametrize(("blocking", "awaited"), PAIRS[:4])
-def test_both_are_made_with_the_same_arguments(blocking: type, awaited: type) -> None:
+def test_blocking_and_async_constructors_match(blocking: type, awaited: type) -> None:
     here = inspect.signature(blocking).parameters
     there = inspect.signature(awaited).parameters
     assert list(here) == list(there)
@@ -85,14 +85,14 @@ def test_every_argument_of_a_client_is_described() -> None:
 
 
 @pytest.mark.parametrize("name", blocking_clients.NAMES)
-def test_blocking_clients_are_as_written_from_the_async_ones(name: str) -> None:
+def test_generated_blocking_clients_are_current(name: str) -> None:
     committed = (blocking_clients.HOME / "_blocking" / f"{name}.py").read_text(encoding="utf-8")
     assert blocking_clients.meaning(blocking_clients.blocking(name)) == blocking_clients.meaning(
         committed
     ), "run: python -m tools.blocking_clients"
 
 
-def test_every_public_name_is_there_and_no_other() -> None:
+def test_exports_match_public_names() -> None:
     for name in streambus_client.__all__:
         assert getattr(streambus_client, name) is not None
         assert name in dir(streambus_client)
@@ -100,7 +100,7 @@ def test_every_public_name_is_there_and_no_other() -> None:
         _ = streambus_client.nonsense
 
 
-def test_front_door_of_the_design() -> None:
+def test_public_api_has_expected_methods_and_arguments() -> None:
     """The names and arguments that users' programs rely on."""
     for names, kind in [
         ("send submit submit_many flush close", Producer),

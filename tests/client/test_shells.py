@@ -157,7 +157,7 @@ def test_keyed_columns_keep_keys_together_and_spread_them(
     run_on(name, scenario)
 
 
-def test_send_goes_behind_what_was_submitted_before(
+def test_send_is_ordered_after_earlier_submits(
     name: str, address: str, new_topic: NewTopic
 ) -> None:
     topic = new_topic()
@@ -207,9 +207,7 @@ def test_starts_seeks_and_positions(name: str, address: str, new_topic: NewTopic
     run_on(name, scenario)
 
 
-def test_iteration_loses_nothing_when_it_is_left_and_taken_up(
-    name: str, address: str, new_topic: NewTopic
-) -> None:
+def test_resumed_iteration_loses_nothing(name: str, address: str, new_topic: NewTopic) -> None:
     topic = new_topic()
 
     async def scenario(shell: Shell) -> None:
@@ -237,7 +235,7 @@ def test_iteration_loses_nothing_when_it_is_left_and_taken_up(
     run_on(name, scenario)
 
 
-def test_paused_partition_rests_and_goes_on(name: str, address: str, new_topic: NewTopic) -> None:
+def test_partition_pause_and_resume(name: str, address: str, new_topic: NewTopic) -> None:
     topic = new_topic(partitions=2)
 
     async def scenario(shell: Shell) -> None:
@@ -298,9 +296,7 @@ def test_partitions_added_later_are_read_from_their_beginning(
     run_on(name, scenario)
 
 
-def test_topics_live_from_creation_to_deletion(
-    name: str, address: str, new_topic: NewTopic
-) -> None:
+def test_topic_lifecycle(name: str, address: str, new_topic: NewTopic) -> None:
     topic = new_topic()
 
     async def scenario(shell: Shell) -> None:
@@ -341,7 +337,7 @@ def test_topics_live_from_creation_to_deletion(
     run_on(name, scenario)
 
 
-def test_wrong_requests_are_named(name: str, address: str, new_topic: NewTopic) -> None:
+def test_invalid_requests_are_reported(name: str, address: str, new_topic: NewTopic) -> None:
     topic = new_topic(max_message_bytes=2000)
 
     async def scenario(shell: Shell) -> None:
@@ -410,9 +406,7 @@ def test_offset_outside_of_the_log(name: str, address: str, new_topic: NewTopic)
     run_on(name, scenario)
 
 
-def test_failure_that_no_future_was_asked_about_is_raised_by_flush(
-    name: str, address: str, new_topic: NewTopic
-) -> None:
+def test_flush_raises_unobserved_failure(name: str, address: str, new_topic: NewTopic) -> None:
     topic = new_topic(max_message_bytes=2000)
 
     async def scenario(shell: Shell) -> None:
@@ -447,7 +441,7 @@ def test_small_buffer_makes_submit_wait_and_never_fail(
     run_on(name, scenario)
 
 
-def test_closed_client_says_so(name: str, address: str, new_topic: NewTopic) -> None:
+def test_closed_client_raises(name: str, address: str, new_topic: NewTopic) -> None:
     topic = new_topic()
 
     async def scenario(shell: Shell) -> None:

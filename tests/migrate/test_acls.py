@@ -73,7 +73,7 @@ def test_rules_with_a_counterpart_are_granted() -> None:
     ],
     ids=["host", "everybody", "part", "describe", "cluster", "offsets", "star", "colon", "space"],
 )
-def test_rules_without_a_counterpart_are_left_to_a_person(given: Rule, said: str) -> None:
+def test_rules_without_equivalent_need_manual_review(given: Rule, said: str) -> None:
     rights = grants_of([given])
     assert rights.grants == {}
     [(listed, reason)] = rights.undecided
@@ -81,7 +81,7 @@ def test_rules_without_a_counterpart_are_left_to_a_person(given: Rule, said: str
     assert said in reason
 
 
-def test_what_another_rule_denies_is_not_granted() -> None:
+def test_denied_permission_is_not_granted() -> None:
     denied = rule(READ, "orders.secret", permission=DENY, user="*")
     whole = rule(READ, "orders.", pattern=PREFIXED)
     rights = grants_of([denied, whole, rule(WRITE, "orders.secret"), rule(READ, "others")])
@@ -90,7 +90,7 @@ def test_what_another_rule_denies_is_not_granted() -> None:
     assert "denies User:* to read topic orders.secret" in str(denied)
 
 
-def test_a_grant_does_not_bring_along_what_is_denied() -> None:
+def test_grant_implies_no_denied_permission() -> None:
     assert not grants_of([rule(READ), rule(DESCRIBE, permission=DENY)]).grants
     managing = [rule(each) for each in (CREATE, DELETE, ALTER)]
     assert not grants_of([*managing, rule(ALTER_CONFIGS, permission=DENY)]).grants
@@ -103,7 +103,7 @@ def test_two_principals_do_not_become_one_user() -> None:
     assert [each for each, _ in rights.undecided] == rules
 
 
-def test_names_that_no_user_can_have() -> None:
+def test_invalid_user_names() -> None:
     assert [user_of(each) for each in ("User:*", "User:a b", "Group:x", "User:O=x, CN=me")] == [
         "", "", "", "me"
     ]  # fmt: skip

@@ -120,7 +120,7 @@ def test_config_forbidden_file(tmp_path: Path) -> None:
     assert run(str(path)).exit_code == 4
 
 
-def test_config_hostile_names_are_no_markup(tmp_path: Path) -> None:
+def test_config_hostile_names_are_not_rendered_as_markup(tmp_path: Path) -> None:
     path = tmp_path / "[bold]x[nope]\x1b[31m.properties"
     path.write_text("retention.ms=1\nclient.id=[red]x[/nope]\n", encoding="utf-8")
     result = run(str(path), "--kind", "topic", "--output", str(tmp_path / "o.toml"))

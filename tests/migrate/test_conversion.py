@@ -34,7 +34,7 @@ def test_every_key_of_kafka_is_known(kind: str) -> None:
 
 
 @pytest.mark.parametrize("kind", TABLES)
-def test_every_rule_says_why_or_where(kind: str) -> None:
+def test_every_rule_has_target_or_reason(kind: str) -> None:
     for key, rules in TABLES[kind].rules.items():
         for rule in rules:
             if rule.target:
@@ -184,7 +184,7 @@ def test_consumer_settings(text: str, settings: dict[str, object]) -> None:
         ("consumer", "auto.offset.reset=by_duration:PT1H", Fate.NOT_SUPPORTED),
     ],
 )
-def test_fate_of_a_key(kind: str, text: str, expected: Fate) -> None:
+def test_outcome_of_each_key(kind: str, text: str, expected: Fate) -> None:
     if not text.isascii():  # Java escapes characters beyond Latin-1 in a file
         text = text.encode("ascii", "backslashreplace").decode()
     assert fate(text, kind) is expected
@@ -265,14 +265,14 @@ def test_kind_is_recognised(text: str, kind: str) -> None:
         ("", []),
     ],
 )
-def test_kind_is_asked_for_where_content_does_not_tell(text: str, candidates: list[str]) -> None:
+def test_kind_is_required_if_content_is_ambiguous(text: str, candidates: list[str]) -> None:
     (section,) = parse("f", text.encode())
     with pytest.raises(UnknownKindError, match="--kind") as caught:
         recognise("f", section)
     assert caught.value.candidates == candidates
 
 
-def test_table_refuses_a_key_that_stands_twice() -> None:
+def test_table_rejects_duplicate_key() -> None:
     with pytest.raises(ValueError, match="twice"):
         table(not_needed("because of this", "a b"), not_needed("because of that", "b"))
     with pytest.raises(ValueError, match="twice"):

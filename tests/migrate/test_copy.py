@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 pytest.importorskip("crc32c", reason="the extra 'kafka' is not installed")
 
 
-def test_everything_of_a_record_arrives(
+def test_all_record_fields_are_copied(
     source: EmbeddedBroker, target: EmbeddedBroker, client: KafkaClient, move: Move
 ) -> None:
     with Admin(source.address) as admin:
@@ -96,7 +96,7 @@ def test_one_changed_byte_in_a_million_records_is_found(
     ]
 
 
-def test_a_copier_that_is_killed_again_and_again_copies_each_record_once(
+def test_copier_that_is_killed_repeatedly_copies_each_record_once(
     source: EmbeddedBroker, client: KafkaClient, move: Move
 ) -> None:
     with Admin(source.address) as admin:
@@ -137,7 +137,7 @@ def test_a_copier_that_is_killed_again_and_again_copies_each_record_once(
     assert report["records"] > 450
 
 
-def test_a_topic_that_is_another_one_by_now_is_stopped(
+def test_recreated_topic_is_stopped(
     source: EmbeddedBroker, client: KafkaClient, move: Move
 ) -> None:
     with Admin(source.address) as admin:
@@ -167,7 +167,7 @@ def test_a_topic_that_is_another_one_by_now_is_stopped(
     assert "which is a copy of kafka:" in move.run("topics", code=7)
 
 
-def test_records_that_the_source_deleted_too_early_are_no_silent_gap(
+def test_early_deletion_at_source_is_reported(
     source: EmbeddedBroker, client: KafkaClient, move: Move
 ) -> None:
     with Admin(source.address) as admin, Importer(move.target) as importer:
@@ -190,7 +190,7 @@ def delete_before(client: KafkaClient, offset: int) -> None:
     client.ask(DeleteRecordsRequest((topic,), 5_000), 2)
 
 
-def test_a_plan_tells_how_fast_topics_are_written_to(
+def test_plan_reports_topic_write_rates(
     source: EmbeddedBroker, client: KafkaClient, move: Move
 ) -> None:
     with Admin(source.address) as admin:

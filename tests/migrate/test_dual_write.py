@@ -58,7 +58,7 @@ def read(address: str, count: int) -> list[tuple[int, int, bytes | None, bytes |
     return sorted(records, key=lambda record: record[:2])
 
 
-def test_both_clusters_have_each_record_whoever_decides(
+def test_both_clusters_get_each_record_with_either_primary(
     source: EmbeddedBroker, target: EmbeddedBroker, planned: Move
 ) -> None:
     with dual_write(str(planned.plan), target.kafka_address or "") as address:
@@ -103,7 +103,7 @@ def test_an_idempotent_producer_keeps_its_id_over_a_cutover(
         assert [each[3] for each in read(source.address, 3)] == [b"1", b"2", b"3"]
 
 
-def test_who_wants_more_than_to_produce_is_told_where_to_go(
+def test_non_produce_clients_are_told_which_address_to_use(
     source: EmbeddedBroker, target: EmbeddedBroker, planned: Move
 ) -> None:
     with (
@@ -124,7 +124,7 @@ def test_who_wants_more_than_to_produce_is_told_where_to_go(
             client.ask(FetchRequest(), 11)
 
 
-def test_who_wants_no_answer_learns_of_a_refusal_by_the_end_of_the_connection(
+def test_rejected_acks_0_produce_closes_connection(
     source: EmbeddedBroker, target: EmbeddedBroker, planned: Move
 ) -> None:
     def send(client: KafkaClient, partition: int) -> None:
@@ -143,7 +143,7 @@ def test_who_wants_no_answer_learns_of_a_refusal_by_the_end_of_the_connection(
             client.receive_frame()
 
 
-def test_a_topic_that_is_cut_over_meanwhile_closes_the_address(
+def test_concurrent_cutover_closes_listener(
     source: EmbeddedBroker, target: EmbeddedBroker, planned: Move
 ) -> None:
     with (
@@ -157,7 +157,7 @@ def test_a_topic_that_is_cut_over_meanwhile_closes_the_address(
         client.receive_frame()  # it ends with the connection
 
 
-def test_a_killed_process_leaves_nothing_out(
+def test_killed_process_loses_no_record(
     source: EmbeddedBroker, target: EmbeddedBroker, planned: Move
 ) -> None:
     planned.run("cutover", "--quiet", "0.1")
@@ -184,7 +184,7 @@ def test_a_killed_process_leaves_nothing_out(
 
 
 @pytest.mark.parametrize("away", ["Kafka", "StreamBus"])
-def test_producers_go_on_while_the_other_cluster_is_away(tmp_path: Path, away: str) -> None:
+def test_producers_continue_while_secondary_is_down(tmp_path: Path, away: str) -> None:
     def broker(name: str) -> EmbeddedBroker:
         port, for_kafka = free_ports(2)
         return EmbeddedBroker(

@@ -24,7 +24,7 @@ def test_an_unedited_plan_is_read_back():
         ('target = "bus:9092"', "", "target is missing"),
     ],
 )
-def test_a_wrong_edit_of_a_plan_is_named(old, new, problem):
+def test_wrong_edit_of_plan_is_reported(old, new, problem):
     with pytest.raises(PlanError, match=problem):
         decode_plan("plan.toml", encode_plan(PLAN).replace(old, new))
 

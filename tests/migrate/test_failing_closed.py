@@ -64,7 +64,7 @@ def values_of(broker: EmbeddedBroker) -> list[bytes | None]:
     return [each.value for each in read_all(broker.kafka_address or "", "t")]
 
 
-def test_a_stray_record_in_kafka_is_not_taken_for_one_that_came_back(
+def test_stray_kafka_record_is_not_mistaken_for_rolled_back_record(
     source: EmbeddedBroker, target: EmbeddedBroker, copied: Move
 ) -> None:
     copied.run(*CUTOVER)
@@ -76,7 +76,7 @@ def test_a_stray_record_in_kafka_is_not_taken_for_one_that_came_back(
     write(target, b"it still takes records")
 
 
-def test_an_open_transaction_holds_up_the_cutover(source: EmbeddedBroker, copied: Move) -> None:
+def test_open_transaction_blocks_cutover(source: EmbeddedBroker, copied: Move) -> None:
     with transaction(source, b"open"):
         write(source, b"acknowledged, and not readable yet")
         assert "open transaction at offset 2" in copied.run(*CUTOVER, code=7)
@@ -103,7 +103,7 @@ def test_a_rollback_waits_for_transactions_and_translates_offsets(
     assert len(values_of(source)) == 9
 
 
-def test_a_rollback_names_what_the_target_has_deleted(
+def test_rollback_reports_records_deleted_on_target(
     source: EmbeddedBroker, target: EmbeddedBroker, copied: Move
 ) -> None:
     copied.run(*CUTOVER)
@@ -130,7 +130,7 @@ def test_a_rollback_names_a_deletion_within_a_batch(
 
 
 @pytest.mark.parametrize("left", [[b"2", b"3"], [b"3"], []], ids=["batch", "record", "nothing"])
-def test_records_that_the_source_has_deleted_do_not_come_back_with_the_cutover(
+def test_cutover_does_not_resurrect_deleted_records(
     target: EmbeddedBroker, client: KafkaClient, copied: Move, left: list[bytes]
 ) -> None:
     fill(client, "t", 0, b"2", b"3")
@@ -200,7 +200,7 @@ def test_a_copy_without_its_first_records_does_not_verify(
     assert "the copy lacks offsets 0 to 0" in copied.run("verify", code=8)
 
 
-def test_a_group_moves_by_itself_once_the_plan_knows_it(
+def test_planned_group_migrates_automatically(
     source: EmbeddedBroker, target: EmbeddedBroker, copied: Move
 ) -> None:
     write(source, b"2", b"3")
@@ -239,7 +239,7 @@ def test_compaction_excuses_only_superseded_records(
     assert comparison.difference_count == differences
 
 
-def test_a_copy_with_a_stopped_topic_does_not_say_that_everything_is_there(
+def test_copy_with_stopped_topic_is_not_reported_complete(
     source: EmbeddedBroker, copied: Move
 ) -> None:
     with Admin(source.address) as admin:

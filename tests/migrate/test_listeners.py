@@ -39,7 +39,7 @@ def converted(kind: str, *lines: str) -> Conversion:
     ],
     ids=" ".join,
 )
-def test_what_something_protected_is_not_opened(lines: list[str]) -> None:
+def test_protected_listener_is_not_exposed(lines: list[str]) -> None:
     for order in itertools.permutations(lines):
         found = converted("server", *order)
         assert not found.complete
@@ -61,7 +61,7 @@ def test_what_something_protected_is_not_opened(lines: list[str]) -> None:
     ],
     ids=" ".join,
 )
-def test_what_was_open_is_converted(lines: list[str]) -> None:
+def test_unprotected_listener_is_converted(lines: list[str]) -> None:
     found = converted("server", "listeners=INTERNAL://h:9092", *lines)
     assert found.complete
     assert found.settings["listen"] == "h:9092"
@@ -76,7 +76,7 @@ def test_what_was_open_is_converted(lines: list[str]) -> None:
     ],
     ids=" ".join,
 )
-def test_clients_do_not_talk_in_plain_where_they_did_not(kind: str, lines: list[str]) -> None:
+def test_clients_are_not_downgraded_to_plaintext(kind: str, lines: list[str]) -> None:
     found = converted(kind, *lines)
     assert not found.complete
     assert "brokers" not in found.settings

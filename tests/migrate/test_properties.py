@@ -59,7 +59,7 @@ def test_properties_utf_16_is_refused() -> None:
         entries("a=1".encode("utf-16"))
 
 
-def test_properties_random_bytes_never_surprise() -> None:
+def test_properties_random_bytes_raise_no_unexpected_error() -> None:
     seed = random.randrange(2**32)
     print(f"seed {seed}")
     rng = random.Random(seed)
@@ -74,7 +74,7 @@ def test_properties_random_bytes_never_surprise() -> None:
         assert all(1 <= line <= lines for line, _, _ in found)
 
 
-def test_properties_that_join_very_many_lines_are_refused_at_once() -> None:
+def test_properties_that_join_very_many_lines_are_rejected_immediately() -> None:
     with pytest.raises(NotPropertiesError, match="joined") as caught:
         entries(b"a=1\n" + b"a\\\n" * (FILE_BYTES_MAX // 3 - 2))
     assert caught.value.line is not None

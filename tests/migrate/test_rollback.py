@@ -45,7 +45,7 @@ def records_of(broker: EmbeddedBroker, topic: str = "t") -> list[tuple[bytes | N
 
 
 @pytest.mark.parametrize("value", [None, b"new"], ids=["deleted", "replaced"])
-def test_a_key_whose_tombstone_is_gone_does_not_come_back_unnoticed(
+def test_key_with_expired_tombstone_is_not_silently_resurrected(
     source: EmbeddedBroker, target: EmbeddedBroker, move: Move, value: bytes | None
 ) -> None:
     cut_over(source, move, "t", cleanup_policy="compact")
@@ -63,7 +63,7 @@ def test_a_key_whose_tombstone_is_gone_does_not_come_back_unnoticed(
     assert dict(records_of(source)) == {b"a": value or b"old", b"b": b"old"}
 
 
-def test_a_topic_whose_times_kafka_has_replaced_is_no_copy_again(
+def test_topic_with_rewritten_timestamps_does_not_become_copy_again(
     source: EmbeddedBroker, target: EmbeddedBroker, move: Move
 ) -> None:
     cut_over(source, move, "t", "idle", message_timestamp_type="append_time")
@@ -78,7 +78,7 @@ def test_a_topic_whose_times_kafka_has_replaced_is_no_copy_again(
     assert "idle" not in said
 
 
-def test_a_record_that_kafka_refuses_is_named_and_stops_only_its_topic(
+def test_record_that_kafka_refuses_is_reported_and_stops_only_its_topic(
     source: EmbeddedBroker, target: EmbeddedBroker, move: Move
 ) -> None:
     cut_over(source, move, "t", "u")

@@ -31,7 +31,7 @@ def test_schemas_keep_ids_versions_references_and_deletions() -> None:
     assert target.modes == {}
 
 
-def test_an_id_with_another_meaning_stops_everything() -> None:
+def test_conflicting_schema_id_aborts_migration() -> None:
     source, target = filled(), PlayedRegistry()
     target.add("other", 1, 3, '"another schema"')
     with playing(source) as one, playing(target) as other:
@@ -82,7 +82,7 @@ def test_rate_limited_requests_are_retried_and_modes_restored() -> None:
     assert target.modes == {"a": "READONLY"}
 
 
-def test_a_registry_that_is_not_there_is_named() -> None:
+def test_unreachable_registry_is_reported() -> None:
     with playing(PlayedRegistry()) as one:
         gone = one
     said = run("schemas", "--from", f"{gone.replace('//', '//me:secret@')}", "--to", gone, code=3)

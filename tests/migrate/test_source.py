@@ -99,7 +99,7 @@ def test_a_server_that_does_not_know_the_password_is_refused() -> None:
         log_in(4096, b"v=AAAA")
 
 
-def test_access_is_read_as_kafkas_tools_read_it() -> None:
+def test_connection_properties_are_parsed_like_kafka_tools() -> None:
     module = "org.apache.kafka.common.security.scram.ScramLoginModule"
     given = {
         "security.protocol": "SASL_SSL",

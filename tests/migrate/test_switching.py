@@ -33,7 +33,7 @@ def read(address: str, count: int, **options: str) -> list[tuple[int, bytes | No
     return records
 
 
-def test_there_and_back(
+def test_cutover_and_rollback(
     source: EmbeddedBroker, target: EmbeddedBroker, client: KafkaClient, move: Move
 ) -> None:
     with Admin(source.address) as admin:
@@ -76,7 +76,7 @@ def test_there_and_back(
     assert move.verify()["whole"]
 
 
-def test_what_stands_in_the_way_of_a_cutover_leaves_a_copy(
+def test_blocked_cutover_leaves_topic_as_copy(
     source: EmbeddedBroker, target: EmbeddedBroker, client: KafkaClient, move: Move
 ) -> None:
     with Admin(source.address) as admin:
@@ -101,7 +101,7 @@ def test_what_stands_in_the_way_of_a_cutover_leaves_a_copy(
         assert admin.describe_group("readers").partitions[0].topic == TopicPartition("t", 0).topic
 
 
-def test_a_plan_takes_the_groups_of_streams_and_leaves_those_of_connect(
+def test_plan_includes_streams_groups_but_not_connect_groups(
     source: EmbeddedBroker, client: KafkaClient, move: Move
 ) -> None:
     """Kafka lists a program with ``group.protocol=streams`` (KIP-1071) under a type of its own."""
@@ -116,7 +116,7 @@ def test_a_plan_takes_the_groups_of_streams_and_leaves_those_of_connect(
     assert read_plan(str(move.plan)).groups == ("readers", "streams")
 
 
-def test_a_group_with_members_is_not_called_further_while_the_copy_is_behind(
+def test_active_group_is_reported_behind_source_while_copy_lags(
     source: EmbeddedBroker, target: EmbeddedBroker, client: KafkaClient, move: Move
 ) -> None:
     with Admin(source.address) as admin:

@@ -63,7 +63,7 @@ def test_client_targets_are_real_arguments(kind: str, clients: list[type]) -> No
         ("consumer", Consumer, None),
     ],
 )
-def test_clients_take_what_is_written(
+def test_clients_accept_converted_settings(
     kind: str, client: type[Producer | Consumer], extreme: str | None, tmp_path: Path
 ) -> None:
     content = (FILES / f"{kind}.properties").read_bytes()
@@ -85,7 +85,7 @@ def converted_toml(name: str, kind: str, tmp_path: Path) -> Path:
 
 
 @pytest.mark.parametrize("name", ["zookeeper-broker.properties", "kraft-server.properties"])
-def test_broker_loads_what_is_written(name: str, tmp_path: Path) -> None:
+def test_broker_loads_converted_settings(name: str, tmp_path: Path) -> None:
     written = converted_toml(name, "server", tmp_path)
     loaded = load_config(str(written), {}, {"insecure": True})
     assert loaded.config.default_retention_ms == 7 * 24 * 3600 * 1000
@@ -94,7 +94,7 @@ def test_broker_loads_what_is_written(name: str, tmp_path: Path) -> None:
     assert loaded.warnings == []
 
 
-def test_topics_take_what_is_written(tmp_path: Path) -> None:
+def test_topics_accept_converted_settings(tmp_path: Path) -> None:
     path = FILES / "topic.properties"
     (section,) = parse(str(path), path.read_bytes())
     settings = convert(section, TABLES["topic"]).settings

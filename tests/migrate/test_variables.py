@@ -90,7 +90,7 @@ def test_unusable_compose_files_are_refused(text, problem):
         converted(text)
 
 
-def test_properties_are_not_taken_for_variables():
+def test_properties_are_not_mistaken_for_variables():
     assert parse_variables("f", b"broker.id=1\nKAFKA_OPTS=x\n") is None
 
 

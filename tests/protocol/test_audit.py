@@ -33,14 +33,14 @@ def problems(lines: list[bytes], head: AuditHead | None = None) -> list[str]:
     return reader.finish()
 
 
-def test_a_log_as_it_was_written_has_no_problems() -> None:
+def test_intact_log_verifies() -> None:
     lines, head = written()
     assert problems(lines, head) == []
     assert problems([*lines, b'{"number":13,"ev'], head) == [], "the broker died while it wrote"
 
 
 @given(st.integers(0, COUNT - 1), st.integers(0, COUNT - 1), st.integers(0, 10_000))
-def test_every_single_damage_is_found(place: int, other: int, at: int) -> None:
+def test_every_single_corruption_is_detected(place: int, other: int, at: int) -> None:
     lines, head = written()
     removed = lines[:place] + lines[place + 1 :]
     assert problems(removed, head)
@@ -54,7 +54,7 @@ def test_every_single_damage_is_found(place: int, other: int, at: int) -> None:
         assert problems(moved, head)
 
 
-def test_an_entry_that_was_sealed_anew_does_not_fit_the_next_one() -> None:
+def test_resealed_entry_breaks_chain() -> None:
     lines, head = written()
     entry = json.loads(lines[5])
     del entry["hash"]
@@ -64,7 +64,7 @@ def test_an_entry_that_was_sealed_anew_does_not_fit_the_next_one() -> None:
     ]
 
 
-def test_a_log_that_was_written_anew_is_not_the_one_that_the_cluster_knows() -> None:
+def test_rewritten_log_does_not_match_cluster_state() -> None:
     lines, head = written()
     seal, forged = AUDIT_START, []
     for line in lines:
@@ -76,14 +76,14 @@ def test_a_log_that_was_written_anew_is_not_the_one_that_the_cluster_knows() -> 
     assert problems(forged, head) == ["entry 12 is not the one that the cluster knows"]
 
 
-def test_a_cut_end_and_a_cut_beginning_are_found() -> None:
+def test_truncated_head_and_tail_are_detected() -> None:
     lines, head = written()
     assert problems(lines[:-3], head) == ["entries 10 to 12 are missing: the cluster knows of them"]
     later, head = written(first=5)
     assert problems(later, head) == ["entries 1 to 4 are missing"]
 
 
-def test_entries_that_were_forgotten_for_want_of_room_are_no_problem() -> None:
+def test_entries_dropped_for_lack_of_space_still_verify() -> None:
     lines, head = written(first=5)
     line, seal = seal_entry({"number": 13, "event": "forgotten", "kept_from": 5}, head.seal)
     assert problems([*lines, line], AuditHead(1, 13, seal)) == []

@@ -71,7 +71,7 @@ def test_the_vector_of_rfc_7677() -> None:
 
 
 @pytest.mark.parametrize("mechanism", [SCRAM_SHA_256, SCRAM_SHA_512])
-def test_both_halves_agree_with_and_without_binding(mechanism: str) -> None:
+def test_client_and_server_agree_with_and_without_channel_binding(mechanism: str) -> None:
     for name, end_point in ((mechanism, None), (mechanism + PLUS, END_POINT)):
         server = server_of(name, end_point=end_point)
         log_in(ScramClient(name, "a=b,c", "pencil", "c" * 24, end_point), server)
@@ -81,14 +81,14 @@ def test_both_halves_agree_with_and_without_binding(mechanism: str) -> None:
             log_in(client, server_of(name, end_point=end_point))
 
 
-def test_a_login_that_was_passed_on_does_not_fit_another_connection() -> None:
+def test_relayed_login_fails_on_another_connection() -> None:
     name = SCRAM_SHA_256 + PLUS
     client = ScramClient(name, "ann", "pencil", "c" * 24, hashlib.sha256(b"other").digest())
     with pytest.raises(SaslError, match="another TLS connection"):
         log_in(client, server_of(name, end_point=END_POINT))
 
 
-def test_binding_cannot_be_taken_out_on_the_way() -> None:
+def test_channel_binding_cannot_be_stripped() -> None:
     hidden = ScramClient(SCRAM_SHA_256, "ann", "pencil", "c" * 24).first().replace(b"n,", b"y,", 1)
     with pytest.raises(SaslError, match="hidden"):
         server_of(end_point=END_POINT, offers_binding=True).step(hidden)
@@ -98,7 +98,7 @@ def test_binding_cannot_be_taken_out_on_the_way() -> None:
         server_of(SCRAM_SHA_256 + PLUS).step(b"p=tls-server-end-point,,n=a,r=b")
 
 
-def test_a_recorded_login_cannot_be_played_again() -> None:
+def test_login_cannot_be_replayed() -> None:
     client, server = ScramClient(SCRAM_SHA_256, "ann", "pencil", "c" * 24), server_of()
     recorded = [client.first()]
     recorded.append(client.final(server.step(recorded[0])))
@@ -109,7 +109,7 @@ def test_a_recorded_login_cannot_be_played_again() -> None:
         again.step(recorded[1])
 
 
-def test_old_versions_of_librdkafka_get_in() -> None:
+def test_old_librdkafka_versions_authenticate() -> None:
     """Before 2.6.1 they repeat their own nonce in the last message."""
     client, server = ScramClient(SCRAM_SHA_256, "ann", "pencil", "c" * 24), server_of()
     first = client.first()
@@ -125,7 +125,7 @@ def test_old_versions_of_librdkafka_get_in() -> None:
     assert server.is_done
 
 
-def test_a_login_is_for_the_name_that_is_proven() -> None:
+def test_login_is_limited_to_authenticated_name() -> None:
     with pytest.raises(SaslError, match="authorization identity"):
         server_of().step(b"n,a=admin,n=ann,r=cccc")
     with pytest.raises(SaslError, match="authorization identity"):
@@ -145,13 +145,13 @@ def test_each_message_is_legal_once() -> None:
 
 
 @pytest.mark.parametrize("count", [b"1", b"4095", b"1000001", b"99999999999", b"-1", b"1e9", b""])
-def test_a_client_is_not_made_to_work_too_much_or_too_little(count: bytes) -> None:
+def test_client_enforces_iteration_bounds(count: bytes) -> None:
     client = ScramClient(SCRAM_SHA_256, "ann", "pencil", "c" * 24)
     with pytest.raises(SaslError, match="hashed"):
         client.final(b"r=" + b"c" * 24 + b"s,s=c2FsdA==,i=" + count)
 
 
-def test_a_client_notices_who_only_pretends_to_be_the_broker() -> None:
+def test_client_detects_impersonated_broker() -> None:
     client, server = ScramClient(SCRAM_SHA_256, "ann", "pencil", "c" * 24), server_of()
     client.final(server.step(client.first()))
     for pretended in (b"v=", b"v=AAAA", b"e=other-error"):
@@ -161,7 +161,7 @@ def test_a_client_notices_who_only_pretends_to_be_the_broker() -> None:
         ScramClient(SCRAM_SHA_256, "a", "b", "c" * 24).final(b"r=other,s=c2FsdA==,i=4096")
 
 
-def test_nobody_has_keys_that_look_real_and_stay_the_same() -> None:
+def test_unknown_user_gets_stable_plausible_keys() -> None:
     one, again = (false_keys(SCRAM_SHA_256, b"secret", "nobody") for _ in range(2))
     assert one == again != false_keys(SCRAM_SHA_256, b"secret", "none")
     real = make_keys(SCRAM_SHA_256, "x", SALT)
@@ -171,7 +171,7 @@ def test_nobody_has_keys_that_look_real_and_stay_the_same() -> None:
     assert check_password(SCRAM_SHA_256, "x", real)
 
 
-def test_keys_show_nothing() -> None:
+def test_keys_reveal_no_secret() -> None:
     assert repr(KEYS[SCRAM_SHA_256]) == f"{KEYS[SCRAM_SHA_256]}" == "ScramKeys(***)"
 
 
@@ -186,7 +186,7 @@ PIECES = st.sampled_from(
 
 
 @given(st.lists(st.one_of(PIECES, st.binary(max_size=40)), max_size=12), st.binary(max_size=300))
-def test_no_message_lets_a_stranger_in_or_causes_another_error(
+def test_arbitrary_messages_cause_only_authentication_errors(
     pieces: list[bytes], last: bytes
 ) -> None:
     hostile = b"".join(pieces)
@@ -204,7 +204,7 @@ def test_no_message_lets_a_stranger_in_or_causes_another_error(
             continue
 
 
-def test_no_changed_bit_of_a_right_login_is_accepted() -> None:
+def test_login_with_flipped_bit_is_rejected() -> None:
     """That includes the spare bits of base64, which a lenient decoder ignores."""
     client = ScramClient(SCRAM_SHA_256, "ann", "pencil", "c" * 24)
     right = client.final(server_of().step(client.first()))
@@ -220,7 +220,7 @@ def test_no_changed_bit_of_a_right_login_is_accepted() -> None:
 
 
 @given(st.binary(max_size=200))
-def test_what_is_no_certificate_is_refused_as_such(data: bytes) -> None:
+def test_invalid_certificate_is_rejected(data: bytes) -> None:
     try:
         found = end_point_of(data)
     except ValueError:
@@ -250,5 +250,5 @@ def test_the_binding_hashes_the_certificate_as_its_signature_does() -> None:
     assert end_point_of(certificate_of(ed25519.Ed25519PrivateKey.generate(), None)) is None
 
 
-def test_keys_are_a_tuple_that_is_stored_as_one() -> None:
+def test_keys_round_trip_as_tuple() -> None:
     assert ScramKeys._make(tuple(KEYS[SCRAM_SHA_256])) == KEYS[SCRAM_SHA_256]

@@ -75,7 +75,7 @@ def _outcome(use: Callable[[Any], Any], kind: type) -> str:
 
 
 @pytest.mark.parametrize("use", USES.values(), ids=USES)
-def test_each_use_has_the_standard_outcome(use: Callable[[Any], Any]) -> None:
+def test_behaviour_matches_standard_named_tuple(use: Callable[[Any], Any]) -> None:
     assert _outcome(use, Ours) == _outcome(use, Standard)
 
 

@@ -61,14 +61,14 @@ def test_message_vectors() -> None:
             assert read == sent
 
 
-def test_batch_example_of_the_document_is_the_vector() -> None:
+def test_documented_batch_example_matches_vector() -> None:
     document = (FOLDER.parent / "batch.md").read_text(encoding="utf-8")
     checksum = load("batch")[0]["bytes"][24:40]
     spaced = " ".join(checksum[i : i + 2] for i in range(0, 16, 2))
     assert f"{spaced}   checksum" in document
 
 
-def test_message_tables_of_the_document_are_the_declarations() -> None:
+def test_documented_message_tables_match_declarations() -> None:
     assert DOCUMENT.read_text(encoding="utf-8") == render(), (
         "docs/formats/messages.md is out of date: run python -m tools.message_tables"
     )

@@ -26,7 +26,7 @@ MUTANTS = [
             "        _count(node, node.id, granted=True)"
         ),
         "a candidate counts its own vote before it is on the disk",
-        "tests/raft/core/test_election.py::test_01_candidate_alone_waits_for_its_disk",
+        "tests/raft/core/test_election.py::test_01_sole_candidate_waits_for_sync",
     ),
     Mutant(
         "vote-not-written",
@@ -92,8 +92,7 @@ MUTANTS = [
         "if not membership.outgoing:\n        return first",
         "return first",
         "a joint election ignores the outgoing voters",
-        "tests/raft/core/test_quorum.py"
-        "::test_joint_election_is_won_by_both_and_lost_when_one_cannot_be_won",
+        "tests/raft/core/test_quorum.py::test_joint_election_needs_both_majorities",
     ),
     Mutant(
         "pre-vote-counts-as-vote",
@@ -119,7 +118,7 @@ MUTANTS = [
         "node.draw_timeout",
         "a learner withholds the vote that is needed, for a leader that is gone",
         "tests/raft/core/test_election.py"
-        "::test_11_who_never_campaigns_does_not_go_on_protecting_a_leader_that_is_gone",
+        "::test_11_non_campaigning_node_stops_protecting_dead_leader",
     ),
     # Replication
     Mutant(
@@ -129,8 +128,7 @@ MUTANTS = [
         "hint, _ = node.log.meeting_point(message.hint_index, message.hint_term)",
         "hint = message.hint_index - (message.hint_index == message.index)",
         "a follower with many entries of an older term costs an append for each of them",
-        "tests/raft/core/test_replication.py"
-        "::test_logs_meet_after_few_appends_however_far_they_differ",
+        "tests/raft/core/test_replication.py::test_divergent_logs_converge_in_few_appends",
     ),
     Mutant(
         "added-voter-missed-at-once",
@@ -139,8 +137,7 @@ MUTANTS = [
         "progress.active = True",
         "progress.active = False",
         "a voter that had no time to answer costs the leader its office",
-        "tests/raft/core/test_conf_change.py"
-        "::test_a_voter_that_is_added_does_not_cost_the_leader_its_office",
+        "tests/raft/core/test_conf_change.py::test_adding_voter_does_not_depose_leader",
     ),
     Mutant(
         "commit-quorum-off-by-one",

@@ -30,7 +30,7 @@ MUTANTS = [
         "node.reads.waiting.append((node.reads.round, node.commit, origin",
         "an answer to a round before the read confirms it",
         "tests/raft/core/test_read_index.py"
-        "::test_08_answer_to_an_earlier_round_confirms_nothing_later",
+        "::test_08_response_to_earlier_round_confirms_no_later_read",
     ),
     Mutant(
         "reads-survive-office",
@@ -57,7 +57,7 @@ MUTANTS = [
         "return started if number <= _confirmed_round(node) else None",
         "return started",
         "a lease is counted from a round that nobody answered",
-        "tests/raft/core/test_read_index.py::test_09_lease_needs_an_answer",
+        "tests/raft/core/test_read_index.py::test_09_lease_needs_response",
     ),
     Mutant(
         "lease-survives-transfer",
@@ -94,8 +94,7 @@ MUTANTS = [
         "self.next_ticket = random.randrange(1, NUMBER_MAX // 2)",
         "self.next_ticket = 1",
         "the answer to a read of an earlier life answers one of this",
-        "tests/raft/core/test_read_index.py"
-        "::test_08_answer_to_a_read_of_an_earlier_life_answers_none_of_this",
+        "tests/raft/core/test_read_index.py::test_08_read_response_from_before_restart_is_ignored",
     ),
     Mutant(
         "only-voter-while-joint",
@@ -104,8 +103,7 @@ MUTANTS = [
         "and (not current.outgoing)",
         "",
         "a leader that will be the only voter reads by lease while the others elect another one",
-        "tests/raft/core/test_read_index.py"
-        "::test_leader_that_will_be_the_only_voter_needs_the_others_until_then",
+        "tests/raft/core/test_read_index.py::test_leader_needs_quorum_until_it_is_sole_voter",
     ),
     # Membership
     Mutant(
@@ -155,7 +153,7 @@ MUTANTS = [
         "node.commit",
         "an installed snapshot does not bring its configuration",
         "tests/raft/core/test_snapshots.py"
-        "::test_17_snapshot_s_configuration_beats_an_uncommitted_one",
+        "::test_17_snapshot_configuration_overrides_uncommitted_one",
     ),
     Mutant(
         "two-voters-changed-in-one-step",
@@ -164,7 +162,7 @@ MUTANTS = [
         "joint = len(voters ^ before) > 1",
         "joint = len(voters ^ before) > 3",
         "several voters change without a joint configuration",
-        "tests/raft/core/test_quorum.py::test_any_two_quorums_of_neighbouring_configurations_meet",
+        "tests/raft/core/test_quorum.py::test_quorums_of_adjacent_configurations_intersect",
     ),
     # Snapshots
     Mutant(
@@ -192,7 +190,7 @@ MUTANTS = [
         "if meta.index <= node.commit:",
         "if meta.index < 0:",
         "a late snapshot takes the node back",
-        "tests/raft/core/test_snapshots.py::test_18_old_or_repeated_snapshot_takes_nothing_back",
+        "tests/raft/core/test_snapshots.py::test_18_stale_or_duplicate_snapshot_reverts_nothing",
     ),
     Mutant(
         "piece-out-of-place",
@@ -227,8 +225,7 @@ MUTANTS = [
         "handicap = 0 if again else (PRIORITY_MAX - self.config.priority",
         "handicap = (PRIORITY_MAX - self.config.priority",
         "a voter of low priority is always a term behind a quicker one that cannot win",
-        "tests/raft/core/test_election.py"
-        "::test_low_priority_waits_longer_for_its_first_campaign_alone",
+        "tests/raft/core/test_election.py::test_low_priority_delays_only_first_campaign",
     ),
     Mutant(
         "leader-not-protected",
@@ -237,7 +234,7 @@ MUTANTS = [
         "return self.leader != NO_NODE or self.grace",
         "return False",
         "a node that was cut off, or removed, unseats a living leader",
-        "tests/raft/core/test_election.py::test_13_removed_voter_that_does_not_know_cannot_disrupt",
+        "tests/raft/core/test_election.py::test_13_unaware_removed_voter_cannot_disrupt",
     ),
     Mutant(
         "past-leader-not-told",
@@ -246,7 +243,7 @@ MUTANTS = [
         "if isinstance(message, _FROM_LEADER):",
         "if isinstance(message, tuple()):",
         "a candidate of a high term stays out for ever (etcd 5468)",
-        "tests/raft/core/test_election.py::test_10_leader_of_the_past_hears_of_the_present_term",
+        "tests/raft/core/test_election.py::test_10_stale_leader_learns_current_term",
     ),
     Mutant(
         "higher-term-stops-the-clock",
@@ -256,7 +253,7 @@ MUTANTS = [
         "if True:",
         "a quick candidate that cannot win keeps the others from campaigning",
         "tests/raft/core/test_election.py"
-        "::test_11_quick_candidate_that_cannot_win_does_not_keep_the_other_from_winning",
+        "::test_11_fast_unelectable_candidate_does_not_block_election",
     ),
     Mutant(
         "removed-leader-stays",
@@ -265,7 +262,7 @@ MUTANTS = [
         "step_down(node)",
         "return",
         "a leader that was taken out leads on",
-        "tests/raft/core/test_conf_change.py::test_14_leader_leaves_and_hands_over",
+        "tests/raft/core/test_conf_change.py::test_14_leaving_leader_transfers_leadership",
     ),
     Mutant(
         "removed-voter-never-campaigns",
@@ -293,7 +290,7 @@ MUTANTS = [
         "if node.transfer.ticks >= node.config.election_ticks:",
         "if node.transfer.ticks < 0:",
         "a transfer to a dead target stops proposals for good",
-        "tests/raft/core/test_leader_transfer.py::test_23_target_that_crashes_is_given_up_in_time",
+        "tests/raft/core/test_leader_transfer.py::test_23_transfer_to_crashed_target_times_out",
     ),
     Mutant(
         "stalled-leader-stays",
@@ -303,7 +300,7 @@ MUTANTS = [
         "return False and any((each.match > stable for member",
         "a leader whose disk hangs leads on, and nothing is ever committed",
         "tests/raft/core/test_storage_faults.py"
-        "::test_22_leader_whose_disk_hangs_hands_over_in_bounded_time",
+        "::test_22_leader_with_hung_disk_transfers_in_bounded_time",
     ),
     Mutant(
         "window-never-shrinks",
@@ -312,7 +309,7 @@ MUTANTS = [
         "self.window.shrink()\n        return True",
         "return True",
         "in a network that reorders, rejections breed rejections",
-        "tests/raft/core/test_replication.py::test_overtaking_appends_do_not_breed_more_of_them",
+        "tests/raft/core/test_replication.py::test_reordered_appends_cause_no_amplification",
     ),
     Mutant(
         "snapshot-complete-and-not-installed",
@@ -321,8 +318,7 @@ MUTANTS = [
         "if node.partial_bytes == meta.size_bytes and meta.size_bytes",
         "if node.partial_bytes > meta.size_bytes",
         "a power cut after the last piece leaves a snapshot that is never installed",
-        "tests/raft/core/test_snapshots.py"
-        "::test_18_power_cut_between_the_last_piece_and_the_installation",
+        "tests/raft/core/test_snapshots.py::test_18_power_cut_between_last_chunk_and_install",
     ),
     Mutant(
         "snapshot-resumed-with-another-one",
@@ -331,8 +327,7 @@ MUTANTS = [
         "if node.partial != meta:",
         "if node.partial is None:",
         "pieces of two snapshots are put together",
-        "tests/raft/core/test_snapshots.py"
-        "::test_18_piece_of_another_snapshot_begins_a_new_transfer",
+        "tests/raft/core/test_snapshots.py::test_18_chunk_of_another_snapshot_starts_new_transfer",
     ),
     Mutant(
         "lost-tail-not-noticed",
@@ -342,7 +337,7 @@ MUTANTS = [
         "if message.commit > 2 ** 63:",
         "a node that lost its tail goes on acknowledging",
         "tests/raft/core/test_storage_faults.py"
-        "::test_20_lost_tail_is_noticed_from_what_the_leader_knows",
+        "::test_20_lost_tail_is_detected_from_leader_progress",
     ),
     # Identity
     Mutant(
@@ -361,7 +356,7 @@ MUTANTS = [
         "reconcile_progress(node)\n        renew_sessions(node, before)",
         "reconcile_progress(node)",
         "a disk that is gone is registered again, and the new one stays a stranger",
-        "tests/raft/core/test_storage_faults.py::test_20_disk_that_is_gone_is_not_written_down_again",
+        "tests/raft/core/test_storage_faults.py::test_20_replaced_disk_is_not_registered_again",
     ),
     Mutant(
         "voter-judges-its-own-storage",
@@ -373,8 +368,7 @@ MUTANTS = [
             "    if granted and (not message.pre_vote):"
         ),
         "a voter taken in again that has not heard of it yet withholds the vote that is needed",
-        "tests/raft/core/test_storage_faults.py"
-        "::test_20_voter_taken_in_again_that_has_not_heard_of_it_votes",
+        "tests/raft/core/test_storage_faults.py::test_20_readded_voter_votes_before_learning_of_it",
     ),
     Mutant(
         "foreign-storage-votes",

@@ -107,7 +107,7 @@ def test_a_buffer_may_be_changed_as_soon_as_it_was_proposed() -> None:
 
 
 @pytest.mark.parametrize("data", [b"\xc1", b"", b"garbage", None])
-def test_a_committed_entry_that_nobody_can_read_is_passed_over_by_all(data: bytes | None) -> None:
+def test_all_nodes_skip_unreadable_committed_entry(data: bytes | None) -> None:
     """As a version that did not check its arguments had let it into the log."""
 
     async def test() -> None:
@@ -136,7 +136,7 @@ def test_a_committed_entry_that_nobody_can_read_is_passed_over_by_all(data: byte
     run(test)
 
 
-def test_an_entry_of_a_newer_version_stops_a_node_before_it_differs_from_the_others() -> None:
+def test_newer_version_entry_stops_node_before_divergence() -> None:
     async def test() -> None:
         async with running(1) as cluster:
             server = await cluster.leader()
@@ -175,9 +175,7 @@ class Incomplete:
         (None, "no method apply"),
     ],
 )
-def test_a_state_machine_that_cannot_work_is_refused_before_it_founds(
-    machine: Any, complaint: str
-) -> None:
+def test_invalid_state_machine_is_rejected_before_bootstrap(machine: Any, complaint: str) -> None:
     storage = MemoryLogStorage(1)
     with pytest.raises(ConfigError, match=complaint):
         RaftServer(1, [1], machine, storage, MemoryNetwork().transport(1), bootstrap=True)
@@ -197,7 +195,7 @@ def test_a_malformed_configuration_from_a_leader_changes_nothing() -> None:
 
 
 @pytest.mark.parametrize("payloads", [[b"a", "b"], "ab", b"ab"])
-def test_a_core_takes_bytes_alone(payloads: Any) -> None:
+def test_core_accepts_only_bytes(payloads: Any) -> None:
     leader = Cluster([1]).elect(1)
     with pytest.raises(InvalidTypeError):
         leader.core.propose_many(payloads)

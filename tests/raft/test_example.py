@@ -74,7 +74,7 @@ def draw_command(random: Random) -> bytes:
     return json.dumps([now, *operation]).encode()
 
 
-def test_the_example_s_state_machine_holds_on_simulated_clusters() -> None:
+def test_example_state_machine_passes_simulation() -> None:
     def tokens_are_never_handed_out_twice(machine: Any) -> None:
         tokens = [token for _, token, _ in machine.locks.values()]
         assert len(set(tokens)) == len(tokens)
@@ -89,7 +89,7 @@ def test_the_example_s_state_machine_holds_on_simulated_clusters() -> None:
     assert committed > 1000
 
 
-def test_a_forgotten_token_in_the_example_s_snapshot_would_be_found() -> None:
+def test_token_missing_from_example_snapshot_is_detected() -> None:
     class Forgetful(example_machine()):  # type: ignore[misc]  # loaded from a file
         def restore(self, chunks: Any) -> None:
             super().restore(chunks)

@@ -115,7 +115,7 @@ def test_the_wire_is_written_and_read_as_described() -> None:
     assert decode_forward(frames[5][1]).sender == 2
 
 
-def test_the_worked_examples_in_the_documents_are_these_bytes() -> None:
+def test_documented_examples_match_vectors() -> None:
     for document, name, key in (
         ("raft-log.md", "raft-log.json", "segment"),
         ("raft-wire.md", "raft-wire.json", "heartbeat"),

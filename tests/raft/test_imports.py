@@ -32,7 +32,7 @@ def test_server_loads_neither_file_log_nor_tcp() -> None:
     assert not loaded & {FILE_LOG, TCP, "streambus_raft.testing"}
 
 
-def test_names_that_load_late_are_listed_and_found() -> None:
+def test_lazy_exports_are_listed_and_resolve() -> None:
     assert {"RaftServer", "TcpTransport"} <= set(dir(streambus_raft))
     assert streambus_raft.TcpTransport.__module__ == TCP
     with pytest.raises(AttributeError, match="no attribute 'Nonsense'"):

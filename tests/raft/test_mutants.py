@@ -23,7 +23,7 @@ def test_each_seeded_bug_changes_its_function() -> None:
         assert ast.unparse(changed) != ast.unparse(ast.parse(source)), mutant.name
 
 
-def test_a_place_that_is_gone_is_named() -> None:
+def test_missing_mutation_site_is_reported() -> None:
     mutant = MUTANTS[0]
     for stale in (mutant._replace(old="gone"), mutant._replace(function="gone")):
         with pytest.raises(LookupError, match=mutant.name):

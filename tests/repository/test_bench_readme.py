@@ -15,20 +15,20 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-def test_tables_of_the_benchmarks_are_those_of_the_results() -> None:
+def test_benchmark_tables_match_results() -> None:
     text = "".join(page.read_text(encoding="utf-8") for page in RESULT_PAGES)
     assert "<!-- table " in text
     assert filled(text) == text, "run python -m bench.tables after a benchmark"
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
-def test_figures_within_sentences_are_those_of_the_results(page: Path) -> None:
+def test_inline_figures_match_results(page: Path) -> None:
     text = page.read_text(encoding="utf-8")
     assert filled(text) == text, "run python -m bench.tables after a benchmark"
     assert not re.search(r"^ *<!--=", text, re.MULTILINE), "a line may not begin with a mark"
 
 
 @pytest.mark.parametrize("path", CHARTS, ids=lambda path: path.name)
-def test_a_chart_is_that_of_the_results(path: Path) -> None:
+def test_chart_matches_results(path: Path) -> None:
     assert path.read_text(encoding="utf-8") == chart(path), "run python -m bench.tables"
     ET.parse(path)

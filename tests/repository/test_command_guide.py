@@ -61,7 +61,7 @@ def run_line(line: str, address: str) -> Done:
     return done
 
 
-def test_the_blocks_run(address: str) -> None:
+def test_guide_code_blocks_run(address: str) -> None:
     streambus("topic", "create", "payments-1", address=address)
     streambus("produce", "payments-1", address=address, data=LINES.encode())
     lines = [line for block in BLOCKS for line in block.splitlines()]

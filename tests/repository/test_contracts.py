@@ -92,7 +92,7 @@ def test_contracts_are_kept() -> None:
     assert done.returncode == 0, done.stdout
 
 
-def test_contracts_notice_every_breach(copied: Path) -> None:
+def test_contracts_detect_every_violation(copied: Path) -> None:
     expected = []
     for number, (package, content, imported) in enumerate(BREACHES):
         folder = f"packages/{package.replace('_', '-')}/src/{package}"
@@ -104,7 +104,7 @@ def test_contracts_notice_every_breach(copied: Path) -> None:
     assert [breach for breach in expected if breach not in done.stdout] == []
 
 
-def test_errors_and_kafka_are_open_to_all(copied: Path) -> None:
+def test_errors_and_kafka_modules_may_be_imported(copied: Path) -> None:
     path = copied / "packages/streambus-client/src/streambus_client/_allowed.py"
     path.write_text(
         "import streambus_protocol.errors\n"

@@ -54,7 +54,7 @@ def run(*command: str | Path, cwd: Path, timeout: float = 100) -> str:
     return done.stdout
 
 
-def test_six_distributions_are_there() -> None:
+def test_six_distributions_exist() -> None:
     names = ["broker", "client", "migrate", "protocol", "raft", "storage"]
     assert [f"streambus-{name}" for name in names] == DISTRIBUTIONS
 
@@ -89,7 +89,7 @@ def test_every_imported_library_is_declared(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", DISTRIBUTIONS)
-def test_wheel_holds_the_package_and_its_marks(built: dict[str, Path], name: str) -> None:
+def test_wheel_contains_modules_and_metadata(built: dict[str, Path], name: str) -> None:
     package = name.replace("-", "_")
     with zipfile.ZipFile(wheel_of(built[name])) as wheel:
         files = set(wheel.namelist())
@@ -140,7 +140,9 @@ def test_members_depend_on_each_other_by_ranges(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", LEAVES)
-def test_leaf_alone_runs_its_readme(built: dict[str, Path], name: str, tmp_path: Path) -> None:
+def test_standalone_library_runs_its_readme(
+    built: dict[str, Path], name: str, tmp_path: Path
+) -> None:
     examples = EXAMPLE.findall((ROOT / "packages" / name / "README.md").read_text(encoding="utf-8"))
     assert examples, f"the README of {name} shows no example"
     environment, work = tmp_path / "venv", tmp_path / "work"

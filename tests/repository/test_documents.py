@@ -57,12 +57,12 @@ def broken_links(path: Path, text: str) -> list[str]:
 
 
 @pytest.mark.parametrize("path", documents(), ids=lambda path: str(path.relative_to(ROOT)))
-def test_relative_links_lead_somewhere(path: Path) -> None:
+def test_relative_links_resolve(path: Path) -> None:
     assert broken_links(path, path.read_text(encoding="utf-8")) == []
 
 
 @pytest.mark.parametrize("path", documents(), ids=lambda path: str(path.relative_to(ROOT)))
-def test_no_conflict_of_a_merge_is_left(path: Path) -> None:
+def test_no_merge_conflict_markers_remain(path: Path) -> None:
     assert not re.search(r"^(<{7}|>{7}) ", path.read_text(encoding="utf-8"), re.MULTILINE)
 
 
@@ -78,7 +78,7 @@ def test_no_conflict_of_a_merge_is_left(path: Path) -> None:
         ("[a](document.md#again-1)\n# Again\n# Again", 0),
     ],
 )
-def test_broken_links_are_noticed(text: str, count: int, tmp_path: Path) -> None:
+def test_broken_links_are_detected(text: str, count: int, tmp_path: Path) -> None:
     path = tmp_path / "document.md"
     path.write_text(text, encoding="utf-8")
     assert len(broken_links(path, text)) == count
@@ -89,25 +89,25 @@ def test_the_error_reference_is_current():
     assert written == errors_document.render(), "run: hatch run python -m tools.errors_document"
 
 
-def test_settings_are_described_as_they_are() -> None:
+def test_settings_reference_is_current() -> None:
     written = settings_document.DOCUMENT.read_text(encoding="utf-8")
     remedy = "run: hatch run python -m tools.settings_document"
     assert written == settings_document.render(), remedy
 
 
-def test_versions_are_described_as_they_are() -> None:
+def test_versions_page_is_current() -> None:
     written = versions_document.DOCUMENT.read_text(encoding="utf-8")
     remedy = "run: hatch run python -m tools.versions_document"
     assert written == versions_document.render(), remedy
 
 
-def test_what_kafka_clients_can_do_is_described_as_it_is() -> None:
+def test_kafka_compatibility_page_is_current() -> None:
     written = kafka_document.DOCUMENT.read_text(encoding="utf-8")
     remedy = "run: hatch run python -m tools.kafka_document"
     assert written == kafka_document.render(), remedy
 
 
-def test_the_table_of_seeded_bugs_shows_tries_of_the_present_code() -> None:
+def test_mutant_table_is_current() -> None:
     table = mutants.table(Record(mutants.RECORD, MUTANTS))
     rows = [line for line in table.splitlines() if line.startswith("|")]
     text = mutants.TABLE.read_text("utf-8").partition("<!-- end of tries -->")[0]

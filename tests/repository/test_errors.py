@@ -17,7 +17,7 @@ def error_types(package: str) -> list[type[Exception]]:
 
 
 @pytest.mark.parametrize("distribution", DISTRIBUTIONS)
-def test_errors_reach_another_process_whole(distribution: str) -> None:
+def test_errors_survive_pickling(distribution: str) -> None:
     """Whatever their constructors ask for: pickle calls these with the message alone."""
     kinds = error_types(distribution.replace("-", "_"))
     assert len(kinds) > 5

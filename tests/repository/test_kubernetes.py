@@ -45,7 +45,7 @@ REFUSED = [
 ]
 
 
-def test_the_chart_is_written_from_the_description() -> None:
+def test_generated_chart_is_current() -> None:
     remedy = "run: hatch run python -m tools.chart_files"
     folder = chart_files.FOLDER
     found = {

@@ -14,7 +14,7 @@ FIELDS_OF_LEVEL_1 = {
 """Kind of a command → how many fields brokers of level 1 know. Never changed."""
 
 
-def test_commands_and_fields_that_came_later_name_their_level() -> None:
+def test_new_commands_and_fields_declare_cluster_version() -> None:
     found = {}
     for number, kind in KINDS.items():
         if LEVEL_OF[kind] == 1:

@@ -77,7 +77,7 @@ tests:
 """
 
 
-def test_files_are_written_from_the_table() -> None:
+def test_generated_files_are_current() -> None:
     remedy = "run: hatch run python -m tools.monitoring_files"
     folder = monitoring_files.FOLDER
     written = {path.name: path.read_text(encoding="utf-8") for path in folder.iterdir()}
@@ -118,7 +118,7 @@ def test_prometheus_and_the_chart_name_their_jobs_as_rules_and_dashboards_expect
         assert interval == "15s"  # Grafana assumes it; with Prometheus' default, rates are empty
 
 
-def test_all_that_a_check_of_the_cluster_knows_raises_an_alarm() -> None:
+def test_every_cluster_check_has_alert() -> None:
     alarms = " ".join(alarm.when for row in TABLE for alarm in row.alarms)
     for problem in (*PROBLEMS, "fenced", "read_only"):
         assert f'"{problem}"' in alarms
@@ -148,7 +148,7 @@ def test_the_commands_of_the_guide_run(tmp_path: Path, monkeypatch: pytest.Monke
             assert done.returncode == 0, done.stderr
 
 
-def test_prometheus_takes_the_rules_and_they_fire(tmp_path: Path) -> None:
+def test_prometheus_loads_and_fires_rules(tmp_path: Path) -> None:
     tool = shutil.which("promtool")
     if tool is None:
         pytest.skip("promtool is not installed: it comes with Prometheus")

@@ -18,7 +18,7 @@ GUIDE = (ROOT / "docs/getting-started.md").read_text(encoding="utf-8")
 (RECIPE,) = (block for block in BLOCK.findall(GUIDE) if "sqlite3" in block)
 
 
-def test_a_program_that_is_started_again_goes_on_where_it_stopped(
+def test_restarted_program_resumes_at_saved_position(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)

@@ -50,7 +50,7 @@ def members(value: object) -> set[str]:
 
 
 @pytest.mark.parametrize("name", MODULES)
-def test_every_public_name_is_there(name: str, pages: Path) -> None:
+def test_every_public_name_is_documented(name: str, pages: Path) -> None:
     module = importlib.import_module(name)
     public = getattr(module, "__all__", None) or [
         each

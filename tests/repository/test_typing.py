@@ -57,7 +57,7 @@ def test_public_names_exist_and_are_typed(library: str) -> None:
 
 
 @pytest.mark.parametrize("library", LIBRARIES)
-def test_front_door_leads_to_documentation(library: str) -> None:
+def test_public_api_leads_to_documentation(library: str) -> None:
     module = importlib.import_module(library)
     undocumented = [
         name
@@ -70,7 +70,7 @@ def test_front_door_leads_to_documentation(library: str) -> None:
     assert module.__doc__
 
 
-def test_missing_annotations_are_noticed() -> None:
+def test_missing_annotations_are_detected() -> None:
     module = ModuleType("streambus_storage")
     source = (
         "__all__ = ['f', 'C']\n"

@@ -46,7 +46,7 @@ def test_a_schema_is_registered_found_and_listed(rest: Rest) -> None:
     assert sorted(rest.get("/schemas/types")) == ["AVRO", "JSON", "PROTOBUF"]
 
 
-def test_what_is_not_there_has_its_own_code(rest: Rest) -> None:
+def test_missing_resources_have_distinct_error_codes(rest: Rest) -> None:
     rest.added("there", record("a"))
     for method, path, code in (
         ("GET", "/subjects/nobody/versions", 40401),
@@ -98,7 +98,7 @@ def test_bad_input_is_refused_with_a_reason(rest: Rest, body: Any, code: int) ->
     assert rest.call("GET", "/subjects/bad/versions").code == 40401
 
 
-def test_a_request_without_end_is_cut_off(rest: Rest) -> None:
+def test_endless_request_is_aborted(rest: Rest) -> None:
     request = urllib.request.Request(f"{rest.url}/subjects/x/versions", b"x" * 9_000_000)
     with pytest.raises((urllib.error.HTTPError, ConnectionError, urllib.error.URLError)) as info:
         urllib.request.urlopen(request, timeout=30)
@@ -107,7 +107,7 @@ def test_a_request_without_end_is_cut_off(rest: Rest) -> None:
         info.value.close()
 
 
-def test_deletion_hides_first_and_then_is_for_good(rest: Rest) -> None:
+def test_soft_delete_then_permanent_delete(rest: Rest) -> None:
     first, second = rest.added("gone", record("a")), rest.added("gone", record("a", "gone?"))
     assert rest.call("DELETE", "/subjects/gone/versions/1?permanent=true").code == 40407
     assert rest.call("DELETE", "/subjects/gone/versions/1").body == 1
@@ -128,7 +128,7 @@ def test_deletion_hides_first_and_then_is_for_good(rest: Rest) -> None:
     assert rest.added("gone", record("a", "gone?")) == second  # and now they are again
 
 
-def test_rules_and_modes_are_set_for_all_or_one(rest: Rest) -> None:
+def test_rules_and_modes_are_global_or_per_subject(rest: Rest) -> None:
     assert rest.get("/config") == {"compatibilityLevel": "BACKWARD"}
     none = {"compatibility": "NONE"}
     assert rest.call("PUT", "/config/free", none).body == none
@@ -150,7 +150,7 @@ def test_rules_and_modes_are_set_for_all_or_one(rest: Rest) -> None:
     assert rest.call("PUT", "/mode/free", {"mode": "SOME"}).code == 42204
 
 
-def test_compatibility_is_told_with_reasons(rest: Rest) -> None:
+def test_compatibility_is_reported_with_reasons(rest: Rest) -> None:
     rest.added("fits", record("a"))
     path, new = "/compatibility/subjects/fits/versions", {"schema": json.dumps(record("a", "b"))}
     assert rest.call("POST", f"{path}/latest", new).body == {"is_compatible": False}
@@ -188,7 +188,7 @@ def test_a_version_is_found_by_its_metadata(rest: Rest) -> None:
     assert rest.get(f"{path}&deleted=true")["version"] == 2
 
 
-def test_names_with_slashes_and_signs_are_subjects(rest: Rest) -> None:
+def test_subjects_allow_slashes_and_symbols(rest: Rest) -> None:
     rest.added("a%2Fb%20%25%3F", record("a"))
     assert "a/b %?" in rest.get("/subjects")
     assert rest.get("/subjects/a%2Fb%20%25%3F/versions") == [1]

@@ -91,7 +91,7 @@ def cluster(
 
 
 @pytest.mark.timeout(400)
-def test_registrations_go_on_when_the_controller_is_killed(tmp_path: Path) -> None:
+def test_registrations_continue_when_controller_is_killed(tmp_path: Path) -> None:
     with cluster(tmp_path) as (servers, brokers, admin):
         writers = [Writer(name, brokers) for name in "abc"]
         wait_until(lambda: len(writers[0].ids) > 4, "some schemas", WAIT_S_MAX)
@@ -115,7 +115,7 @@ def test_registrations_go_on_when_the_controller_is_killed(tmp_path: Path) -> No
 
 
 @pytest.mark.timeout(400)
-def test_a_broker_without_a_majority_does_not_deny_a_schema(tmp_path: Path) -> None:
+def test_broker_without_quorum_does_not_report_schema_missing(tmp_path: Path) -> None:
     """It may have missed the schema, and a deserializer takes "not found" for final."""
     with cluster(tmp_path) as (servers, brokers, _):
         writer = Writer("a", brokers)

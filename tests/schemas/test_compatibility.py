@@ -223,7 +223,7 @@ def test_json_schema(name: str) -> None:
     assert judged("JSON", json.dumps(old), json.dumps(new)) == wanted
 
 
-def test_what_is_said_to_fit_does_fit() -> None:
+def test_compatible_verdict_holds_for_data() -> None:
     """Random schemas and values: an oracle that knows nothing of the comparison."""
     seed = SystemRandom().randrange(2**32)
     random, fitting, met = Random(seed), 0, 0

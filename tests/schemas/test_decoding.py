@@ -26,7 +26,7 @@ def field(number: int, content: bytes) -> bytes:
     return bytes([number << 3 | 2, len(content)]) + content
 
 
-def test_one_awkward_message_leaves_the_others_readable(rest: Rest) -> None:
+def test_unusual_message_leaves_others_readable(rest: Rest) -> None:
     start = head(rest.added("envelope", ENVELOPE, "PROTOBUF")) + b"\0"
     plain, own, foreign, late = decode(
         rest,
@@ -41,7 +41,7 @@ def test_one_awkward_message_leaves_the_others_readable(rest: Rest) -> None:
     assert "Timestamp is not valid" in late
 
 
-def test_a_time_beyond_the_calendar_is_shown_as_its_number(rest: Rest) -> None:
+def test_out_of_range_time_is_shown_as_number(rest: Rest) -> None:
     """Java's ``Long.MAX_VALUE`` often stands for "never"."""
     times = {"type": "array", "items": {"type": "long", "logicalType": "timestamp-millis"}}
     record = head(rest.added("never", times)) + b"\x04\xfe" + b"\xff" * 8 + b"\x01\x00\x00"

@@ -85,7 +85,7 @@ def test_a_worker_that_dies_is_replaced(broker: EmbeddedBroker, rest: Rest) -> N
     rest.added("after", record("after"))
 
 
-def test_a_worker_that_does_not_answer_is_killed() -> None:
+def test_worker_that_does_not_respond_is_killed() -> None:
     async def stop_and_ask() -> None:
         with contextlib.closing(await WorkerProcess.start()) as worker:
             assert await worker.exchange(["load", "AVRO"], 60) == (0, None)
@@ -96,7 +96,7 @@ def test_a_worker_that_does_not_answer_is_killed() -> None:
     asyncio.run(stop_and_ask())
 
 
-def test_a_worker_that_died_unnoticed_is_not_taken_for_a_missing_library() -> None:
+def test_worker_that_died_unnoticed_is_not_mistaken_for_missing_library() -> None:
     async def kill_and_ask() -> None:
         with contextlib.closing(WorkerClient()) as judge:
             await judge.ask(["AVRO"], "read", "AVRO", ('"int"', ()))
@@ -121,7 +121,7 @@ def test_a_worker_that_is_starting_ends_with_the_broker() -> None:
     asyncio.run(close_early())
 
 
-def test_a_cancelled_request_leaves_no_answer_for_the_next() -> None:
+def test_cancelled_request_leaves_no_stale_response() -> None:
     async def cancel_and_ask() -> None:
         with contextlib.closing(WorkerClient()) as judge:
             await judge.ask(["AVRO"], "read", "AVRO", ('"int"', ()))
@@ -133,7 +133,7 @@ def test_a_cancelled_request_leaves_no_answer_for_the_next() -> None:
     asyncio.run(cancel_and_ask())
 
 
-def test_half_a_character_is_refused_and_spoils_no_list(rest: Rest) -> None:
+def test_lone_surrogate_is_rejected_and_breaks_no_listing(rest: Rest) -> None:
     good = {"schema": json.dumps(record("half"))}
     for more in (
         {"schema": "\ud800"},
@@ -149,7 +149,7 @@ def test_half_a_character_is_refused_and_spoils_no_list(rest: Rest) -> None:
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
-def test_half_a_character_is_refused_without_an_escape_too(rest: Rest, encoding: str) -> None:
+def test_unescaped_lone_surrogate_is_rejected(rest: Rest, encoding: str) -> None:
     text = '{"schema": "\\"int\\"", "metadata": {"properties": {"a": "%s"}}}'
     body = (text % "\ud800").encode(encoding, "surrogatepass")
     assert rest.call("POST", "/subjects/raw/versions", body).code == 400
@@ -169,7 +169,7 @@ def test_an_unknown_method_is_refused(rest: Rest) -> None:
     assert rest.call("PATCH", "/subjects/odd").status == 405
 
 
-def test_half_a_character_in_one_record_leaves_the_others_readable(rest: Rest) -> None:
+def test_lone_surrogate_in_record_leaves_others_readable(rest: Rest) -> None:
     head = b"\0" + rest.added("halves", "{}", "JSON").to_bytes(4, "big")
     values = (b'{"a": 1}', b'{"a": "\\ud800"}')
     records = [b64encode(head + each).decode() for each in values]
@@ -182,12 +182,12 @@ def test_half_a_character_in_one_record_leaves_the_others_readable(rest: Rest) -
 @pytest.mark.parametrize(
     "name", ["x" * 1_001, "%20", "%E2%80%AEx"], ids=["long", "space", "hidden"]
 )
-def test_rules_want_a_name_that_a_subject_can_have(rest: Rest, name: str) -> None:
+def test_rules_require_valid_subject_name(rest: Rest, name: str) -> None:
     assert rest.call("PUT", f"/config/{name}", {"compatibility": "FULL"}).code == 42208
     assert rest.call("PUT", f"/mode/{name}", {"mode": "READONLY"}).code == 42208
 
 
-def test_a_worker_whose_broker_was_killed_does_not_work_for_ever() -> None:
+def test_orphaned_worker_exits() -> None:
     code = "from streambus_broker.schemas import worker; worker._load('JSON'); worker.main(0.5)"
     endless = [1, b"[" + b"1," * 1_000_000 + b"1]"]  # decoded again for each record: for minutes
     schemas = {1: ("JSON", ("{}", ()))}
@@ -203,7 +203,7 @@ def test_a_worker_whose_broker_was_killed_does_not_work_for_ever() -> None:
             worker.kill()
 
 
-def test_readers_that_stop_cost_no_memory(rest: Rest) -> None:
+def test_stalled_readers_use_no_memory(rest: Rest) -> None:
     def held_bytes() -> float:
         with urllib.request.urlopen(f"{rest.url}/metrics", timeout=60) as answer:
             found = re.search(rb"^process_resident_memory_bytes (\S+)", answer.read(), re.M)

@@ -58,7 +58,7 @@ def test_another_validator_agrees(rest: Rest, dialect: str) -> None:
     ],
     ids=["place", "reference", "own dialect", "no text", "long value"],
 )
-def test_a_refusal_is_short_and_says_what_is_wrong(rest: Rest, schema: Any, said: str) -> None:
+def test_validation_error_is_short_and_specific(rest: Rest, schema: Any, said: str) -> None:
     told = rest.register("refused", json.dumps(schema), "JSON")
     assert told.code == 42201
     assert said in told.body["message"]
@@ -73,7 +73,7 @@ def test_a_refusal_is_short_and_says_what_is_wrong(rest: Rest, schema: Any, said
         "http://json-schema.org/schema#",
     ],
 )
-def test_a_draft_has_the_other_addresses_that_confluent_knows(rest: Rest, named: str) -> None:
+def test_draft_accepts_confluent_uri_aliases(rest: Rest, named: str) -> None:
     assert rest.register(f"named-{len(named)}", {"$schema": named}, "JSON").status == 200
     assert rest.register("refused", {"$schema": named, "type": "text"}, "JSON").code == 42201
 

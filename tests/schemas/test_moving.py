@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-def test_schemas_come_with_ids_versions_references_and_deletions(rest: Rest) -> None:
+def test_migration_keeps_ids_versions_references_and_deletions(rest: Rest) -> None:
     source = PlayedRegistry()
     money = '{"type":"object","title":"Money"}'
     uses = [{"name": "Money.json", "subject": "a/money", "version": 1}]
@@ -42,7 +42,7 @@ def test_schemas_come_with_ids_versions_references_and_deletions(rest: Rest) -> 
     assert rest.added("orders-value", order, "JSON", references=uses) == 300
 
 
-def test_schemas_that_only_older_registries_took_come_too(tmp_path: Path) -> None:
+def test_legacy_schemas_are_migrated(tmp_path: Path) -> None:
     fields = [{"name": "a", "type": "int", "default": None}]
     old = {"type": "record", "name": "Value", "namespace": "db-1.shop", "fields": fields}
     mended = old | {"namespace": "db_1.shop", "fields": [{"name": "a", "type": "int"}]}

@@ -56,7 +56,7 @@ def test_a_serializer_does_not_register_googles_common_types(rest: Rest) -> None
         ("confluent/meta", 'int32 a = 1 [(confluent.field_meta).rules = {expr: "this > 0"}]'),
     ],
 )
-def test_files_that_serializers_take_for_known(rest: Rest, name: str, field: str) -> None:
+def test_well_known_imports_resolve(rest: Rest, name: str, field: str) -> None:
     text = f'syntax = "proto3"; import "{name}.proto"; message M {{ {field}; }}'
     rest.added(name.replace("/", "-"), text, "PROTOBUF")
 
@@ -68,7 +68,7 @@ def test_known_files_are_found_from_a_package_of_confluent(rest: Rest) -> None:
     rest.added("of-confluent", text, "PROTOBUF")
 
 
-def test_a_reference_comes_before_a_known_file(rest: Rest) -> None:
+def test_reference_overrides_well_known_file(rest: Rest) -> None:
     rest.added("own-date", 'syntax = "proto3"; message OwnDate {}', "PROTOBUF")
     uses = [{"name": "google/type/date.proto", "subject": "own-date", "version": 1}]
     text = 'syntax = "proto3"; import "google/type/date.proto"; message M { OwnDate a = 1; }'
@@ -92,7 +92,7 @@ message Stock {
 """A map as Java's serializer writes it, and as Confluent's registry gives it to a migration."""
 
 
-def test_a_map_whose_entry_is_spelled_out(rest: Rest) -> None:
+def test_map_with_explicit_entry_type(rest: Rest) -> None:
     schema_id = rest.added("stock", SPELLED_OUT, "PROTOBUF")
     assert rest.get(f"/schemas/ids/{schema_id}")["schema"] == SPELLED_OUT
     short = """syntax = "proto3"; message Stock {

@@ -77,7 +77,7 @@ def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
 SCHEMA = {"schema": json.dumps(record("a"))}
 
 
-def test_a_right_on_a_topic_is_one_on_its_schemas(world: World) -> None:
+def test_topic_permission_covers_its_schemas(world: World) -> None:
     def may() -> list[bool]:
         """Whether bob may read, register, set rules, and read by the id."""
         asked = (
@@ -114,7 +114,7 @@ def test_rules_for_all_subjects_need_operate(world: World) -> None:
     assert world.ask("PUT", "/config", {"compatibility": "BACKWARD"}) == 200
 
 
-def test_changes_and_refusals_are_in_the_audit_log(world: World) -> None:
+def test_changes_and_denials_are_in_audit_log(world: World) -> None:
     world.grant("read t")
     assert world.ask("POST", "/subjects/audited-value/versions", SCHEMA) == 403
     world.grant("write audited")
@@ -127,7 +127,7 @@ def test_changes_and_refusals_are_in_the_audit_log(world: World) -> None:
     assert any(each["event"] == "refusal" and "audited-value" in each["what"] for each in entries)
 
 
-def test_the_native_protocol_refuses_the_same(world: World) -> None:
+def test_native_protocol_enforces_same_permissions(world: World) -> None:
     world.admin.schema_registry("POST", "/subjects/native-value/versions", SCHEMA)
     world.grant()
     with Admin(world.broker.address, security=world.login) as bob:
@@ -157,7 +157,7 @@ def test_references_show_nothing_that_the_caller_may_not_see(world: World) -> No
 
 
 @pytest.mark.timeout(400)
-def test_a_broker_that_may_be_behind_does_not_forbid_an_id(tmp_path: Path) -> None:
+def test_possibly_stale_broker_does_not_forbid_id(tmp_path: Path) -> None:
     """The id may have got a subject that the caller may read, and a refusal is final."""
     certificates = Certificates(tmp_path / "certificates")
     root = certificates.user("admin")

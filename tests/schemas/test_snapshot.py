@@ -43,12 +43,12 @@ def test_a_snapshot_has_every_schema_and_the_next_id() -> None:
     assert after.schemas.next_id == 8
 
 
-def test_a_change_that_was_decided_on_older_schemas_is_not_made() -> None:
+def test_change_based_on_stale_schemas_is_not_applied() -> None:
     state = changed()
     assert state_machine.judge(state, 2, CHANGE).answer is False
 
 
-def test_an_id_keeps_its_meaning_whatever_is_proposed() -> None:
+def test_no_proposal_reassigns_schema_id() -> None:
     state = changed()
     other = SchemaRecord(7, "AVRO", b"another", "x")
     with pytest.raises(RefusedError, match="ids are never reused"):

@@ -36,7 +36,7 @@ def test_ids_survive_a_restart_and_are_never_given_twice(tmp_path: Path) -> None
         assert rest.added("d", record("b")) == last
 
 
-def test_a_deleted_schema_that_comes_back_has_its_id(rest: Rest) -> None:
+def test_reregistered_schema_keeps_id(rest: Rest) -> None:
     """confluentinc/schema-registry#2430: it collided with a newer one."""
     first = rest.added("back", record("back"))
     rest.call("DELETE", "/subjects/back/versions/1")
@@ -46,7 +46,7 @@ def test_a_deleted_schema_that_comes_back_has_its_id(rest: Rest) -> None:
     assert rest.get("/subjects/back/versions") == [3]
 
 
-def test_what_is_referred_to_cannot_be_removed(rest: Rest) -> None:
+def test_referenced_schema_cannot_be_deleted(rest: Rest) -> None:
     """confluentinc/schema-registry#4277: cleaning up deleted versions broke references."""
     rest.added("base", record("a", name="Base"))
     uses = [{"name": "Base", "subject": "base", "version": 1}]
@@ -73,7 +73,7 @@ def test_a_schema_written_differently_is_found(rest: Rest) -> None:
     assert found["schema"] == first  # the registered text, unchanged
 
 
-def test_the_normal_form_is_never_what_clients_get(rest: Rest) -> None:
+def test_clients_never_receive_normalized_form(rest: Rest) -> None:
     """confluentinc/schema-registry#4438, karapace#1319: it was no valid Protobuf."""
     text = (
         'syntax = "proto3";\n\n// An order.\nmessage Order {\n  string id = 1;\n'
@@ -103,7 +103,7 @@ def test_transitive_rules_see_a_field_that_came_back_with_another_type(rest: Res
     [{"more": "x" * 2**20}, {"references": (Reference("x" * 2**20, "other", 1),)}],
     ids=["metadata", "references"],
 )
-def test_all_that_a_schema_brings_counts_against_the_limit(heavy: dict[str, Any]) -> None:
+def test_all_schema_parts_count_toward_limit(heavy: dict[str, Any]) -> None:
     """Otherwise the writer of one topic could fill the memory of every broker."""
     schemas, sent = Schemas(), Sent("AVRO", '"int"', **heavy)
     for number in range(255):

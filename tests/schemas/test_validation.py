@@ -53,7 +53,7 @@ def test_records_without_a_schema_of_the_topic_are_refused(
         assert producer.send("orders", b"plain text").offset == 3
 
 
-def test_kafka_clients_hear_that_the_record_is_invalid(broker: EmbeddedBroker, rest: Rest) -> None:
+def test_kafka_clients_get_invalid_record_error(broker: EmbeddedBroker, rest: Rest) -> None:
     kafka: Any = pytest.importorskip("confluent_kafka", reason="confluent-kafka is not installed")
     number = rest.added("kafka-value", record("a"))
     with Admin(broker.address) as admin:

@@ -57,7 +57,7 @@ def test_log_record_of_a_wrong_shape(kind: int, payload: bytes, reason: str) -> 
     assert reason in said
 
 
-def test_log_header_of_another_segment_or_cut_short() -> None:
+def test_log_header_of_another_segment_or_truncated() -> None:
     header = encode_wal_header(3, 9)
     assert check_wal_header(header, 3, "3.wal") == int.from_bytes(header[-8:], "little")
     with pytest.raises(CorruptionError, match="belongs to segment 3"):
@@ -69,7 +69,7 @@ def test_log_header_of_another_segment_or_cut_short() -> None:
 
 
 @pytest.mark.parametrize("codec", [CODEC_LZ4, CODEC_ZSTD, 9])
-def test_block_that_does_not_expand(codec: int) -> None:
+def test_block_that_fails_to_decompress(codec: int) -> None:
     pytest.importorskip("cramjam")
     for stored in (b"", b"\xff\xff\xff\xff rubbish", b"\x01\x00\x00\x00\xff\xff"):
         tagged = stored + bytes((codec,))
@@ -78,7 +78,7 @@ def test_block_that_does_not_expand(codec: int) -> None:
             unseal(data, "1.sst", 4)
 
 
-def test_block_read_from_the_wrong_place_or_cut_short() -> None:
+def test_block_read_from_wrong_place_or_truncated() -> None:
     sealed = seal(b"payload", 100)
     assert bytes(unseal(sealed, "1.sst", 100)) == b"payload"
     with pytest.raises(CorruptionError, match="checksum"):
@@ -93,7 +93,7 @@ def footer_with(version: int = 1, magic: bytes = b"SBUSSST\n", index_offset: int
     return struct.pack("<Q", xxh3_64_intdigest(head)) + head
 
 
-def test_footer_that_is_none() -> None:
+def test_invalid_footer() -> None:
     assert decode_footer(footer_with(), "1.sst", 20).entries == 1
     with pytest.raises(CorruptionError, match="truncated"):
         decode_footer(footer_with()[:-1], "1.sst", 20)
@@ -141,7 +141,7 @@ GOOD = {
         {"holes": [[b"a", b"b", None]]},
     ],
 )
-def test_manifest_edit_that_makes_no_sense(change: dict[str, Any]) -> None:
+def test_invalid_manifest_edit(change: dict[str, Any]) -> None:
     decode_manifest(manifest_of(GOOD, GOOD), 1, "MANIFEST-000001")
     with pytest.raises(CorruptionError, match="edit is invalid"):
         decode_manifest(manifest_of(GOOD, {**GOOD, **change}), 1, "MANIFEST-000001")
@@ -155,7 +155,7 @@ def test_manifest_whose_flush_mark_goes_back() -> None:
         decode_manifest(manifest_of(*edits), 1, "MANIFEST-000001")
 
 
-def test_manifest_cut_short_anywhere_is_its_beginning_or_an_error() -> None:
+def test_truncated_manifest_is_prefix_or_error() -> None:
     edits = [
         ManifestEdit(segments=[Segment(number)], version=VersionEdit(sequence=number))
         for number in range(1, 4)
@@ -180,6 +180,6 @@ def test_manifest_cut_short_anywhere_is_its_beginning_or_an_error() -> None:
 @pytest.mark.parametrize(
     "data", [b"", b"MANIFEST-000001\n", b"\xff\xff", b"MANIFEST-x 0\n", b"MANIFEST-000001 00\n"]
 )
-def test_current_that_names_nothing(data: bytes) -> None:
+def test_current_file_without_valid_manifest_name(data: bytes) -> None:
     with pytest.raises(CorruptionError):
         decode_current(data, "CURRENT")

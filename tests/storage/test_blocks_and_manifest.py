@@ -61,7 +61,7 @@ def test_footer_of_a_wrong_shape_is_refused() -> None:
     assert from_bytes(b"123") is None
 
 
-def test_current_is_checked() -> None:
+def test_current_file_is_validated() -> None:
     assert decode_current(encode_current(12), "CURRENT") == 12
     for bad in (
         b"",
@@ -143,9 +143,7 @@ def test_short_writes_are_finished(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     reader.close()
 
 
-def test_checkpoint_copies_where_it_cannot_link(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_checkpoint_copies_if_link_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     refusal = errno.EXDEV
 
     def refuse(*names: str) -> None:
@@ -165,7 +163,7 @@ def test_checkpoint_copies_where_it_cannot_link(
         assert len(list(copy.scan())) == 100
 
 
-def test_errors_of_the_system_are_named() -> None:
+def test_os_errors_are_reported() -> None:
     full = translated("/x", "append", OSError(errno.ENOSPC, "No space left on device"))
     assert isinstance(full, DiskFullError)
     assert (full.path, full.operation, full.errno) == ("/x", "append", errno.ENOSPC)

@@ -29,7 +29,9 @@ def directory(tmp_path: Path) -> str:
     return path
 
 
-def test_verify_counts_and_finds_damage(directory: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_verify_counts_and_finds_corruption(
+    directory: str, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert main(["verify", directory]) == 0
     assert "no problems found" in capsys.readouterr().out
     assert main(["verify", directory, "-o", "json"]) == 0
@@ -89,7 +91,7 @@ def test_streambus_storage_takes_the_same_arguments(
     assert entry.load() is run_arguments
 
 
-def test_what_is_not_a_tree_is_exit_code_5(tmp_path: Path) -> None:
+def test_non_tree_path_exits_with_5(tmp_path: Path) -> None:
     assert main(["stats", str(tmp_path)]) == 5
     done = subprocess.run(
         [sys.executable, "-m", "streambus_storage", "stats", str(tmp_path)],
@@ -109,7 +111,7 @@ def test_main_module_does_nothing_when_it_is_only_imported(
     assert shown.out + shown.err == ""
 
 
-def test_verify_shows_a_torn_tail_and_what_cannot_be_read_is_exit_code_1(
+def test_verify_shows_torn_tail_and_exits_with_1_if_unreadable(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path = tmp_path / "tree"
@@ -124,7 +126,7 @@ def test_verify_shows_a_torn_tail_and_what_cannot_be_read_is_exit_code_1(
     assert "error: " in capsys.readouterr().err
 
 
-def test_dump_ends_quietly_when_its_reader_has_seen_enough(directory: str) -> None:
+def test_dump_exits_quietly_when_reader_closes_pipe(directory: str) -> None:
     with LSMTree.open(directory) as tree:
         for number in range(5_000):
             tree.put(b"%06d" % number, b"v" * 100)
@@ -158,7 +160,7 @@ def test_dump_into_a_closed_pipe_is_no_failure(
         output.close()
 
 
-def test_interrupted_dump_says_so_by_its_exit_code_alone(directory: str) -> None:
+def test_interrupted_dump_only_sets_exit_code(directory: str) -> None:
     with LSMTree.open(directory) as tree:
         for number in range(5_000):
             tree.put(b"%06d" % number, b"v" * 100)
@@ -175,7 +177,7 @@ def test_interrupted_dump_says_so_by_its_exit_code_alone(directory: str) -> None
     assert said == b""
 
 
-def test_locked_tree_can_be_looked_into(directory: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_locked_tree_can_be_inspected(directory: str, capsys: pytest.CaptureFixture[str]) -> None:
     with LSMTree.open(directory) as tree:
         tree.put(b"unsynced", b"")
         assert main(["dump", directory, "--prefix", "un"]) == 0
@@ -196,7 +198,7 @@ def test_interrupted_command_ends_without_a_traceback(
     assert capsys.readouterr().err == ""
 
 
-def test_repair_says_what_is_lost(directory: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_repair_reports_losses(directory: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["repair", directory]) == 0
     assert "no data was lost" in capsys.readouterr().out
     table = next(path for path in Path(directory).glob("*.sst") if b"k5" in path.read_bytes())

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-def test_killed_writers_lose_nothing_that_returned(tmp_path: Path) -> None:
+def test_killed_writers_lose_no_acknowledged_write(tmp_path: Path) -> None:
     loop = Loop(tmp_path, seed=1)
     while loop.kills < 2 * len(DAMAGES) or len(+loop.writes) < 3:  # threads, tasks, expiring
         assert loop.kills < 100, f"some writers never wrote: {loop.writes}"
@@ -25,7 +25,7 @@ def test_killed_writers_lose_nothing_that_returned(tmp_path: Path) -> None:
     assert loop.killed_repairs > 0
 
 
-def test_loop_notices_a_lost_entry(tmp_path: Path) -> None:
+def test_loop_detects_lost_entry(tmp_path: Path) -> None:
     loop = Loop(tmp_path, seed=2)
     for _ in range(20):
         loop.turn()
@@ -41,9 +41,7 @@ def test_loop_notices_a_lost_entry(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("part", "complaint"), [(ENTRIES, "differ"), (DEADLINES, "outlast")])
-def test_loop_notices_half_of_an_expiring_write(
-    tmp_path: Path, part: bytes, complaint: str
-) -> None:
+def test_loop_detects_partial_ttl_write(tmp_path: Path, part: bytes, complaint: str) -> None:
     model, count = CacheModel(), 100
     with LSMTree.open(tmp_path / "tree") as tree:
         cache = Cache(tree, model.now)

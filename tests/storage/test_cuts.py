@@ -87,7 +87,7 @@ def recovery_skips_a_record(patch: Patch) -> None:
         recovery_skips_a_record,
     ],
 )
-def test_sabotage_is_noticed(
+def test_injected_bug_is_detected(
     monkeypatch: pytest.MonkeyPatch, sabotage: Callable[[Patch], None]
 ) -> None:
     sabotage(monkeypatch)
@@ -96,7 +96,7 @@ def test_sabotage_is_noticed(
             Run(seed, operations=40, cut_share=0.3).execute()
 
 
-def test_command_prints_the_rate_and_fails_on_a_broken_promise(
+def test_command_prints_rate_and_fails_on_violation(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["--seeds", "1", "--operations", "5"]) == 0

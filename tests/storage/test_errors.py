@@ -40,7 +40,7 @@ def test_samples_are_complete() -> None:
 
 
 @pytest.mark.parametrize("error", SAMPLES, ids=lambda error: type(error).__name__)
-def test_error_survives_the_way_to_another_process(error: StorageError) -> None:
+def test_error_survives_pickling(error: StorageError) -> None:
     for again in (pickle.loads(pickle.dumps(error)), copy.copy(error)):
         assert type(again) is type(error)
         assert str(again) == str(error)

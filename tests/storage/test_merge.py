@@ -47,7 +47,7 @@ def test_merge_shows_the_newest_of_each_key(
     assert found == sorted(expected.items(), reverse=reverse)
 
 
-def test_merge_begins_no_source_before_it_is_reached() -> None:
+def test_merge_opens_sources_lazily() -> None:
     begun: list[int] = []
 
     def counted(number: int) -> Source:

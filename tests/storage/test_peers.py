@@ -61,7 +61,7 @@ class Ours:
         return None
 
 
-def test_ours_answers_as_leveldb_and_lmdb_do(tmp_path: Path) -> None:
+def test_results_match_leveldb_and_lmdb(tmp_path: Path) -> None:
     options = Options(memtable_bytes=2_000, block_bytes=64, table_bytes=1_024, reserve_bytes=0)
     asked = 0
     with LSMTree.open(tmp_path / "tree", options) as tree:
@@ -73,7 +73,7 @@ def test_ours_answers_as_leveldb_and_lmdb_do(tmp_path: Path) -> None:
     assert asked > 200
 
 
-def test_named_trees_and_a_follower_answer_as_rocksdb_does(tmp_path: Path) -> None:
+def test_named_trees_and_secondary_match_rocksdb(tmp_path: Path) -> None:
     answers = []
     with (
         LSMTree.open(tmp_path, Options(memtable_bytes=100_000, reserve_bytes=0)) as writer,

@@ -22,7 +22,7 @@ def database(tmp_path: Path) -> Iterator[plyvel.DB]:
         yield opened
 
 
-def test_iterators_walk_as_plyvels_do(database: plyvel.DB) -> None:
+def test_iterators_match_plyvel(database: plyvel.DB) -> None:
     fill(database)
     rows = json.loads(RECORD.read_text("ascii"))
     assert len(rows) > 200
@@ -30,7 +30,7 @@ def test_iterators_walk_as_plyvels_do(database: plyvel.DB) -> None:
         assert walk(database, given, steps) == answers, (given, steps)
 
 
-def test_entries_come_in_the_wanted_form(database: plyvel.DB) -> None:
+def test_entries_have_requested_form(database: plyvel.DB) -> None:
     database.put(b"key", b"value")
     assert list(database) == [(b"key", b"value")]
     for with_key, with_value, entry in (
@@ -67,7 +67,7 @@ def test_batches_write_at_the_end_of_their_block(database: plyvel.DB) -> None:
     assert part.prefixed_db(b"b/").prefix == b"a/b/"
 
 
-def test_snapshots_and_raw_iterators_keep_their_moment(database: plyvel.DB) -> None:
+def test_snapshots_and_raw_iterators_are_isolated(database: plyvel.DB) -> None:
     fill(database)
     with database.snapshot() as moment:
         database.delete(b"a")
@@ -93,7 +93,7 @@ def test_snapshots_and_raw_iterators_keep_their_moment(database: plyvel.DB) -> N
         raw.valid()
 
 
-def test_errors_are_plyvels(tmp_path: Path) -> None:
+def test_errors_match_plyvel(tmp_path: Path) -> None:
     name = os.fspath(tmp_path / "db")
     with pytest.raises(plyvel.Error):
         plyvel.DB(name)
@@ -130,7 +130,7 @@ def test_errors_are_plyvels(tmp_path: Path) -> None:
     assert not os.path.lexists(name)
 
 
-def test_care_and_properties(database: plyvel.DB) -> None:
+def test_compaction_sizes_and_properties(database: plyvel.DB) -> None:
     fill(database)
     database.compact_range()
     assert database.approximate_size(b"a", b"d") > 0

@@ -45,7 +45,7 @@ def files(directory: Path, ending: str) -> dict[str, int]:
     return found
 
 
-def test_large_values_are_written_once_and_found_where_they_are(tmp_path: Path) -> None:
+def test_large_values_are_written_once_and_read_in_place(tmp_path: Path) -> None:
     with LSMTree.open(tmp_path / "tree", options()) as tree:
         for number in range(50):
             tree.put(b"a%03d" % number, value_of(number))
@@ -71,7 +71,7 @@ def test_large_values_are_written_once_and_found_where_they_are(tmp_path: Path) 
         assert [value for _, value in tree.scan(b"a0", b"c")] == [value_of(n) for n in range(90)]
 
 
-def test_a_segment_goes_with_the_last_table_that_refers_to_it(tmp_path: Path) -> None:
+def test_segment_is_deleted_with_last_referencing_table(tmp_path: Path) -> None:
     with LSMTree.open(tmp_path / "tree", options(automatic_compaction=False)) as tree:
         for number in range(40):
             tree.put(b"%c%03d" % (97 + number % 2, number), value_of(number))
@@ -90,7 +90,7 @@ def test_a_segment_goes_with_the_last_table_that_refers_to_it(tmp_path: Path) ->
         assert kept not in files(tmp_path / "tree", ".wal")
 
 
-def test_compaction_copies_values_out_of_a_segment_that_is_wasted(tmp_path: Path) -> None:
+def test_compaction_copies_values_out_of_mostly_dead_segment(tmp_path: Path) -> None:
     with LSMTree.open(tmp_path / "tree", options()) as tree:
         for number in range(40):
             tree.put(b"%c%03d" % (97 + (number % 4 > 0), number), value_of(number))
@@ -106,7 +106,7 @@ def test_compaction_copies_values_out_of_a_segment_that_is_wasted(tmp_path: Path
         assert [value for _, value in tree.scan()] == [value_of(n) for n in range(0, 40, 4)]
 
 
-def test_a_full_disk_gives_room_back_when_most_of_it_is_deleted() -> None:
+def test_full_disk_reclaims_space_after_mass_deletion() -> None:
     world = SimulatedWorld(3)
     world.disk.capacity_bytes = 400_000
     given = world.options(
@@ -165,7 +165,7 @@ def test_checkpoint_and_reader_have_the_values(tmp_path: Path) -> None:
         assert copy.verify()
 
 
-def test_a_missing_or_damaged_segment_is_told_and_repaired(tmp_path: Path) -> None:
+def test_missing_or_corrupt_segment_is_reported_and_repaired(tmp_path: Path) -> None:
     with LSMTree.open(tmp_path / "tree", options()) as tree:
         for number in range(20):
             tree.put(b"a%03d" % number, value_of(number))

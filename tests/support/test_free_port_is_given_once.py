@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     import pytest
 
 
-def test_a_port_is_kept_for_its_server(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_port_is_reserved_for_its_server(monkeypatch: pytest.MonkeyPatch) -> None:
     [first] = cluster.local_addresses(1)
     likely = [int(first.rpartition(":")[2])] * 1_000_000
     monkeypatch.setattr(cluster, "_PORTS", [*cluster._PORTS, *likely])

@@ -91,13 +91,13 @@ def test_a_good_run_passes() -> None:
     assert history.consumed_count == 5
 
 
-def test_what_the_leader_alone_acknowledged_may_be_lost_in_a_cluster() -> None:
+def test_leader_only_acks_may_be_lost_in_cluster() -> None:
     history = History(partitions=1, producers=1)
     history.sending(0, 0, 1).offset = 0
     history.check([[]])
 
 
-def test_a_single_broker_loses_what_was_not_synced_only_with_its_power() -> None:
+def test_single_broker_loses_unsynced_data_only_on_power_cut() -> None:
     history = History(partitions=1, producers=1, forgetful=True)
     history.sending(0, 0, 1).offset = 0
     with pytest.raises(CheckFailedError):

@@ -61,7 +61,7 @@ def test_a_seed_repeats_exactly_and_another_differs() -> None:
     assert run_echo(7)[1] != run_echo(8)[1]
 
 
-def test_a_day_passes_in_no_time() -> None:
+def test_virtual_day_passes_instantly() -> None:
     simulation = Simulation(0)
 
     async def main() -> float:
@@ -106,7 +106,7 @@ def test_a_killed_process_vanishes_between_two_instructions() -> None:
 
 
 @pytest.mark.parametrize("power_loss", [False, True])
-def test_the_peer_of_a_killed_process_hears_a_reset_or_nothing(power_loss: bool) -> None:
+def test_peer_of_killed_process_sees_reset_or_silence(power_loss: bool) -> None:
     simulation = Simulation(4)
 
     async def client() -> str:
@@ -152,7 +152,7 @@ def test_a_partition_holds_bytes_until_it_heals() -> None:
     assert simulation.run(main) >= 30
 
 
-def test_nobody_listening_is_refused_and_a_dead_host_times_out() -> None:
+def test_closed_port_refuses_and_dead_host_times_out() -> None:
     simulation = Simulation(6)
 
     async def main() -> None:

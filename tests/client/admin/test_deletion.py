@@ -69,18 +69,18 @@ def delete(found: Any, *answers: Any) -> list[DeleteTopicsRequest]:
         return asked
 
 
-def test_each_attempt_means_the_topic_that_was_there_at_first() -> None:
+def test_delete_retry_targets_original_topic() -> None:
     asked = delete(described(b"i" * 16), LOST, LOST, DELETED)
     assert [each.topic_ids for each in asked] == [(b"i" * 16,)] * 3
 
 
-def test_one_that_is_unknown_after_a_lost_answer_is_gone() -> None:
+def test_unknown_topic_after_lost_response_counts_as_deleted() -> None:
     delete(described(b"i" * 16), LOST, UNKNOWN)
     delete(described(b""), LOST, UNKNOWN)  # a broker that does not tell ids
 
 
 @pytest.mark.parametrize("answers", [(UNKNOWN,), (LOST, UNKNOWN)])
-def test_one_that_never_was_there_is_not_deleted(answers: tuple[Any, ...]) -> None:
+def test_nonexistent_topic_is_not_deleted(answers: tuple[Any, ...]) -> None:
     """Found by reading: a connection that could not be made was taken for a lost answer."""
     with pytest.raises(TopicNotFoundError):
         delete(NOTHING, *answers)

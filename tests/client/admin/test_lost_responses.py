@@ -13,7 +13,7 @@ __all__ = ["proxied"]  # the fixture
 
 
 @pytest.mark.parametrize("shell", SHELLS)
-def test_changes_of_topics_whose_answer_was_lost_are_made_once(
+def test_topic_changes_apply_once_despite_lost_responses(
     shell: str, proxied: tuple[SwallowingProxy, str]
 ) -> None:
     proxy, address = proxied

@@ -108,7 +108,7 @@ def test_a_client_belongs_to_one_event_loop(address: str, new_topic: Callable[..
 
 
 @pytest.mark.parametrize("backend", BACKENDS)
-def test_a_fault_in_the_background_cancels_nobody(
+def test_background_failure_cancels_no_caller(
     backend: str, address: str, new_topic: Callable[..., str], monkeypatch: Any, caplog: Any
 ) -> None:
     topic = new_topic()
@@ -127,7 +127,7 @@ def test_a_fault_in_the_background_cancels_nobody(
 
 
 @pytest.mark.parametrize("backend", BACKENDS)
-def test_waits_shorter_than_a_round_trip_get_there(
+def test_timeouts_below_round_trip_time_still_make_progress(
     backend: str, address: str, new_topic: Callable[..., str]
 ) -> None:
     """A request in flight continues when its caller is cancelled, and no record is lost."""
@@ -160,7 +160,7 @@ def test_waits_shorter_than_a_round_trip_get_there(
         anyio.run(main, link, backend=backend)
 
 
-def test_a_member_resumes_by_waits_shorter_than_a_round_trip() -> None:
+def test_member_resumes_with_timeouts_below_round_trip_time() -> None:
     """It has to ask for the leader, and whether the log still has what the group had read."""
 
     async def main(link: str) -> None:
@@ -184,7 +184,7 @@ def test_a_member_resumes_by_waits_shorter_than_a_round_trip() -> None:
             anyio.run(main, link)
 
 
-def test_an_event_loop_that_ends_tells_what_was_lost(
+def test_event_loop_shutdown_reports_lost_records(
     address: str, new_topic: Callable[..., str], caplog: Any
 ) -> None:
     topic = new_topic()
@@ -224,9 +224,7 @@ def test_cancelling_the_block_ends_everything(address: str, new_topic: Callable[
     asyncio.run(main())
 
 
-def test_a_program_that_only_submits_lets_others_run(
-    address: str, new_topic: Callable[..., str]
-) -> None:
+def test_submit_loop_yields_to_other_tasks(address: str, new_topic: Callable[..., str]) -> None:
     """Its records are sent meanwhile, and Ctrl-C reaches it."""
     topic = new_topic()
 

@@ -51,7 +51,7 @@ def read_all(address: str, topic: str) -> list[bytes | None]:
 
 @pytest.mark.parametrize("acks", [1, "all"])
 @pytest.mark.parametrize("way", ["send", "submit", "submit_many", "first send", "first submit"])
-def test_producer_lives_on_after_an_exception_at_each_line(
+def test_producer_survives_exception_at_each_line(
     way: str, acks: Any, address: str, new_topic: Callable[..., str]
 ) -> None:
     topic = new_topic()
@@ -92,7 +92,7 @@ def test_producer_lives_on_after_an_exception_at_each_line(
 
 
 @pytest.mark.parametrize("way", ["poll", "iterate", "batches"])
-def test_consumer_misses_and_doubles_nothing_after_an_exception_at_each_line(
+def test_consumer_delivers_exactly_once_after_exception_at_each_line(
     way: str, address: str, new_topic: Callable[..., str]
 ) -> None:
     topic = new_topic(partitions=2)
@@ -122,7 +122,7 @@ def test_consumer_misses_and_doubles_nothing_after_an_exception_at_each_line(
         assert sorted(seen) == sorted(b"%d" % n for n in range(1, step + 1) for _ in (0, 1))
 
 
-def test_admin_lives_on_after_an_exception_at_each_line() -> None:
+def test_admin_survives_exception_at_each_line() -> None:
     """On a broker of its own: each topic of other tests would add lines."""
     with EmbeddedBroker() as broker, Admin(broker.address, request_timeout_ms=5_000) as admin:
         for step in count(1):
@@ -168,7 +168,7 @@ def steps(stride: int) -> Iterator[int]:
 
 
 @pytest.mark.parametrize("way", ["poll", "run"])
-def test_member_of_a_group_goes_on_after_an_exception_at_any_line(
+def test_member_of_group_continues_after_exception_at_any_line(
     way: str, address: str, new_topic: Callable[..., str]
 ) -> None:
     """The member joins, reads and commits; taken records are redelivered, and none is skipped."""
@@ -250,7 +250,7 @@ def test_close_in_a_handler_at_any_line_ends_the_call_soon(
 
 
 @pytest.mark.parametrize("kind", ["producer", "consumer", "member", "admin"])
-def test_async_client_lives_on_after_an_exception_in_its_event_loop(
+def test_async_client_survives_exception_in_event_loop(
     kind: str, address: str, new_topic: Callable[..., str]
 ) -> None:
     """Whether it comes out in the program's task, or in one of the client's own."""

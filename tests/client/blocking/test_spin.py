@@ -24,7 +24,7 @@ def pair() -> Iterator[Pair]:
         yield ours, theirs
 
 
-def test_what_is_there_is_received(pair: Pair) -> None:
+def test_spin_receives_available_data(pair: Pair) -> None:
     ours, theirs = pair
     spin = Spin()
     for number in range(3):
@@ -35,7 +35,7 @@ def test_what_is_there_is_received(pair: Pair) -> None:
     assert spin.receive(ours, 100) == b"", "the end of the stream is seen too"
 
 
-def test_a_spin_in_vain_ends_and_is_not_repeated_for_some_requests(pair: Pair) -> None:
+def test_unsuccessful_spin_ends_and_backs_off(pair: Pair) -> None:
     ours, theirs = pair
     spin = Spin()
     began = time.monotonic()
@@ -48,7 +48,7 @@ def test_a_spin_in_vain_ends_and_is_not_repeated_for_some_requests(pair: Pair) -
 
 
 @pytest.mark.skipif(not hasattr(os, "sched_setaffinity"), reason="no affinity on this system")
-def test_there_is_none_on_one_core() -> None:
+def test_spin_is_disabled_on_single_core() -> None:
     before = os.sched_getaffinity(0)
     try:
         os.sched_setaffinity(0, {min(before)})

@@ -39,7 +39,7 @@ def test_a_cluster_that_never_formed_is_not_healthy(tmp_path: Path) -> None:
     assert b"healthy" not in done.stderr
 
 
-def test_a_command_says_after_a_second_what_it_waits_for() -> None:
+def test_command_reports_wait_reason_after_one_second() -> None:
     address = f"127.0.0.1:{free_ports(1)[0]}"
     began = time.monotonic()
     done = streambus("topic", "list", "--timeout", "2.5", address=address)
@@ -62,7 +62,7 @@ def test_members_fit_a_narrow_terminal() -> None:
     assert max(map(len, lines)) <= 60
 
 
-def test_many_partitions_are_told_in_one_line() -> None:
+def test_many_partitions_are_summarized_in_one_line() -> None:
     found = [TopicPartition("t", number) for number in range(100)]
     one = describe("partition_offline", "", [2], found[:1])
     assert one.message == "partition t[0] has no leader; the election waits for broker 2"

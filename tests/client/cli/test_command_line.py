@@ -89,7 +89,7 @@ LINES = [
 
 
 @pytest.mark.parametrize("data", LINES, ids=range(len(LINES)))
-def test_lines_come_back_to_the_byte(data: bytes, address: str, new_topic: NewTopic) -> None:
+def test_lines_round_trip_exactly(data: bytes, address: str, new_topic: NewTopic) -> None:
     topic = new_topic()
     sent = streambus("produce", topic, address=address, data=data)
     assert sent.returncode == 0, sent.stderr
@@ -119,7 +119,7 @@ def test_keys_headers_and_format(address: str, new_topic: NewTopic) -> None:
 
 
 @pytest.mark.parametrize("output", ["lines", "jsonl"])
-def test_an_offset_beyond_the_end_is_told_and_nothing_is_read(
+def test_offset_beyond_end_is_reported_and_nothing_is_read(
     address: str, new_topic: NewTopic, output: str
 ) -> None:
     topic = new_topic(partitions=2)
@@ -133,7 +133,7 @@ def test_an_offset_beyond_the_end_is_told_and_nothing_is_read(
     assert len(read.stderr.splitlines()) == 2
 
 
-def test_places_to_start_and_to_stop(address: str, new_topic: NewTopic) -> None:
+def test_start_and_stop_positions(address: str, new_topic: NewTopic) -> None:
     topic = new_topic()
     streambus("produce", topic, address=address, data=b"".join(b"%d\n" % n for n in range(10)))
     for arguments, expected in [
@@ -246,7 +246,7 @@ def test_exit_codes_without_a_broker(arguments: list[str], code: int) -> None:
         assert done.stderr or not arguments
 
 
-def test_a_broker_that_is_not_there_is_not_found() -> None:
+def test_absent_broker_exits_as_not_found() -> None:
     assert exit_code_for(error_for(ErrorCode.UNKNOWN_BROKER)) is ExitCode.NOT_FOUND
     assert exit_code_for(error_for(ErrorCode.INVALID_REQUEST)) is ExitCode.FAILED
 
@@ -258,9 +258,7 @@ def test_unknown_topics_are_not_found(address: str) -> None:
         assert b"nowhere" in done.stderr
 
 
-def test_records_that_are_too_large_are_counted_as_partly_done(
-    address: str, new_topic: NewTopic
-) -> None:
+def test_oversized_records_count_as_partial_success(address: str, new_topic: NewTopic) -> None:
     topic = new_topic(max_message_bytes=2000)
     failed = streambus("produce", topic, "-H", "a=1", address=address, data=b"x" * 5000 + b"\n")
     assert failed.returncode == 1
@@ -287,7 +285,7 @@ def test_interruption_ends_with_130(address: str, new_topic: NewTopic) -> None:
 @pytest.mark.parametrize(
     "arguments", [["consume", "{topic}"], ["consume", "{topic}", "-f", "%v\n"]]
 )
-def test_reader_that_goes_away_is_met_quietly(
+def test_closed_output_pipe_exits_quietly(
     arguments: list[str], address: str, new_topic: NewTopic
 ) -> None:
     topic = new_topic()
@@ -318,7 +316,7 @@ def test_help_imports_neither_typer_nor_commands() -> None:
         assert f"  {name} ".encode() in done.stdout
 
 
-def test_help_of_every_command_is_there(capsys: pytest.CaptureFixture[str]) -> None:
+def test_every_command_has_help(capsys: pytest.CaptureFixture[str]) -> None:
     for name in BUILT_IN:
         assert run([name, "--help"]) == 0
         assert f"streambus {name}" in capsys.readouterr().out

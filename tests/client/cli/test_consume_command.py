@@ -57,19 +57,19 @@ def timed(address: str, new_topic: NewTopic) -> str:
         (["-o", "end", "-e"], set()),
     ],
 )
-def test_places_to_begin_and_to_stop(
+def test_start_and_stop_positions(
     timed: str, address: str, arguments: list[str], expected: set[str]
 ) -> None:
     assert set(lines(streambus("consume", timed, *arguments, address=address))) == expected
 
 
-def test_seconds_are_not_taken_for_milliseconds(timed: str, address: str) -> None:
+def test_seconds_are_not_mistaken_for_milliseconds(timed: str, address: str) -> None:
     since = f"@{int(time.time()) - 5400}"  # as `date +%s` gives it
     read = streambus("consume", timed, "-o", since, "-e", address=address)
     assert set(lines(read)) == {"1", "0"}
 
 
-def test_tail_gives_the_last_of_all_partitions_by_time(timed: str, address: str) -> None:
+def test_tail_returns_latest_records_across_partitions(timed: str, address: str) -> None:
     assert lines(streambus("consume", timed, "--tail", "3", "-e", address=address)) == list("210")
     assert lines(streambus("consume", timed, "--tail", "3", "-n", "2", address=address)) == list(
         "21"
@@ -97,9 +97,7 @@ def test_several_topics_and_patterns(address: str, new_topic: NewTopic) -> None:
     assert b"no-such-*" in nothing.stderr
 
 
-def test_a_topic_that_comes_to_match_a_pattern_is_read_from_its_beginning(
-    address: str, new_topic: NewTopic
-) -> None:
+def test_newly_matching_topic_is_read_from_beginning(address: str, new_topic: NewTopic) -> None:
     topic = new_topic()
     streambus("produce", topic, address=address, data=b"old\n")
     reader = start("consume", f"{topic}*", "-n", "2", address=address)
@@ -122,7 +120,7 @@ def test_json_is_one_document(option: list[str], timed: str, address: str) -> No
 @pytest.mark.parametrize(
     ("stop", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, -signal.SIGTERM)]
 )
-def test_an_array_that_is_interrupted_is_a_document_nevertheless(
+def test_interrupted_json_array_stays_valid(
     stop: int, code: int, timed: str, address: str, tmp_path: Path
 ) -> None:
     path = tmp_path / "records.json"
@@ -142,7 +140,7 @@ def test_an_array_that_is_interrupted_is_a_document_nevertheless(
 @pytest.mark.parametrize(
     ("stop", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, -signal.SIGTERM)]
 )
-def test_a_signal_cuts_no_record_that_a_slow_reader_takes(
+def test_signal_truncates_no_record_for_slow_reader(
     stop: int, code: int, unbuffered: str, address: str, new_topic: NewTopic
 ) -> None:
     topic = new_topic()
@@ -191,7 +189,7 @@ def test_a_missing_value_may_be_written_as_null(address: str, new_topic: NewTopi
     assert lines(streambus("consume", topic, "-e", "-Z", address=address)) == ["NULL", "x"]
 
 
-def test_a_reader_that_is_gone_gives_the_prompt_back(address: str, new_topic: NewTopic) -> None:
+def test_command_exits_when_pipe_reader_is_gone(address: str, new_topic: NewTopic) -> None:
     topic = new_topic()
     streambus("produce", topic, address=address, data=b"only\n")
     reader = start("consume", topic, address=address)  # without -e: it would wait for ever
@@ -217,7 +215,7 @@ def test_a_reader_that_is_gone_gives_the_prompt_back(address: str, new_topic: Ne
         ["--tail", "0"],
     ],
 )
-def test_contradictions_are_refused(arguments: list[str]) -> None:
+def test_conflicting_options_are_rejected(arguments: list[str]) -> None:
     done = streambus("consume", "t", *arguments, address="127.0.0.1:1")
     assert (done.returncode, done.stdout) == (2, b"")
     assert done.stderr.count(b"\n") == 1
@@ -273,7 +271,7 @@ def compacted(tmp_path: Path) -> Iterator[str]:
         yield broker.address
 
 
-def test_the_last_records_of_a_compacted_topic_are_counted_not_its_offsets(compacted: str) -> None:
+def test_tail_of_compacted_topic_counts_records_not_offsets(compacted: str) -> None:
     everything = ["consume", "prices", "-e"]
     found = lines(streambus(*everything, address=compacted))
     most = str(len(found) - 2)  # their offsets are further apart than that
@@ -282,7 +280,7 @@ def test_the_last_records_of_a_compacted_topic_are_counted_not_its_offsets(compa
     assert lines(streambus(*everything, "-o", "-1000", address=compacted)) == found
 
 
-def test_the_end_is_reached_behind_a_batch_that_only_brokers_read(compacted: str) -> None:
+def test_end_is_reached_after_trailing_control_batch(compacted: str) -> None:
     looks = 0
 
     def look() -> None:
@@ -298,7 +296,7 @@ def test_the_end_is_reached_behind_a_batch_that_only_brokers_read(compacted: str
         assert list(batches_until(consumer, ends, look)) == []
 
 
-def test_a_group_goes_on_where_it_stopped(address: str, new_topic: NewTopic) -> None:
+def test_group_resumes(address: str, new_topic: NewTopic) -> None:
     topic = new_topic(partitions=2)
     everything = b"".join(b"%d:%d\n" % (number, number) for number in range(20))
     streambus("produce", topic, "-k", ":", address=address, data=everything)

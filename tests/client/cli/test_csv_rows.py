@@ -24,7 +24,7 @@ def rows_of(data, *, step=1 << 20, separator=None):
     ending=st.sampled_from(["\n", "\r\n", "\r"]),
     step=st.integers(1, 30),
 )
-def test_written_rows_come_back_unchanged(table, delimiter, ending, step):
+def test_rows_round_trip(table, delimiter, ending, step):
     written = []
     for row in table:
         text = io.StringIO()

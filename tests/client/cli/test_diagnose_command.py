@@ -32,7 +32,7 @@ SECRETS = {
 
 
 @pytest.mark.parametrize("kind", SECRETS)
-def test_a_secret_is_left_out(kind: str) -> None:
+def test_secret_is_redacted(kind: str) -> None:
     template, secret = SECRETS[kind]
     text = redact(template.format(secret))
     assert not any(part in text for part in secret.split()), text
@@ -47,11 +47,11 @@ def test_a_secret_is_left_out(kind: str) -> None:
         'default_retention_ms = "7d"',
     ],
 )
-def test_what_helps_stays(line: str) -> None:
+def test_useful_text_is_not_redacted(line: str) -> None:
     assert redact(line) == line
 
 
-def test_a_diagnosis_has_logs_settings_and_metrics_without_what_was_planted(tmp_path: Path) -> None:
+def test_diagnosis_has_logs_settings_and_metrics_but_no_secrets(tmp_path: Path) -> None:
     log, settings = tmp_path / "broker.log", tmp_path / "broker.toml"
     planted = [template.format(secret) for template, secret in SECRETS.values()]
     log.write_text("\n".join(["a new line", *planted]), encoding="utf-8")

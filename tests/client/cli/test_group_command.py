@@ -41,7 +41,7 @@ def offset(group: str, address: str) -> int:
     return int(row["offset"])
 
 
-def test_a_group_is_described_for_people_and_programs(group: str, address: str) -> None:
+def test_describe_has_human_and_machine_readable_output(group: str, address: str) -> None:
     facts = told(streambus("group", "describe", group, "-o", "json", address=address))
     assert (facts["state"], facts["lag"], facts["members"]) == ("empty", 6, [])
     (partition,) = facts["partitions"]
@@ -54,7 +54,7 @@ def test_a_group_is_described_for_people_and_programs(group: str, address: str) 
 @pytest.mark.parametrize(
     ("place", "expected"), [("start", 0), ("end", 10), ("7", 7), ("-3", 7), ("@2000-01-01", 0)]
 )
-def test_a_group_is_sent_elsewhere(group: str, address: str, place: str, expected: int) -> None:
+def test_reset_moves_group_offsets(group: str, address: str, place: str, expected: int) -> None:
     command = ("group", "reset", group, f"--to={place}", "-o", "json")
     (row,) = told(streambus(*command, "--dry-run", address=address))
     assert (row["before"], row["after"]) == (4, expected)
@@ -63,14 +63,14 @@ def test_a_group_is_sent_elsewhere(group: str, address: str, place: str, expecte
     assert offset(group, address) == expected
 
 
-def test_a_time_that_no_record_has_reached_is_the_end(group: str, address: str) -> None:
+def test_time_after_last_record_resolves_to_end(group: str, address: str) -> None:
     command = ("group", "reset", group, "--to=@2100-01-01", "--yes", "-o", "json")
     told(streambus(*command, address=address))
     assert offset(group, address) == 10
 
 
 @pytest.mark.parametrize("output", ["json", "jsonl"])
-def test_offsets_are_put_back_from_a_file(
+def test_offsets_are_restored_from_file(
     group: str, address: str, output: str, tmp_path: Path
 ) -> None:
     saved = tmp_path / "offsets"
@@ -88,7 +88,7 @@ def test_a_deleted_group_is_gone(group: str, address: str) -> None:
     assert b"streambus group list" in done.stderr
 
 
-def test_what_cannot_be_done_is_said_and_changes_nothing(
+def test_invalid_request_is_reported_and_changes_nothing(
     group: str, address: str, tmp_path: Path
 ) -> None:
     wrong = tmp_path / "wrong"

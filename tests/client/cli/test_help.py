@@ -35,7 +35,7 @@ def commands(name: str, command: Any) -> Iterator[tuple[str, Any]]:
 
 
 @pytest.mark.parametrize("name", sorted(TYPER_TARGETS))
-def test_every_option_says_in_plain_words_what_it_takes(name: str) -> None:
+def test_every_option_describes_its_value(name: str) -> None:
     for path, command in commands(name, load_command(TYPER_TARGETS[name])):
         done = streambus(*path.split(), "-h")
         assert done.returncode == 0
@@ -71,7 +71,7 @@ def test_every_option_says_in_plain_words_what_it_takes(name: str) -> None:
         ("schema check s {python} --type avro", "is not text in UTF-8"),
     ],
 )
-def test_a_wrong_line_gets_one_line_that_helps(line: str, said: str) -> None:
+def test_usage_error_is_one_helpful_line(line: str, said: str) -> None:
     done = streambus(*(word.format(python=sys.executable) for word in line.split()))
     assert done.returncode == 2
     text = done.stderr.decode()

@@ -18,7 +18,7 @@ DATA = st.none() | st.binary(max_size=20) | st.text(max_size=20).map(str.encode)
     headers=st.lists(st.tuples(st.text(max_size=5), DATA), max_size=3),
     timestamp_ms=st.integers(0, 2**62),
 )
-def test_nothing_is_lost(
+def test_records_round_trip(
     key: bytes | None,
     value: bytes | None,
     headers: list[tuple[str, bytes | None]],
@@ -64,6 +64,6 @@ def test_text_stays_readable() -> None:
         (b'{"value": "x", "headers": [[1, "b"]]}', "headers"),
     ],
 )
-def test_what_is_something_else_is_refused_with_the_reason(line: bytes, problem: str) -> None:
+def test_invalid_record_is_rejected_with_reason(line: bytes, problem: str) -> None:
     with pytest.raises(ValueError, match=problem):
         from_json(line)

@@ -26,7 +26,7 @@ from streambus_client._cli._options import unescape
     cuts=st.lists(st.integers(0, 120), max_size=6),
     delimiter=st.sampled_from([b"\n", b";", b"--", b"-;-"]),
 )
-def test_what_is_split_is_written_again_to_the_byte(
+def test_split_lines_round_trip_exactly(
     pieces: list[bytes], cuts: list[int], delimiter: bytes
 ) -> None:
     data = b"".join(pieces)
@@ -54,7 +54,7 @@ def test_what_is_split_is_written_again_to_the_byte(
     assert delimiter.join([*lines, *([] if last.texts else [b""])]) == data
 
 
-def test_newline_is_put_in_where_another_partition_follows_an_open_line() -> None:
+def test_newline_separates_unterminated_line_from_next_partition() -> None:
     writer = LineWriter()
     assert writer.values(("t", 0), [b"a"], [True]) == b"a"
     assert writer.values(("t", 1), [b"b"], []) == b"\nb\n"
@@ -62,12 +62,12 @@ def test_newline_is_put_in_where_another_partition_follows_an_open_line() -> Non
     assert writer.values(("t", 1), [b"d"], []) == b"d\n"
 
 
-def test_null_value_is_written_as_said() -> None:
+def test_null_value_is_written_as_configured() -> None:
     assert LineWriter().values(("t", 0), [None, b"x"], []) == b"\nx\n"
     assert LineWriter(b";", b"NULL").values(("t", 0), [None, b""], []) == b"NULL;;"
 
 
-def test_a_line_that_no_topic_takes_is_left_out_and_named(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oversized_line_is_skipped_and_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     from streambus_client._cli import _lines
 
     monkeypatch.setattr(_lines, "LINE_BYTES_MAX", 10)

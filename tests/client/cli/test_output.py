@@ -10,7 +10,7 @@ ROWS = [
 ]
 
 
-def test_a_table_is_aligned_and_has_no_blanks_at_its_ends() -> None:
+def test_table_is_aligned_without_trailing_spaces() -> None:
     assert table_lines(ROWS, None) == [
         "NODE_ID  HOST       RACK   VOTER  REPLICAS",
         "      1  127.0.0.1  -        yes  1,2",
@@ -19,7 +19,7 @@ def test_a_table_is_aligned_and_has_no_blanks_at_its_ends() -> None:
     assert table_lines(ROWS, 42) == table_lines(ROWS, None), "it fits to the column"
 
 
-def test_a_table_that_is_too_wide_becomes_blocks_without_a_broken_word() -> None:
+def test_wide_table_becomes_blocks_without_splitting_words() -> None:
     assert table_lines(ROWS, 41) == [
         "NODE_ID   1",
         "HOST      127.0.0.1",
@@ -35,18 +35,18 @@ def test_a_table_that_is_too_wide_becomes_blocks_without_a_broken_word() -> None
     ]
 
 
-def test_a_minus_one_is_explained_where_it_means_something_else() -> None:
+def test_special_value_minus_one_is_explained() -> None:
     assert explained("retention_bytes", "-1") == "-1 (no limit)"
     assert explained("retention_bytes", "1") == "1"
     assert explained("default_partitions", "-1") == "-1"
 
 
-def test_columns_that_say_nothing_are_left_out() -> None:
+def test_uninformative_columns_are_omitted() -> None:
     rows = [{"a": 1, "b": None, "c": None}, {"a": 2, "b": None, "c": 0}]
     assert without_empty(rows) == [{"a": 1, "c": None}, {"a": 2, "c": 0}]
 
 
-def test_programs_get_numbers_and_truths() -> None:
+def test_machine_output_has_numbers_and_booleans() -> None:
     assert [typed(each) for each in ("60000", "-1", "true", "delete", "1.5", "-")] == [
         60000,
         -1,

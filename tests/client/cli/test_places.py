@@ -48,7 +48,7 @@ def at(hour: int, minute: int = 0, second: int = 0, *, day: int = 17) -> Timesta
         ("@now", at(16, 40)),
     ],
 )
-def test_places_are_read(text: str, place: object) -> None:
+def test_positions_are_parsed(text: str, place: object) -> None:
     assert parse_place(text, NOW) == place
 
 
@@ -68,11 +68,11 @@ def test_places_are_read(text: str, place: object) -> None:
         ("-90s", at(16, 38, 30)),
     ],
 )
-def test_times_are_read_as_people_mean_them(text: str, time_: Timestamp) -> None:
+def test_human_readable_times_are_parsed(text: str, time_: Timestamp) -> None:
     assert parse_time(text, NOW) == time_
 
 
-def test_a_number_tells_its_unit_by_its_size() -> None:
+def test_time_unit_is_inferred_from_magnitude() -> None:
     wanted = Timestamp(1_700_000_000_000)
     for text in ("1700000000", "1700000000000", "1700000000000000", "1700000000000000000"):
         assert parse_time(text, NOW) == wanted, text
@@ -83,6 +83,6 @@ def test_a_number_tells_its_unit_by_its_size() -> None:
 @pytest.mark.parametrize(
     "text", ["middle", "-", "--3", "1,5", "@", "@noon", "@5m", "@" + "9" * 21, "x-1"]
 )
-def test_what_is_no_place_is_refused_with_what_would_be(text: str) -> None:
+def test_invalid_position_error_lists_valid_forms(text: str) -> None:
     with pytest.raises(ValueError, match=r"-5m|-N"):
         parse_place(text, NOW)

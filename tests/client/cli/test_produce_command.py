@@ -41,7 +41,7 @@ def test_files_are_sent_line_by_line_or_whole(
     assert [(each.key, each.value) for each in found] == [(b"k", b"1\n2\n"), (b"k", b"3\n")]
 
 
-def test_a_file_that_is_not_there_is_found_out_before_anything_is_sent(
+def test_missing_file_is_detected_before_sending(
     address: str, new_topic: NewTopic, tmp_path: Path
 ) -> None:
     topic = new_topic()
@@ -54,7 +54,7 @@ def test_a_file_that_is_not_there_is_found_out_before_anything_is_sent(
     assert records(address, topic) == []
 
 
-def test_delimiter_comes_back_to_the_byte(address: str, new_topic: NewTopic) -> None:
+def test_delimiter_round_trips_exactly(address: str, new_topic: NewTopic) -> None:
     topic = new_topic()
     data = b"a\nb;c;;d"
     assert streambus("produce", topic, "-D", ";", address=address, data=data).returncode == 0
@@ -121,9 +121,7 @@ def test_a_line_of_20_mb_does_not_stop_the_others(address: str, new_topic: NewTo
     assert [each.value for each in records(address, topic)] == [b"one", b"three"]
 
 
-def test_a_line_that_is_no_record_ends_it_with_its_number(
-    address: str, new_topic: NewTopic
-) -> None:
+def test_invalid_line_aborts_with_line_number(address: str, new_topic: NewTopic) -> None:
     topic = new_topic()
     data = b'{"value":"a"}\n\n{"id":1}\n{"value":"b"}\n'
     done = streambus("produce", topic, "-i", "jsonl", address=address, data=data)
@@ -133,7 +131,7 @@ def test_a_line_that_is_no_record_ends_it_with_its_number(
 
 
 @pytest.mark.parametrize("field", [b'"partition":9', b'"timestamp_ms":-5'])
-def test_a_line_that_is_refused_at_once_is_named_and_the_earlier_ones_counted(
+def test_rejected_line_is_reported_and_earlier_lines_counted(
     field: bytes, address: str, new_topic: NewTopic
 ) -> None:
     topic = new_topic()
@@ -159,7 +157,7 @@ def test_a_line_that_is_refused_at_once_is_named_and_the_earlier_ones_counted(
         ["--keep-partitions"],
     ],
 )
-def test_contradictions_are_refused(arguments: list[str]) -> None:
+def test_conflicting_options_are_rejected(arguments: list[str]) -> None:
     done = streambus("produce", "t", *arguments, address="127.0.0.1:1")
     assert done.returncode == 2
     assert done.stderr.count(b"\n") == 1

@@ -40,7 +40,7 @@ def shell(line: str, address: str) -> subprocess.CompletedProcess[str]:
         ("streambus topic create {topic}-new <&- >&- 2>&-", 0, ""),
     ],
 )
-def test_a_stream_that_cannot_be_used(
+def test_unusable_standard_stream(
     line: str, code: int, said: str, address: str, new_topic: NewTopic
 ) -> None:
     topic = new_topic()
@@ -50,7 +50,7 @@ def test_a_stream_that_cannot_be_used(
     assert (done.returncode, done.stderr, done.stdout) == (code, expected, "")
 
 
-def test_what_a_client_logs_is_said_once_and_in_the_form_of_other_messages(
+def test_client_log_is_printed_once_in_cli_format(
     address: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     for _ in range(2):

@@ -13,7 +13,7 @@ from streambus_client._cli.commands.top import Screen, render
 from tests.client.cli.test_command_line import streambus
 
 
-def test_what_is_written_is_seen_at_topic_and_broker() -> None:
+def test_writes_appear_in_topic_and_broker_rows() -> None:
     with EmbeddedBroker() as running, Admin(running.address) as admin:
         for name in ("busy", "quiet"):
             admin.create_topic(name, partitions=2)

@@ -23,7 +23,7 @@ def names(address: str) -> set[str]:
     }
 
 
-def test_several_topics_and_patterns_are_deleted_after_a_question(
+def test_topics_and_patterns_are_deleted_after_confirmation(
     address: str, new_topic: NewTopic
 ) -> None:
     first = new_topic()
@@ -66,7 +66,7 @@ def test_purge_deletes_the_records_and_keeps_the_topic(address: str, new_topic: 
         assert after[part] == before[part]
 
 
-def test_purge_leaves_the_copy_of_a_link_alone(address: str, new_topic: NewTopic) -> None:
+def test_purge_leaves_mirror_topic_unchanged(address: str, new_topic: NewTopic) -> None:
     name = new_topic()
     with EmbeddedBroker() as copying, Admin(copying.address) as admin:
         admin.create_link("prod", address, topics=name, groups=[])

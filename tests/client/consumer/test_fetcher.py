@@ -103,7 +103,7 @@ def only(fetcher: Fetcher, now: float = 0.0) -> FetchCall:
     return call
 
 
-def test_position_follows_what_was_taken_and_requests_run_ahead() -> None:
+def test_position_tracks_delivered_records_while_prefetching() -> None:
     fetcher = make(1)
     call = only(fetcher)
     assert fetcher.plan(0.0) == [], "one request at a time for a broker"
@@ -145,7 +145,7 @@ def test_position_passes_control_batches_and_offsets_without_records() -> None:
     assert fetcher.positions() == {where: 21}
 
 
-def test_answer_to_a_request_before_a_seek_is_dropped() -> None:
+def test_response_to_fetch_before_seek_is_dropped() -> None:
     fetcher = make(1)
     call = only(fetcher)
     fetcher.readers[TopicPartition("t", 0)].begin(50)
@@ -193,7 +193,7 @@ def test_lost_connection_pauses_and_keeps_the_position() -> None:
     fetcher.raise_failure()
 
 
-def test_offset_out_of_range_is_told_once() -> None:
+def test_offset_out_of_range_is_reported_once() -> None:
     fetcher = make(1, start=50)
     refused = answer((ErrorCode.OFFSET_OUT_OF_RANGE, b""))
     fetcher.answered(only(fetcher), refused, 0.0)
@@ -206,7 +206,7 @@ def test_offset_out_of_range_is_told_once() -> None:
     fetcher.raise_failure()
 
 
-def test_damaged_batch_stops_before_it() -> None:
+def test_fetch_stops_before_corrupt_batch() -> None:
     fetcher = make(1)
     good, bad = batch(0, 2), bytearray(batch(2, 2))
     bad[-1] ^= 1
@@ -271,7 +271,7 @@ def test_every_record_comes_once_and_in_order(data: st.DataObject, seed: int) ->
     correlation_id=st.integers(0, 2**32 - 1),
     rack=st.none() | st.text(max_size=40),
 )
-def test_prepared_fetch_says_what_the_general_one_says(
+def test_prepared_fetch_matches_general_encoding(
     topic: str, partition: int, offset: int, correlation_id: int, rack: str | None
 ) -> None:
     def request(at: int) -> FetchRequest:

@@ -35,12 +35,12 @@ def consumer(address: str, topic: str) -> Iterator[Consumer]:
         yield consumer
 
 
-def test_position_is_behind_the_record_in_hand(consumer: Consumer, topic: str) -> None:
+def test_position_follows_current_record(consumer: Consumer, topic: str) -> None:
     for record in islice(consumer, 0, RECORDS, 37):
         assert consumer.positions() == {(topic, 0): record.offset + 1}
 
 
-def test_polls_and_loops_take_turns_and_miss_nothing(consumer: Consumer) -> None:
+def test_alternating_polls_and_loops_miss_no_record(consumer: Consumer) -> None:
     seen: list[Record] = []
     while len(seen) < RECORDS:
         for record in consumer:
@@ -59,7 +59,7 @@ def test_two_loops_share_the_records(consumer: Consumer) -> None:
     assert seen == list(range(RECORDS))
 
 
-def test_seek_in_the_loop_is_the_next_record(consumer: Consumer, topic: str) -> None:
+def test_seek_in_loop_determines_next_record(consumer: Consumer, topic: str) -> None:
     offsets = []
     for record in consumer:
         offsets.append(record.offset)
@@ -85,7 +85,7 @@ def test_pause_and_assign_in_the_loop_end_a_partition(consumer: Consumer, topic:
     assert places == [(0, 0), *((1, offset) for offset in range(4)), *((0, n) for n in range(1, 5))]
 
 
-def test_a_loop_goes_on_in_a_child(consumer: Consumer) -> None:
+def test_loop_continues_in_forked_child(consumer: Consumer) -> None:
     reads, writes = os.pipe()
     for record in consumer:
         if record.offset == 10:

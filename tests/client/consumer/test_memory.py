@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 @pytest.mark.parametrize("group", [None, "memory"])
 @pytest.mark.parametrize("name", SHELLS)
-def test_a_consumer_remembers_its_last_call_alone(
+def test_consumer_keeps_undo_state_of_last_call_only(
     name: str, group: str | None, address: str, new_topic: Callable[..., str]
 ) -> None:
     topic = new_topic()

@@ -41,11 +41,11 @@ def ask(fetcher: Fetcher, node: int, rack: str | None = "r", now: float = 0.0) -
     return call
 
 
-def test_without_a_rack_none_is_told() -> None:
+def test_no_rack_is_sent_if_unset() -> None:
     assert only(make(1)).request.rack is None
 
 
-def test_the_leader_sends_the_consumer_on_and_is_asked_again_after_a_period() -> None:
+def test_leader_redirect_expires_after_period() -> None:
     fetcher = make_one()
     fetcher.answered(ask(fetcher, 1), sent_on(2), 0.0)
     fetcher.answered(ask(fetcher, 2), served(batch(0, 5)), 1.0)
@@ -68,7 +68,7 @@ def test_the_leader_sends_the_consumer_on_and_is_asked_again_after_a_period() ->
         ErrorCode.STORAGE_FAILED,
     ],
 )
-def test_what_the_replica_refuses_is_asked_of_the_leader_at_once(code: ErrorCode) -> None:
+def test_replica_error_falls_back_to_leader(code: ErrorCode) -> None:
     fetcher = make_one(start=7)
     fetcher.answered(ask(fetcher, 1), sent_on(2), 0.0)
     fetcher.answered(ask(fetcher, 2), refused(code), 0.0)
@@ -79,7 +79,7 @@ def test_what_the_replica_refuses_is_asked_of_the_leader_at_once(code: ErrorCode
     ask(fetcher, 1, rack="r", now=1.0)
 
 
-def test_a_fenced_epoch_means_that_the_metadata_is_old() -> None:
+def test_fenced_epoch_marks_metadata_stale() -> None:
     fetcher = make_one()
     fetcher.answered(ask(fetcher, 1), sent_on(2), 0.0)
     fetcher.answered(ask(fetcher, 2), refused(ErrorCode.FENCED_LEADER_EPOCH), 0.0)
@@ -87,7 +87,7 @@ def test_a_fenced_epoch_means_that_the_metadata_is_old() -> None:
     assert fetcher.topics_without_leader(0.0) == ["t"]
 
 
-def test_another_leader_epoch_ends_the_preference() -> None:
+def test_new_leader_epoch_clears_preferred_replica() -> None:
     fetcher = make_one()
     fetcher.answered(ask(fetcher, 1), sent_on(2), 0.0)
     fetcher.answered(ask(fetcher, 2), served(), 0.0)
@@ -95,7 +95,7 @@ def test_another_leader_epoch_ends_the_preference() -> None:
     ask(fetcher, 1)
 
 
-def test_a_replica_that_cannot_be_reached_costs_no_look_at_the_metadata() -> None:
+def test_unreachable_replica_causes_no_metadata_refresh() -> None:
     fetcher = make_one()
     fetcher.answered(ask(fetcher, 1), sent_on(2), 0.0)
     fetcher.failed(ask(fetcher, 2), ConnectionLostError("b:1", "gone"), 0.0)
@@ -103,7 +103,7 @@ def test_a_replica_that_cannot_be_reached_costs_no_look_at_the_metadata() -> Non
     fetcher.answered(ask(fetcher, 1, rack=None), served(), 0.0)
 
 
-def test_a_replica_that_fails_again_and_again_is_tried_less_and_less() -> None:
+def test_failing_replica_is_retried_with_backoff() -> None:
     fetcher = make_one()
     pauses = []
     now = 0.0
@@ -123,7 +123,7 @@ def test_a_replica_that_fails_again_and_again_is_tried_less_and_less() -> None:
     ask(fetcher, 1, rack="r", now=now + 0.11)
 
 
-def test_a_broker_that_is_not_known_is_looked_for() -> None:
+def test_unknown_broker_triggers_lookup() -> None:
     fetcher = make_one()
     fetcher.answered(ask(fetcher, 1), sent_on(9), 0.0)
     assert fetcher.topics_without_leader(0.0) == ["t"]
@@ -131,7 +131,7 @@ def test_a_broker_that_is_not_known_is_looked_for() -> None:
     ask(fetcher, 1, rack=None)
 
 
-def test_partitions_that_keep_to_the_leader_are_asked_for_by_themselves() -> None:
+def test_partitions_pinned_to_leader_are_fetched_separately() -> None:
     fetcher = make(3, client_rack="r")
     everything = only(fetcher)
     parts = (*sent_on(2).partitions, *served().partitions * 2)
@@ -149,7 +149,7 @@ def test_partitions_that_keep_to_the_leader_are_asked_for_by_themselves() -> Non
     assert racks == {None: {0}, "r": {1, 2}}
 
 
-def test_the_short_way_lasts_as_long_as_the_place() -> None:
+def test_fast_path_expires_with_replica_choice() -> None:
     fetcher = make_one()
     place = fetcher.readers[TopicPartition("t", 0)].place
     assert place.settled_until(5.0) == float("inf")
@@ -159,6 +159,6 @@ def test_the_short_way_lasts_as_long_as_the_place() -> None:
     assert 0 < place.settled_until(0.0) <= 0.1
 
 
-def test_a_rack_has_a_name() -> None:
+def test_rack_must_be_string() -> None:
     with pytest.raises(InvalidArgumentError, match="the name of a rack"):
         Consumer("a:1", client_rack=7)  # type: ignore[arg-type]  # that is the point

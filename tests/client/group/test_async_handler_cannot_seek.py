@@ -12,7 +12,7 @@ from tests.client.stage import Stage, both
 
 
 @both
-def test_a_handler_is_refused_and_a_callback_is_not(shell: str) -> None:
+def test_seek_is_rejected_in_handler_but_allowed_in_callback(shell: str) -> None:
     members: list[Any] = []
 
     async def scenario(consumer: Any) -> None:

@@ -13,7 +13,7 @@ from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer, Record
 from tests.cluster.calm import CalmCluster
 
 
-def test_a_backlog_takes_as_long_as_its_handlers() -> None:
+def test_backlog_adds_no_delay_to_handlers() -> None:
     cluster = CalmCluster(3)
     address = cluster.hosts.bootstrap
 

@@ -15,7 +15,7 @@ from tests.client.stage import Stage, both, take
 
 
 @both
-def test_the_commit_says_so_once(shell: str) -> None:
+def test_commit_raises_partition_lost_once(shell: str) -> None:
     with Stage(partitions=2) as stage:
 
         async def scenario(consumer: Any) -> None:

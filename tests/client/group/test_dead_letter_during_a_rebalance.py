@@ -15,7 +15,7 @@ from tests.support.waiting import wait_until
 
 
 @both
-def test_the_record_is_stored_before_its_partition_goes(shell: str) -> None:
+def test_dead_letter_is_stored_before_revocation(shell: str) -> None:
     with Stage(partitions=2, records=1) as stage:
         stage.admin.create_topic("dead")
         begun: list[int] = []

@@ -20,7 +20,7 @@ TOPIC = "t"
 _SILENCE_S = 2.0  # the last answer to the dead connection has been sent
 
 
-def test_a_follower_with_another_disk_is_taken_in_only_when_it_holds_everything() -> None:
+def test_follower_with_new_disk_joins_isr_only_when_caught_up() -> None:
     cluster = CalmCluster(21)
     hosts, network = cluster.hosts, cluster.simulation.network
 

@@ -64,7 +64,7 @@ async def gather(consumer: Any, count: int) -> list[int]:
 
 
 @pytest.mark.parametrize("shell", SHELLS)
-def test_members_share_the_partitions_and_whoever_is_left_goes_on(
+def test_members_share_partitions_and_survivor_takes_over(
     shell: str, address: str, new_topic: Callable[..., str]
 ) -> None:
     topic, group = new_topic(partitions=4), group_name()
@@ -105,7 +105,7 @@ def test_members_share_the_partitions_and_whoever_is_left_goes_on(
 
 
 @pytest.mark.parametrize("shell", SHELLS)
-def test_a_record_is_done_when_the_next_one_is_asked_for(
+def test_record_is_done_when_next_one_is_requested(
     shell: str, address: str, new_topic: Callable[..., str]
 ) -> None:
     topic, group = new_topic(), group_name()
@@ -127,7 +127,7 @@ def test_a_record_is_done_when_the_next_one_is_asked_for(
 
 
 @pytest.mark.parametrize("shell", SHELLS)
-def test_records_that_are_done_beyond_a_gap_do_not_come_again(
+def test_done_records_after_gap_are_not_redelivered(
     shell: str, address: str, new_topic: Callable[..., str]
 ) -> None:
     topic, group = new_topic(), group_name()
@@ -151,7 +151,7 @@ def test_records_that_are_done_beyond_a_gap_do_not_come_again(
 
 
 @pytest.mark.parametrize("shell", SHELLS)
-def test_workers_keep_the_order_of_keys_and_bury_what_fails(
+def test_workers_keep_key_order_and_dead_letter_failures(
     shell: str, address: str, new_topic: Callable[..., str]
 ) -> None:
     topic, dead, group = new_topic(partitions=2), new_topic(), group_name()
@@ -190,7 +190,7 @@ def test_workers_keep_the_order_of_keys_and_bury_what_fails(
 
 
 @pytest.mark.parametrize("shell", SHELLS)
-def test_what_a_run_has_left_comes_to_the_next_one_or_to_a_poll(
+def test_records_left_by_run_reach_next_run_or_poll(
     shell: str, address: str, new_topic: Callable[..., str]
 ) -> None:
     """Hundreds of records were taken ahead for the workers when it ended."""
@@ -225,7 +225,7 @@ def test_what_a_run_has_left_comes_to_the_next_one_or_to_a_poll(
 
 
 @pytest.mark.parametrize("shell", SHELLS)
-def test_a_handler_that_fails_for_good_ends_the_run_and_its_record_comes_again(
+def test_permanent_handler_failure_ends_run_and_redelivers_record(
     shell: str, address: str, new_topic: Callable[..., str]
 ) -> None:
     topic, group = new_topic(), group_name()
@@ -246,7 +246,7 @@ def test_a_handler_that_fails_for_good_ends_the_run_and_its_record_comes_again(
 
 
 @pytest.mark.parametrize("shell", ["blocking", "asyncio"])
-def test_a_slow_program_loses_its_partitions_and_gets_others_when_it_asks(
+def test_slow_member_loses_partitions_and_rejoins_on_poll(
     shell: str, address: str, new_topic: Callable[..., str]
 ) -> None:
     topic, group = new_topic(partitions=2), group_name()
@@ -277,7 +277,7 @@ def test_a_slow_program_loses_its_partitions_and_gets_others_when_it_asks(
 
 
 @pytest.mark.parametrize("shell", ["blocking", "asyncio"])
-def test_what_a_group_cannot_do_is_said(
+def test_unsupported_group_operations_are_reported(
     shell: str, address: str, new_topic: Callable[..., str]
 ) -> None:
     topic, group = new_topic(), group_name()
@@ -314,13 +314,13 @@ def test_what_a_group_cannot_do_is_said(
         ({"group": "g", "on_assigned": 5}, "on_assigned"),
     ],
 )
-def test_wrong_options_are_refused_at_once(options: dict[str, Any], argument: str) -> None:
+def test_wrong_options_are_rejected_immediately(options: dict[str, Any], argument: str) -> None:
     with pytest.raises(InvalidArgumentError) as refused:
         Consumer("127.0.0.1:1", "t", **options)
     assert refused.value.argument == argument
 
 
-def test_patterns_read_what_matches_and_what_comes_later(
+def test_patterns_match_existing_and_new_topics(
     address: str, new_topic: Callable[..., str]
 ) -> None:
     prefix = f"{group_name()}-"
@@ -380,7 +380,7 @@ def test_operators_see_groups_and_reset_them(address: str, new_topic: Callable[.
             admin.delete_group(group)
 
 
-def test_clients_cannot_change_what_coordinators_write(
+def test_clients_cannot_modify_coordinator_topics(
     address: str, new_topic: Callable[..., str]
 ) -> None:
     topic = new_topic()
@@ -397,7 +397,7 @@ def test_clients_cannot_change_what_coordinators_write(
 
 
 @pytest.mark.parametrize("shell", ["blocking", "asyncio"])
-def test_a_heartbeat_that_is_held_is_not_called_overdue(
+def test_held_heartbeat_is_not_overdue(
     shell: str, address: str, new_topic: Callable[..., str], caplog: pytest.LogCaptureFixture
 ) -> None:
     topic = new_topic()

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from streambus_client import TopicPartition
 
 
-def test_after_a_cancellation(caplog: pytest.LogCaptureFixture) -> None:
+def test_on_assigned_repeats_after_cancellation(caplog: pytest.LogCaptureFixture) -> None:
     scopes: list[anyio.CancelScope] = []
     consumers: list[Any] = []
 
@@ -41,7 +41,7 @@ def test_after_a_cancellation(caplog: pytest.LogCaptureFixture) -> None:
         stage.play("asyncio", scenario, on_assigned=on_assigned)
 
 
-def test_after_ctrl_c() -> None:
+def test_on_assigned_repeats_after_ctrl_c() -> None:
     interruptions = [KeyboardInterrupt()]
 
     def on_assigned(partitions: list[TopicPartition]) -> None:
@@ -55,7 +55,7 @@ def test_after_ctrl_c() -> None:
         assert consumer.poll(timeout=30)[0].offset == 7
 
 
-def test_a_partition_that_has_gone_meanwhile_is_left_out() -> None:
+def test_repeated_on_assigned_omits_revoked_partition() -> None:
     scopes: list[anyio.CancelScope] = []
     told: list[list[TopicPartition]] = []
 

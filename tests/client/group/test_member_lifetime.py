@@ -91,7 +91,7 @@ def test_a_commit_during_or_after_a_run_leaves_out_unhandled_records(
 
 
 @both
-def test_polls_without_time_get_records(shell: str, group: Group) -> None:
+def test_zero_timeout_polls_return_records(shell: str, group: Group) -> None:
     async def scenario(consumer: Any) -> None:
         found: list[Record] = []
         while len(found) < 10:
@@ -102,9 +102,7 @@ def test_polls_without_time_get_records(shell: str, group: Group) -> None:
 
 
 @both
-def test_a_stop_before_a_run_ends_that_run_alone_and_runs_do_not_nest(
-    shell: str, group: Group
-) -> None:
+def test_early_stop_ends_only_next_run_and_runs_do_not_nest(shell: str, group: Group) -> None:
     async def scenario(consumer: Any) -> None:
         consumer.stop()
         await ready(consumer.run(lambda _: 1 / 0))
@@ -116,7 +114,7 @@ def test_a_stop_before_a_run_ends_that_run_alone_and_runs_do_not_nest(
 
 
 @both
-def test_a_run_raises_plain_errors_for_what_cannot_work(shell: str, group: Group) -> None:
+def test_run_raises_plain_errors_on_misuse(shell: str, group: Group) -> None:
     async def scenario(consumer: Any) -> None:
         consumer.subscribe("missing.*")
         with pytest.raises(InvalidArgumentError, match="loop forever"):
@@ -144,7 +142,7 @@ def test_close_in_a_handler_commits_every_handled_record(shell: str, group: Grou
     assert group.committed() == len(handled)
 
 
-def test_close_from_another_thread_waits_for_the_records_in_hand(group: Group) -> None:
+def test_close_from_thread_waits_for_records_in_progress(group: Group) -> None:
     begun: list[Record] = []
 
     def handle(record: Record) -> None:
@@ -158,7 +156,7 @@ def test_close_from_another_thread_waits_for_the_records_in_hand(group: Group) -
     assert group.committed() == len(begun)
 
 
-def test_close_from_another_task_waits_for_the_records_in_hand(group: Group) -> None:
+def test_close_from_task_waits_for_records_in_progress(group: Group) -> None:
     begun: list[Record] = []
 
     async def scenario(consumer: AsyncConsumer) -> None:
@@ -220,7 +218,7 @@ def test_a_handler_that_awaits_a_cancelled_task_has_failed(group: Group) -> None
     group.play("asyncio", scenario)
 
 
-def test_a_program_that_awaits_nothing_else_lets_the_heartbeats_run(group: Group) -> None:
+def test_busy_consumer_loop_does_not_starve_heartbeats(group: Group) -> None:
     async def scenario(consumer: AsyncConsumer) -> None:
         await anext(consumer)
         others_ran = asyncio.Event()
@@ -232,7 +230,7 @@ def test_a_program_that_awaits_nothing_else_lets_the_heartbeats_run(group: Group
     group.play("asyncio", scenario)
 
 
-def test_workers_outlive_their_topic_and_read_its_successor_once(
+def test_workers_read_recreated_topic_once(
     address: str, new_topic: Callable[..., str], caplog: pytest.LogCaptureFixture
 ) -> None:
     group = Group(address, new_topic(partitions=3))

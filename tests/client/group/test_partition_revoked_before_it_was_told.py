@@ -25,7 +25,7 @@ def share(*members: Member) -> None:
     wait_until(is_even, "an even share", 20)
 
 
-def test_between_two_heartbeats() -> None:
+def test_assign_and_revoke_between_heartbeats() -> None:
     with EmbeddedBroker(kafka=True) as broker, connect(broker) as client:
         client.create("t", 4)
         stays, leaves = Member(client, "stays", **PATIENT), Member(client, "leaves", **PATIENT)
@@ -41,7 +41,7 @@ def test_between_two_heartbeats() -> None:
         share(stays, comes, *others)
 
 
-def test_across_a_change_of_coordinator() -> None:
+def test_assign_and_revoke_across_coordinator_change() -> None:
     with EmbeddedBroker(kafka=True) as broker:
         with connect(broker) as client:
             client.create("t", 4)

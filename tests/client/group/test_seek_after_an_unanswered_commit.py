@@ -11,7 +11,7 @@ from typing import Any
 from tests.client.stage import Stage, take
 
 
-def test_the_next_commit_goes_back() -> None:
+def test_next_commit_rewinds_offset() -> None:
     with Stage() as stage:
 
         async def scenario(consumer: Any) -> None:

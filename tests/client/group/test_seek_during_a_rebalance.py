@@ -12,7 +12,7 @@ from tests.client.stage import Stage, both, until
 
 
 @both
-def test_the_next_owner_begins_where_the_program_sought(shell: str) -> None:
+def test_next_owner_starts_at_seek_offset(shell: str) -> None:
     with Stage(partitions=2) as stage:
 
         async def scenario(consumer: Any) -> None:

@@ -12,7 +12,7 @@ from tests.client.stage import Stage, both, take
 
 @both
 @pytest.mark.parametrize(("to", "again"), [(5, [1, 3, 4, 5, 6, 7, 8, 9]), (9, [1, 3, 4, 5, 7, 9])])
-def test_unfinished_records_come_again(shell: str, to: int, again: list[int]) -> None:
+def test_unfinished_records_are_redelivered(shell: str, to: int, again: list[int]) -> None:
     async def first(consumer: Any) -> None:
         records = await take(consumer, 8)
         for offset in (0, 2, 6):

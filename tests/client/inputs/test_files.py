@@ -63,7 +63,7 @@ def test_a_named_pipe_survives_the_check(tmp_path):
     assert read_text(pipe) == "text"
 
 
-def test_unreadable_paths_are_named(tmp_path):
+def test_unreadable_paths_are_reported(tmp_path):
     for path in (tmp_path, tmp_path / "missing"):
         with pytest.raises(OSError, match=str(path)):
             read_text(path)
@@ -98,7 +98,7 @@ def test_ambiguous_or_invalid_json_is_refused(text):
         parse_json(text, "it")
 
 
-def test_pem_in_utf_16_is_converted_for_the_time_of_its_use(file):
+def test_utf_16_pem_is_converted_temporarily(file):
     pem = "-----BEGIN X-----\nAAAA\n-----END X-----\n"
     with pem_file(file(pem.encode("utf-16"))) as converted:
         assert Path(converted).read_text() == pem

@@ -48,7 +48,7 @@ def test_equivalent_forms_give_one_value(parse, value, texts):
         pytest.param(parse_integer, "9" * 5000, "longer than", id="long"),
     ],
 )
-def test_refusals_name_the_cause(parse, text, cause):
+def test_errors_name_cause(parse, text, cause):
     with pytest.raises(InputError, match=cause):
         parse(text)
 

@@ -79,7 +79,7 @@ def test_equivalent_forms_give_one_time(utc, texts):
         ("not a duration", ["-5"]),
     ],
 )
-def test_refusals_name_the_cause(cause, texts):
+def test_errors_name_cause(cause, texts):
     for text in texts:
         with pytest.raises(InputError, match=cause):
             parse_moment(text, NOW)

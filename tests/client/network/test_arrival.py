@@ -6,13 +6,13 @@ from streambus_client._network.connection import Arrival, ConnectionCore
 from streambus_protocol import encode_frame
 
 
-def test_an_answer_is_late_where_nothing_of_it_comes() -> None:
+def test_response_is_late_if_no_bytes_arrive() -> None:
     arrival = Arrival(ConnectionCore("a:1", "test", None), began=10.0, patience_s=3.0)
     assert not arrival.is_late(12.9)
     assert arrival.is_late(13.0)
 
 
-def test_an_answer_on_a_slow_link_has_the_time_that_it_needs() -> None:
+def test_response_on_slow_link_gets_enough_time() -> None:
     core = ConnectionCore("a:1", "test", None)
     frame = encode_frame(1, 0, 1, 1, bytes(1 << 20))
     arrival, now = Arrival(core, began=0.0, patience_s=3.0), 0.0

@@ -35,7 +35,7 @@ FAST: dict[str, Any] = {"retry_backoff_ms": 10, "retry_backoff_ms_max": 100}
 
 
 @pytest.mark.parametrize("name", PROCESS_SHELLS)
-def test_clients_live_through_a_kill(name: str, broker_process: BrokerProcess) -> None:
+def test_clients_survive_broker_kill(name: str, broker_process: BrokerProcess) -> None:
     """Everything acknowledged is there, in order; whatever is doubled follows its first copy."""
     broker = broker_process
     topic = broker.new_topic()
@@ -71,7 +71,7 @@ def test_clients_live_through_a_kill(name: str, broker_process: BrokerProcess) -
 
 
 @pytest.mark.parametrize("name", PROCESS_SHELLS)
-def test_idempotent_producers_write_once_through_a_kill(
+def test_idempotent_producers_write_once_across_broker_kill(
     name: str, broker_process: BrokerProcess
 ) -> None:
     """Retries on, SIGKILL with batches under way: the log holds every record once, in order.
@@ -122,9 +122,7 @@ def test_send_waits_for_a_broker_that_is_late(name: str, broker_process: BrokerP
 
 
 @pytest.mark.parametrize("name", PROCESS_SHELLS)
-def test_stopped_broker_ends_in_deadlines_not_in_waiting(
-    name: str, broker_process: BrokerProcess
-) -> None:
+def test_stopped_broker_causes_timeouts_not_hangs(name: str, broker_process: BrokerProcess) -> None:
     broker = broker_process
     topic = broker.new_topic()
 
@@ -150,7 +148,7 @@ def test_stopped_broker_ends_in_deadlines_not_in_waiting(
 
 
 @pytest.mark.parametrize("name", PROCESS_SHELLS)
-def test_without_retries_a_lost_connection_is_the_callers_to_judge(
+def test_lost_connection_is_raised_without_retries(
     name: str, broker_process: BrokerProcess
 ) -> None:
     broker = broker_process
@@ -230,7 +228,7 @@ def answers() -> Iterator[Callable[[bytes], str]]:
 
 
 @pytest.mark.parametrize("name", PROCESS_SHELLS)
-def test_server_of_another_kind_is_named(name: str, answers: Callable[[bytes], str]) -> None:
+def test_foreign_server_is_identified(name: str, answers: Callable[[bytes], str]) -> None:
     address = answers(b"HTTP/1.1 400 Bad Request\r\n\r\n")
 
     async def scenario(shell: Shell) -> None:
@@ -293,7 +291,7 @@ def test_interrupted_poll_and_send_leave_usable_clients(
         assert [record.value for record in records] == [b"x"]
 
 
-def test_interrupted_flush_and_room(broker_process: BrokerProcess) -> None:
+def test_interrupted_flush_and_buffer_wait(broker_process: BrokerProcess) -> None:
     broker = broker_process
     topic = broker.new_topic()
     with Producer(
@@ -328,7 +326,7 @@ def test_fork_after_import_is_safe(address: str, new_topic: Callable[..., str]) 
         assert [record.value for record in consumer.poll(timeout=40)] == [b"child"]
 
 
-def test_bug_in_the_background_ends_what_was_submitted_and_nothing_else(
+def test_background_bug_fails_only_submitted_records(
     address: str, new_topic: Callable[..., str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     topic = new_topic()
@@ -340,7 +338,7 @@ def test_bug_in_the_background_ends_what_was_submitted_and_nothing_else(
         assert producer.submit(topic, b"y").result(timeout=40).offset == 0
 
 
-def test_interrupted_send_is_not_taken_for_the_next(broker_process: BrokerProcess) -> None:
+def test_interrupted_send_is_not_mistaken_for_next(broker_process: BrokerProcess) -> None:
     """The answer to a send that Ctrl-C cut off must not be read as that of a later one."""
     broker = broker_process
     topic = broker.new_topic()

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-def test_no_connection_outlives_its_client_whenever_that_is_closed(tmp_path: Path) -> None:
+def test_close_at_any_point_leaks_no_connection(tmp_path: Path) -> None:
     """Broker and client share a loop, so each of its turns is a step of the connection."""
 
     async def close_after(turns: int, address: str) -> None:

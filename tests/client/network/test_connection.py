@@ -60,7 +60,7 @@ def connected() -> ConnectionCore:
     return core
 
 
-def test_handshake_says_who_is_there() -> None:
+def test_handshake_identifies_broker() -> None:
     core = ConnectionCore("here:1", "me", "cluster")
     [frame] = FrameDecoder().receive(core.handshake())
     request = decode_message(HandshakeRequest, frame.body, frame.version)
@@ -87,7 +87,7 @@ def test_error_frame_for_the_handshake_is_a_typed_error() -> None:
         core.receive(encode_frame(ApiKey.HANDSHAKE, 0, flags, 1, body))
 
 
-def test_api_that_the_broker_does_not_speak_is_named() -> None:
+def test_unsupported_api_is_reported() -> None:
     core = ConnectionCore("here:1", "me", None)
     core.handshake()
     core.receive(greeting(apis=(ApiRange(ApiKey.METADATA, 0, 0),)))
@@ -96,9 +96,7 @@ def test_api_that_the_broker_does_not_speak_is_named() -> None:
 
 
 @given(cuts=st.lists(st.integers(0, 400), max_size=8), order=st.permutations([0, 1, 2]))
-def test_answers_find_their_requests_however_the_bytes_come(
-    cuts: list[int], order: list[int]
-) -> None:
+def test_responses_match_requests_for_any_chunking(cuts: list[int], order: list[int]) -> None:
     core = connected()
     ids = [core.request(MetadataRequest(None))[0] for _ in range(3)]
     stream = b"".join(metadata(ids[number]) for number in order)
@@ -133,14 +131,14 @@ def test_error_frame_ends_its_request_only() -> None:
         encode_frame(ApiKey.FETCH, 0, RESPONSE, 2, b"\x90"),
     ],
 )
-def test_garbage_is_a_violation(data: bytes) -> None:
+def test_garbage_is_protocol_violation(data: bytes) -> None:
     core = connected()
     core.request(MetadataRequest(None))
     with pytest.raises(ProtocolViolationError, match="here:1"):
         core.receive(data)
 
 
-def test_unanswered_request_does_not_wait() -> None:
+def test_request_without_response_is_not_left_pending() -> None:
     core = connected()
     request = ProduceRequest(0, 1, (ProducePartition("t", 0, b""),))
     core.request(request, answered=False)

@@ -34,7 +34,9 @@ async def is_listed(admin: AsyncAdmin) -> bool:
 
 
 @pytest.mark.parametrize("is_well", [is_alike, is_live, is_listed])
-def test_after_a_power_cut(is_well: Callable[[AsyncAdmin], Awaitable[bool]]) -> None:
+def test_broker_is_not_blamed_after_power_cut(
+    is_well: Callable[[AsyncAdmin], Awaitable[bool]],
+) -> None:
     cluster = CalmCluster(1)
     hosts = cluster.hosts
 

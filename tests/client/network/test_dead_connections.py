@@ -26,7 +26,7 @@ ATTEMPT_S_MAX = 15.0
 
 
 @pytest.mark.parametrize(("shell", "acks"), [("blocking", 1), ("blocking", "all"), ("asyncio", 1)])
-def test_producers_go_on_by_another_connection(
+def test_producers_recover_on_new_connection(
     acks: Any, shell: str, proxied: tuple[SwallowingProxy, str]
 ) -> None:
     proxy, address = proxied
@@ -50,7 +50,7 @@ def test_producers_go_on_by_another_connection(
 
 
 @pytest.mark.parametrize("shell", ["blocking", "asyncio"])
-def test_readers_and_admins_go_on_by_another_connection(
+def test_consumers_and_admins_recover_on_new_connection(
     shell: str, proxied: tuple[SwallowingProxy, str]
 ) -> None:
     proxy, address = proxied
@@ -78,7 +78,7 @@ def test_readers_and_admins_go_on_by_another_connection(
     run_on(shell, scenario)
 
 
-def test_a_reader_that_is_cancelled_again_and_again_gives_up_a_dead_connection(
+def test_repeatedly_cancelled_consumer_drops_dead_connection(
     proxied: tuple[SwallowingProxy, str],
 ) -> None:
     proxy, address = proxied

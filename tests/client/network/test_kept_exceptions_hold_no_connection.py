@@ -17,7 +17,7 @@ from tests.client.stage import Stage
 
 
 @pytest.mark.parametrize("error", [InvalidArgumentError, RecordTooLargeError])
-def test_sends_go_on_after_refused_records(error: type[Exception]) -> None:
+def test_sends_continue_after_rejected_records(error: type[Exception]) -> None:
     value: Any = "text" if error is InvalidArgumentError else bytes(FRAME_BYTES_MAX)
     kept = []
     with Stage(records=0) as stage, Producer(stage.address, delivery_timeout_ms=10_000) as producer:

@@ -18,7 +18,7 @@ from streambus_client._options import ClientOptions
 from streambus_protocol import FetchRequest
 
 
-def test_a_late_answer_that_has_come_is_given_once() -> None:
+def test_late_response_is_delivered_once() -> None:
     options = ClientOptions.make(
         "a:1", client_id="test", connect_timeout_ms=1000, request_timeout_ms=30_000,
         retry_backoff_ms=100, retry_backoff_ms_max=1000, metadata_age_ms_max=60_000,

@@ -104,7 +104,7 @@ def finish(
         return bool(stop.value)
 
 
-def test_looks_are_frequent_within_a_failover_and_rare_after_it() -> None:
+def test_leader_checks_are_frequent_only_during_failover() -> None:
     looks = Looks(10.0)
     assert looks.at == 10.0
     looks.done(10.1)
@@ -123,7 +123,7 @@ def test_looks_are_frequent_within_a_failover_and_rare_after_it() -> None:
         ((-1, 1), (2,), True),  # it has no session any more
     ],
 )
-def test_a_silent_leader_has_a_successor(
+def test_successor_of_silent_leader_is_found(
     leaders: tuple[int, ...], brokers: tuple[int, ...], found: bool
 ) -> None:
     world = World()
@@ -137,7 +137,7 @@ def test_one_partition_that_moved_is_enough() -> None:
     assert world.look(metadata(1, 2), T0, TopicPartition("t", 1))
 
 
-def test_nobody_knows_better_where_nobody_answers() -> None:
+def test_no_new_leader_is_found_if_no_broker_responds() -> None:
     world = World()
     began = world.now = 200.0
     assert not world.look(None)
@@ -153,7 +153,7 @@ def test_the_silent_broker_is_asked_last() -> None:
     assert effect.address == OTHER
 
 
-def test_what_was_found_out_just_now_is_not_asked_again() -> None:
+def test_recent_lookup_is_not_repeated() -> None:
     world = World()
     world.now += LOOK_PAUSE_S / 4
     operation = find_successor(world.session, SILENT, (T0,))
@@ -175,7 +175,7 @@ def test_another_leader_ends_the_wait_for_a_silent_one(repeatable: bool) -> None
 
 
 @pytest.mark.parametrize("alive", [False, True])
-def test_what_would_be_written_twice_is_sent_again_where_its_connection_alone_is_dead(
+def test_non_idempotent_request_is_resent_if_only_connection_is_dead(
     alive: bool,
 ) -> None:
     """A broker that is only slow still has the request: it gets a whole failover, and one look."""
@@ -189,7 +189,7 @@ def test_what_would_be_written_twice_is_sent_again_where_its_connection_alone_is
     assert given_up == [False, False, alive, alive, alive]
 
 
-def test_without_retries_nobody_looks() -> None:
+def test_no_leader_check_without_retries() -> None:
     world = World()
     effect = first_attempt(world, repeatable=False, retries_max=0)
     assert (effect.look, effect.timeout_s) == (None, 30.0)
@@ -207,7 +207,7 @@ def first_attempt(world: World, *, repeatable: bool, retries_max: int | None = N
     return effect
 
 
-def test_hurried_connects_last_as_long_as_a_failover_and_then_longer() -> None:
+def test_connect_timeout_grows_after_failover_period() -> None:
     waits = [connect_patience_s(failures) for failures in range(7)]
     assert sum(waits[:4]) == pytest.approx(FAILOVER_S)
     assert waits[3:] == [waits[0], 2 * waits[0], 4 * waits[0], 8 * waits[0]]

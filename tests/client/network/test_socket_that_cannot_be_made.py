@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 NO_SUCH_FAMILY = 255
 
 
-def test_the_next_address_is_tried_without_noise(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_next_address_is_tried_without_warning(monkeypatch: pytest.MonkeyPatch) -> None:
     resolve = socket.getaddrinfo
 
     def with_another_family(*arguments: Any, **options: Any) -> list[Any]:

@@ -40,7 +40,7 @@ def add(accumulator: Accumulator, value: bytes, now: float, size_bytes: int = 30
     return batch
 
 
-def test_open_batch_leaves_after_the_linger_and_a_full_one_at_once() -> None:
+def test_open_batch_is_sent_after_linger_and_full_batch_immediately() -> None:
     accumulator = make()
     add(accumulator, b"1", 0.0)
     assert accumulator.sendable(0.9) == []
@@ -51,7 +51,7 @@ def test_open_batch_leaves_after_the_linger_and_a_full_one_at_once() -> None:
     assert accumulator.sendable(0.1) == [WHERE], "the first batch is closed by its size"
 
 
-def test_next_batch_waits_for_the_one_under_way() -> None:
+def test_next_batch_waits_for_in_flight_batch() -> None:
     accumulator = make(batch_bytes_max=30)
     for number in range(3):
         add(accumulator, b"%d" % number, 0.0)
@@ -70,7 +70,7 @@ def test_next_batch_waits_for_the_one_under_way() -> None:
     assert accumulator.take(WHERE).values == [b"1"]
 
 
-def test_room_is_bounded_and_a_single_giant_is_let_in_alone() -> None:
+def test_buffer_is_bounded_but_admits_one_oversized_record() -> None:
     accumulator = make(buffer_bytes_max=100)
     assert accumulator.has_room(5000)
     batch = add(accumulator, b"giant", 0.0, size_bytes=5000)
@@ -93,14 +93,14 @@ def test_deadline_ends_waiting_batches_only() -> None:
     assert accumulator.empty
 
 
-def test_flush_lets_open_batches_leave() -> None:
+def test_flush_releases_open_batches() -> None:
     accumulator = make()
     add(accumulator, b"1", 0.0)
     accumulator.close_all()
     assert accumulator.sendable(0.0) == [WHERE]
 
 
-def test_columns_fill_in_when_the_first_key_header_or_other_time_comes() -> None:
+def test_columns_are_backfilled_on_first_key_header_or_timestamp() -> None:
     accumulator = make(batch_bytes_max=10_000)
     add(accumulator, b"1", 0.0)
     accumulator.append(WHERE, b"k", b"2", ["h", b"x"], 6, 30, 0.0)
@@ -112,7 +112,7 @@ def test_columns_fill_in_when_the_first_key_header_or_other_time_comes() -> None
     assert list(map(batch.timestamp_of, range(4))) == [5, 6, 5, 5]
 
 
-def test_what_a_signal_handler_submits_meanwhile_is_counted() -> None:
+def test_submit_from_signal_handler_is_counted() -> None:
     """Records that came the short way, too: else the buffer would take more than it may."""
     for step in count(1):
         accumulator = make(batch_bytes_max=10_000, buffer_bytes_max=100_000)

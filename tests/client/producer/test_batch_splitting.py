@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 @pytest.mark.parametrize("name", SHELLS)
 @pytest.mark.parametrize("acks", [1, "all"])
-def test_a_batch_over_the_limit_of_its_topic_is_divided(
+def test_batch_over_topic_limit_is_split(
     name: str, acks: Any, address: str, new_topic: Callable[..., str]
 ) -> None:
     """Only the record that is too large by itself is refused; the others keep their order."""
@@ -49,7 +49,7 @@ def test_a_batch_over_the_limit_of_its_topic_is_divided(
 
 
 @pytest.mark.parametrize("name", SHELLS)
-def test_a_record_without_a_key_ends_no_other(
+def test_keyless_record_fails_no_other_record(
     name: str, address: str, new_topic: Callable[..., str]
 ) -> None:
     """A compacted topic refuses the batch; the records with a key are sent again, in order."""

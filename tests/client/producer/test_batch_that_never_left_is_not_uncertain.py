@@ -14,7 +14,7 @@ from tests.client.producer.test_idempotence import LossyRun
 from tests.client.producer.test_sender import learn
 
 
-def test_it_is_written_under_a_new_number() -> None:
+def test_unsent_batch_is_written_with_new_sequence() -> None:
     run = LossyRun(0, delivery_timeout_ms=100_000)
     core, sender, log = run.core, run.core.sender, run.logs[0]
     sender.sequencer = Sequencer(1)

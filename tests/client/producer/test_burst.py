@@ -61,7 +61,7 @@ def quick_switches() -> Iterator[None]:
 
 @pytest.mark.parametrize("partitions", [1, 5])
 @pytest.mark.parametrize("partitioner", ["xxhash", "murmur2", "crc32", "round_robin", "sticky"])
-def test_every_mixture_arrives_as_it_was_given(
+def test_mixed_records_arrive_unchanged(
     partitioner: Any, partitions: int, address: str, new_topic: Callable[..., str]
 ) -> None:
     seed = Random().getrandbits(32)
@@ -113,7 +113,7 @@ def test_every_mixture_arrives_as_it_was_given(
 
 @pytest.mark.usefixtures("quick_switches")
 @pytest.mark.parametrize("partitions", [1, 4])
-def test_threads_submit_beside_each_other_and_a_flush(
+def test_threads_submit_concurrently_with_flush(
     partitions: int, address: str, new_topic: Callable[..., str]
 ) -> None:
     topic = new_topic(partitions=partitions)
@@ -172,7 +172,7 @@ def test_a_signal_handler_submits_too(address: str, new_topic: Callable[..., str
     check_places(others, futures)
 
 
-def test_an_exception_at_any_line_of_it_loses_and_doubles_nothing(
+def test_exception_at_any_line_loses_and_duplicates_nothing(
     address: str, new_topic: Callable[..., str]
 ) -> None:
     topic = new_topic()
@@ -210,7 +210,7 @@ def test_a_record_after_the_close_is_refused(address: str, new_topic: Callable[.
 
 
 @pytest.mark.parametrize("headers", [[("a", b"1"), ("a", b"")], (("é", b"22"),), {"a": b"1"}])
-def test_usual_headers_are_those_of_the_general_way(headers: Any) -> None:
+def test_common_headers_match_general_path(headers: Any) -> None:
     flat = headers_of(headers)
     assert _plain_headers(headers) == (flat, header_bytes(flat))
 
@@ -219,11 +219,11 @@ def test_usual_headers_are_those_of_the_general_way(headers: Any) -> None:
     "headers",
     [[("a", "1")], [(b"a", b"1")], [("a",)], ["ab"], 7, iter([("a", b"1")]), [("a", b"")] * 1_001],
 )
-def test_unusual_headers_are_left_to_the_general_way(headers: Any) -> None:
+def test_unusual_headers_fall_back_to_general_path(headers: Any) -> None:
     assert _plain_headers(headers)[0] is None
 
 
-def test_a_burst_counts_bytes_as_the_general_way_and_stops_at_its_limit() -> None:
+def test_burst_counts_bytes_as_general_path_and_stops_at_its_limit() -> None:
     seed = Random().getrandbits(32)
     print("seed", seed)
     rng = Random(seed)

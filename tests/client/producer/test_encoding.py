@@ -29,7 +29,7 @@ from streambus_protocol import (
     size=st.sampled_from([0, 1, 100, 255, 256, 257, 65535, 65536, 70000]),
     correlation_id=st.integers(0, 2**32 - 1),
 )
-def test_prepared_frame_says_what_the_general_one_says(
+def test_prepared_frame_matches_general_encoding(
     topic: str, partition: int, acks: int, size: int, correlation_id: int
 ) -> None:
     from streambus_protocol import FrameDecoder, decode_message
@@ -48,7 +48,7 @@ def test_prepared_frame_says_what_the_general_one_says(
     key=st.none() | st.binary(max_size=300),
     timestamp_ms=st.integers(0, 2**50),
 )
-def test_frame_of_one_record_is_that_of_its_batch(
+def test_single_record_frame_matches_batch_frame(
     value: bytes | None, key: bytes | None, timestamp_ms: int
 ) -> None:
     template = ProduceTemplate("orders", 3, 1, 30_000, 0)
@@ -69,7 +69,7 @@ def test_pending_batch_keeps_keys_headers_times_and_its_bytes() -> None:
     assert encode_pending(batch, 0) is data, "a retry sends the same bytes"
 
 
-def test_wrong_types_are_named() -> None:
+def test_wrong_types_are_reported() -> None:
     with pytest.raises(InvalidArgumentError, match="value is str, not bytes; encode it first"):
         encode_record("text", None, None, 1, 0)  # type: ignore[arg-type]  # the point
     with pytest.raises(InvalidArgumentError, match=r"values\[2\] is str, not bytes; encode it"):

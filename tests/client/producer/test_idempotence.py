@@ -51,7 +51,7 @@ if TYPE_CHECKING:
 WHERE = TopicPartition("t", 0)
 
 
-def test_numbers_count_records_and_begin_again_in_the_next_epoch() -> None:
+def test_sequences_count_records_and_reset_each_epoch() -> None:
     sequencer = Sequencer(7)
     assert sequencer.stamp(WHERE, 3) == (7, 0, 0)
     assert sequencer.stamp(WHERE, 2**31 - 4) == (7, 0, 3)
@@ -73,7 +73,7 @@ def test_a_sequencer_ends_with_its_last_epoch() -> None:
     assert sequencer.exhausted
 
 
-def test_an_id_that_somebody_else_has_written_under_is_given_up() -> None:
+def test_producer_id_used_by_another_writer_is_abandoned() -> None:
     sequencer = Sequencer(7)
     sequencer.stamp(WHERE, 1)
     sequencer.refused(WHERE, ErrorCode.UNKNOWN_PRODUCER_ID)
@@ -93,14 +93,14 @@ def test_an_id_that_somebody_else_has_written_under_is_given_up() -> None:
         (ErrorCode.DUPLICATE_SEQUENCE, True, Verdict.WRITTEN),
     ],
 )
-def test_refusals_are_judged_by_what_they_say_of_the_log(
+def test_errors_are_classified_by_implied_log_state(
     code: ErrorCode, uncertain: bool, verdict: Verdict
 ) -> None:
     assert judge(code, uncertain=uncertain) is verdict
 
 
 @pytest.mark.parametrize("acks", [0, 1])
-def test_numbers_need_acknowledgements_by_all(acks: int) -> None:
+def test_idempotence_requires_acks_all(acks: int) -> None:
     with pytest.raises(InvalidArgumentError, match='only acks="all"'):
         Producer("127.0.0.1:1", acks=acks, idempotent=True)  # type: ignore[arg-type]  # an int, not its literal
 
@@ -197,7 +197,7 @@ class LossyRun:
 
 
 @given(st.integers(0, 2**32 - 1))
-def test_whatever_is_lost_a_record_is_written_once_and_in_order(seed: int) -> None:
+def test_records_are_written_once_in_order_despite_message_loss(seed: int) -> None:
     run = LossyRun(seed, delivery_timeout_ms=run_timeout_ms(seed))
     sent: list[tuple[bytes, int, Outcome, int]] = []
     for number in range(60):
@@ -322,7 +322,9 @@ def values_of(address: str, topic: str) -> list[bytes | None]:
 
 
 @pytest.mark.parametrize("name", SHELLS)
-def test_swallowed_answers_double_nothing(name: str, proxied: tuple[SwallowingProxy, str]) -> None:
+def test_lost_responses_cause_no_duplicates(
+    name: str, proxied: tuple[SwallowingProxy, str]
+) -> None:
     proxy, address = proxied
     with Admin(address) as admin:
         admin.create_topic("single")
@@ -347,7 +349,7 @@ def test_swallowed_answers_double_nothing(name: str, proxied: tuple[SwallowingPr
     assert values_of(address, "many") == [b"%d" % number for number in range(30)]
 
 
-def test_threads_that_send_at_once_double_nothing(proxied: tuple[SwallowingProxy, str]) -> None:
+def test_concurrent_sends_cause_no_duplicates(proxied: tuple[SwallowingProxy, str]) -> None:
     proxy, address = proxied
     with Admin(address) as admin:
         admin.create_topic("t")
@@ -375,7 +377,7 @@ def test_threads_that_send_at_once_double_nothing(proxied: tuple[SwallowingProxy
         assert mine == [b"%d-%d" % (sender, number) for number in range(15)]
 
 
-def test_forged_epochs_of_an_id_cost_its_owner_no_record(address: str) -> None:
+def test_forged_epochs_lose_no_record_of_id_owner(address: str) -> None:
     """Somebody writes under the ids of a producer, in their last epoch: it goes on with others."""
     with Admin(address) as admin, Producer(address) as producer:
         admin.create_topic("forged")
@@ -408,7 +410,7 @@ def test_forged_epochs_of_an_id_cost_its_owner_no_record(address: str) -> None:
         admin.delete_topic("forged")
 
 
-def test_a_topic_made_anew_does_not_stop_its_producer(address: str) -> None:
+def test_producer_survives_topic_recreation(address: str) -> None:
     with Admin(address) as admin, Producer(address) as producer:
         admin.create_topic("again")
         for _ in range(3):

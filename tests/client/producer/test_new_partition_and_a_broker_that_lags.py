@@ -72,17 +72,17 @@ def core() -> Iterator[ConsumerCore]:
         yield consumer._core
 
 
-def test_a_producer_may_name_it(core: ConsumerCore) -> None:
+def test_producer_can_target_new_partition(core: ConsumerCore) -> None:
     assert run(count_for(core.session, "t", 1, inf)) == 2
 
 
-def test_its_leader_is_found(core: ConsumerCore) -> None:
+def test_leader_of_new_partition_is_found(core: ConsumerCore) -> None:
     assert run(leader(core.session, NEW, inf)) == Address("b", 1)
     with pytest.raises(PartitionNotFoundError, match="it has 0 to 1"):
         run(leader(core.session, TopicPartition("t", 2), inf))
 
 
-def test_a_consumer_may_be_assigned_it(core: ConsumerCore) -> None:
+def test_consumer_can_be_assigned_new_partition(core: ConsumerCore) -> None:
     core.assign([NEW])
     run(core.settle(inf))
     core.fetcher.raise_failure()
@@ -95,7 +95,7 @@ def test_a_leader_that_lags_is_asked_again(core: ConsumerCore) -> None:
     assert run(offsets_for(core.session, {NEW: LATEST}, inf), *answers) == {NEW: 7}
 
 
-def test_the_admin_that_added_it_sees_it(core: ConsumerCore) -> None:
+def test_admin_sees_partition_it_added(core: ConsumerCore) -> None:
     done = AlterTopicsResponse((TopicResult(0, None),))
     run(alter_topic(core.session, "t", 2, {}, False, core.session.clock() + 60), done)
     assert run(list_topics(core.session, inf))[0].partition_count == 2

@@ -50,7 +50,7 @@ def test_crc32_partition_agrees_with_librdkafka(key: bytes, crc: int) -> None:
 
 
 @pytest.mark.parametrize("key", [None, b""])
-def test_crc32_missing_and_empty_key_are_thrown_for_each_record(key: bytes | None) -> None:
+def test_crc32_randomizes_missing_and_empty_keys_per_record(key: bytes | None) -> None:
     partitioner = make_partitioner("crc32", Random(7))
     seen = Counter(partitioner.partition("t", key, 4) for _ in range(400))
     assert set(seen) == {0, 1, 2, 3}
@@ -104,13 +104,13 @@ def test_every_partitioner_stays_in_range_and_keeps_a_key_together(
             assert homes.setdefault(key, chosen) == chosen
 
 
-def test_own_function_is_asked_and_checked() -> None:
+def test_custom_partitioner_is_called_and_validated() -> None:
     partitioner = make_partitioner(lambda _, key, __: len(key or b""), Random(1))
     assert partitioner.partition("t", b"ab", 3) == 2
     with pytest.raises(InvalidArgumentError, match="returned 5 for topic 't'"):
         partitioner.partition("t", b"abcde", 3)
 
 
-def test_unknown_name_is_refused_with_the_known_ones() -> None:
+def test_unknown_partitioner_error_lists_known_names() -> None:
     with pytest.raises(InvalidArgumentError, match="xxhash, murmur2"):
         make_partitioner("md5", Random(1))

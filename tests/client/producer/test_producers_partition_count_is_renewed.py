@@ -9,7 +9,7 @@ from tests.client.stage import Stage, both
 
 
 @both
-def test_old_metadata_is_asked_for_again(shell: str) -> None:
+def test_stale_metadata_is_refreshed(shell: str) -> None:
     async def scenario(clients: Shell) -> None:
         async with clients.producer(stage.address, metadata_age_ms_max=100) as producer:
             assert await ready(producer.partition_count("t")) == 1

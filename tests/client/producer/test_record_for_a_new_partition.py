@@ -14,7 +14,7 @@ from tests.client.stage import Stage, both
 
 @both
 @pytest.mark.parametrize("method", ["send", "submit", "submit_many"])
-def test_the_brokers_are_asked_before_a_partition_is_refused(shell: str, method: str) -> None:
+def test_metadata_is_refreshed_before_partition_is_rejected(shell: str, method: str) -> None:
     async def scenario(clients: Shell) -> None:
         async with clients.producer(stage.address) as producer:
 

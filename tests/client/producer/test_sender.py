@@ -116,7 +116,7 @@ def test_due_partitions_of_one_leader_share_a_request() -> None:
     assert all(batch.outcome.base_offset == 7 for batch in call.batches)
 
 
-def test_change_of_leader_moves_the_batch_and_keeps_its_place() -> None:
+def test_leader_change_reroutes_batch_in_order() -> None:
     clock = Clock()
     core = make(clock)
     learn(core, [1])
@@ -142,7 +142,7 @@ def test_older_metadata_does_not_undo_a_change_of_leader() -> None:
     assert core.session.cluster.leader(TopicPartition("t", 0)) == 2
 
 
-def test_final_refusal_ends_one_batch_and_leaves_the_others() -> None:
+def test_permanent_error_fails_only_its_batch() -> None:
     core = make(Clock())
     learn(core, [1, 1])
     bad, good = submit(core, 0), submit(core, 1)
@@ -182,7 +182,7 @@ def test_lost_connections_end_at_the_deadline_with_their_cause() -> None:
     assert isinstance(error.__cause__, ConnectionLostError)
 
 
-def test_who_has_nothing_to_send_does_not_ask_every_millisecond() -> None:
+def test_idle_sender_does_not_busy_poll() -> None:
     core = make(Clock())
     learn(core, [1, 2])
     assert core.sender.pause_s(0.0) is None, "nothing waits"
@@ -214,7 +214,7 @@ def test_retries_are_counted() -> None:
     assert isinstance(batch.outcome.error, ConnectionLostError)
 
 
-def test_answer_about_other_partitions_is_a_violation() -> None:
+def test_response_for_other_partitions_is_protocol_violation() -> None:
     core = make(Clock())
     learn(core, [1])
     batch = submit(core, 0)
@@ -238,7 +238,7 @@ def test_deleted_topic_ends_its_batches() -> None:
 
 @settings(max_examples=60, deadline=None)
 @given(seed=st.integers(0, 2**32), data=st.data())
-def test_every_batch_ends_once_whatever_brokers_answer(seed: int, data: st.DataObject) -> None:
+def test_every_batch_completes_once_for_any_response(seed: int, data: st.DataObject) -> None:
     """Random submits, answers, losses, leader changes and time: all futures end, in order."""
     clock = Clock()
     core = make(clock, seed=seed)
@@ -284,7 +284,7 @@ def test_every_batch_ends_once_whatever_brokers_answer(seed: int, data: st.DataO
         assert order == sorted(filter(None, order)), f"seed {seed}: a retry was overtaken"
 
 
-def test_broker_that_is_still_forming_its_cluster_does_not_name_it() -> None:
+def test_empty_cluster_id_during_bootstrap_is_ignored() -> None:
     """Its empty id must not be held against the brokers that know the real one."""
     core = make(Clock())
     cluster = core.session.cluster
@@ -295,7 +295,7 @@ def test_broker_that_is_still_forming_its_cluster_does_not_name_it() -> None:
     assert cluster.cluster_id == "real"
 
 
-def test_a_program_gives_way_only_while_full_batches_wait_and_not_for_each_record() -> None:
+def test_caller_yields_only_while_full_batches_wait() -> None:
     clock, where = Clock(), TopicPartition("t", 0)
     core = make(clock)
     for _ in range(10):  # five records fill a batch

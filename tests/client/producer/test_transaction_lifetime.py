@@ -32,9 +32,7 @@ BEFORE_TIMEOUT_S = 30
 """A coordinator aborts an abandoned transaction by itself, but only after a minute."""
 
 
-def test_a_batch_over_the_topics_limit_is_divided(
-    address: str, new_topic: Callable[..., str]
-) -> None:
+def test_batch_over_topic_limit_is_split(address: str, new_topic: Callable[..., str]) -> None:
     topic = new_topic(max_message_bytes=2_000)
     records = [b"%100d" % number for number in range(200)]
     with Producer(address, batch_bytes_max=8_000) as producer:
@@ -91,7 +89,7 @@ def test_close_aborts_an_open_transaction(
     wait_until(lambda: values(address, topic) == [b"0"], timeout_s=BEFORE_TIMEOUT_S)
 
 
-def test_a_program_that_ends_within_a_transaction_holds_up_no_reader(
+def test_exit_within_transaction_blocks_no_consumer(
     address: str, new_topic: Callable[..., str]
 ) -> None:
     topic = new_topic()
@@ -108,7 +106,7 @@ next(iter(Consumer({address!r}, {topic!r}, start="earliest", isolation="uncommit
     wait_until(lambda: values(address, topic) == [b"0"], timeout_s=BEFORE_TIMEOUT_S)
 
 
-def test_the_input_of_a_cancelled_commit_comes_again(
+def test_input_of_cancelled_commit_is_redelivered(
     address: str, new_topic: Callable[..., str]
 ) -> None:
     source, sink = new_topic(), new_topic()
@@ -160,7 +158,7 @@ def test_a_send_that_outlives_its_transaction_joins_no_other(
 
 
 @pytest.mark.parametrize("reason", ["full", "old"])
-def test_records_leave_before_the_end_when_their_batch_is(
+def test_due_batch_is_sent_before_commit(
     reason: str, address: str, new_topic: Callable[..., str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if reason == "old":

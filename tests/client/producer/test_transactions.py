@@ -59,9 +59,7 @@ def values(address: str, topic: str, isolation: str = "committed") -> list[bytes
 
 
 @pytest.mark.parametrize("shell", SHELLS)
-def test_records_of_a_transaction_count_together_or_not(
-    shell: str, address: str, new_topic: Callable[..., str]
-) -> None:
+def test_transaction_is_atomic(shell: str, address: str, new_topic: Callable[..., str]) -> None:
     topic, other = new_topic(partitions=3), new_topic()
 
     async def scenario(clients: Shell) -> None:

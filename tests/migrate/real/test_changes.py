@@ -44,7 +44,7 @@ def end_of(move: Move, topic: str) -> int:
         return admin.offsets(topic)[0].latest
 
 
-def test_a_copier_outlasts_a_restart_and_stops_a_topic_that_lost_records(
+def test_copier_survives_restart_and_stops_topic_that_lost_records(
     kafka: KafkaBroker, move: Move, topic: str
 ) -> None:
     cut = f"{topic}-cut"
@@ -134,7 +134,7 @@ def test_a_group_is_followed_forwards_only_and_not_beyond_the_end(move: Move, to
         assert "which ends at 10: reset the group" in move.run("cutover", "--quiet", "0", code=7)
 
 
-def test_a_full_target_holds_the_copy_up_until_there_is_room(
+def test_full_target_pauses_copy_until_space_is_free(
     move: Move, topic: str, tmp_path: Path
 ) -> None:
     if (

@@ -62,7 +62,7 @@ sasl.jaas.config=LoginModule required username="mover" password="secret";
 """
 
 
-def test_a_kafka_under_load_moves_and_comes_back(
+def test_kafka_under_load_migrates_and_rolls_back(
     kafka: KafkaBroker, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -75,7 +75,7 @@ def set_password(address: str, password: bytes) -> None:
     administer(address, "alter_user_scram_credentials", [change])
 
 
-def test_a_distant_source_with_tls_and_sasl_moves_until_the_password_expires(
+def test_remote_tls_sasl_source_migrates_until_password_expires(
     version: str, target: EmbeddedBroker, tmp_path: Path
 ) -> None:
     if not shutil.which("openssl"):
@@ -113,7 +113,7 @@ def test_a_distant_source_with_tls_and_sasl_moves_until_the_password_expires(
         move.run("copy", code=4)
 
 
-def test_a_thousand_topics_move(version: str, target: EmbeddedBroker, tmp_path: Path) -> None:
+def test_thousand_topics_migrate(version: str, target: EmbeddedBroker, tmp_path: Path) -> None:
     names = [f"t{number}" for number in range(1000)]
     with KafkaBroker(tmp_path, "log.index.size.max.bytes=4096", version) as kafka:
         create(kafka.address, *names)
@@ -126,7 +126,7 @@ def test_a_thousand_topics_move(version: str, target: EmbeddedBroker, tmp_path: 
         assert move.run("cutover", "--quiet", "1").count(": 1 records are the same") == 1000
 
 
-def test_a_plan_names_quotas_with_what_does_the_same_here(move: Move) -> None:
+def test_plan_lists_quotas_with_equivalents(move: Move) -> None:
     limited = RequestEntryData(
         (EntityData("user", "shop"),),
         (OpData("producer_byte_rate", 1e6), OpData("request_percentage", 20)),

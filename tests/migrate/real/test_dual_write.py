@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.timeout(900)
 
 
-def test_each_topic_of_a_request_gets_its_own_answer(
+def test_each_topic_of_request_gets_its_own_response(
     move: Move, target: EmbeddedBroker, topic: str
 ) -> None:
     """Java's producer names many topics in a request, and Kafka answers in another order."""

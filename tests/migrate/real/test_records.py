@@ -40,7 +40,7 @@ def moved(move: Move, target: EmbeddedBroker, topic: str) -> list[bytes | None]:
     return [each.value for each in records]
 
 
-def test_only_committed_transactions_arrive_and_an_open_one_holds_up_the_cutover(
+def test_only_committed_transactions_are_copied_and_open_one_blocks_cutover(
     move: Move, target: EmbeddedBroker, topic: str
 ) -> None:
     create(move.source, topic)
@@ -90,7 +90,7 @@ def test_timestamps_of_the_past_and_the_future_stay(
         assert admin.describe_topic(topic).config["retention_ms"] == "-1"
 
 
-def test_a_compacted_topic_moves_with_its_holes_while_kafka_compacts_it(
+def test_compacted_topic_migrates_with_gaps_during_compaction(
     move: Move, target: EmbeddedBroker, topic: str
 ) -> None:
     create(move.source, topic, cleanup_policy="compact", segment_ms=1, min_cleanable_dirty_ratio=0)
@@ -110,7 +110,7 @@ def test_a_compacted_topic_moves_with_its_holes_while_kafka_compacts_it(
     move.run("cutover", "--quiet", "0")
 
 
-def test_old_segments_with_magic_0_and_1_move_and_do_not_come_back(
+def test_magic_0_and_1_segments_migrate_and_are_not_copied_back(
     kafka: KafkaBroker, move: Move, target: EmbeddedBroker, topic: str
 ) -> None:
     create(move.source, topic)

@@ -78,7 +78,7 @@ def test_client_id_that_is_too_long_is_refused() -> None:
         kafka.encode_request(FetchRequest(), 12, 1, "x" * 40_000)
 
 
-def test_frames_come_out_whole_at_every_division() -> None:
+def test_frames_survive_any_chunking() -> None:
     seed = random.SystemRandom().randrange(1 << 32)
     print(f"seed {seed}")
     rng = random.Random(seed)
@@ -107,7 +107,7 @@ def test_frames_come_out_whole_at_every_division() -> None:
         b"SSH-2.0-x",
     ],
 )
-def test_what_is_no_kafka_client_is_refused_at_once(start: bytes) -> None:
+def test_non_kafka_client_is_rejected_immediately(start: bytes) -> None:
     decoder = kafka.FrameDecoder()
     with pytest.raises(KafkaFrameError, match="does not speak Kafka"):
         decoder.receive(start)

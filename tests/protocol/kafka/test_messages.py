@@ -39,7 +39,7 @@ from tests.protocol.kafka.random_messages import kinds, random_message
 from tests.support.kafka import KafkaMissingError, are_wanted
 
 
-def test_every_api_and_version_is_what_three_foreign_codecs_write() -> None:
+def test_every_api_version_matches_three_reference_codecs() -> None:
     golden = json.loads(GOLDEN.read_text(encoding="utf-8"))
     made = samples(SEED)
     assert {sample.name: sample.body.hex() for sample in made} == golden
@@ -50,13 +50,13 @@ def test_every_api_and_version_is_what_three_foreign_codecs_write() -> None:
 
 @pytest.mark.skipif(not are_wanted(), reason="hatch run kafka:test asks the foreign codecs")
 @pytest.mark.filterwarnings("ignore:(open|read)_text is deprecated")  # kafka-python
-def test_foreign_codecs_agree_about_new_random_messages() -> None:
+def test_reference_codecs_agree_on_random_messages() -> None:
     seed = random.SystemRandom().randrange(1 << 32)
     print(f"seed {seed}")
     assert complaints(samples(seed)) == []
 
 
-def test_declarations_are_those_of_the_schemas() -> None:
+def test_declarations_match_schemas() -> None:
     from tools.kafka_messages import PACKAGE, render
 
     try:
@@ -81,7 +81,7 @@ def _meaning(source: str) -> str:
     return ast.dump(tree)
 
 
-def test_nobody_pays_for_the_codec_who_does_not_import_it() -> None:
+def test_codec_is_loaded_only_on_explicit_import() -> None:
     program = (
         "import sys, streambus_protocol, streambus_client, streambus_broker;"
         "sys.exit(any(name.startswith('streambus_protocol.kafka') for name in sys.modules))"
@@ -105,7 +105,7 @@ def test_tags_of_newer_versions_are_skipped_at_every_level() -> None:
     assert read.count(request) >= 3, "partition, topic and request have one each"
 
 
-def test_known_tags_are_written_only_where_they_say_something() -> None:
+def test_tagged_fields_are_omitted_at_default() -> None:
     plain = PartitionData(3)
     led = plain._replace(current_leader=LeaderIdAndEpoch(5, 6))
     bodies = [
@@ -119,7 +119,7 @@ def test_known_tags_are_written_only_where_they_say_something() -> None:
     assert read.responses[0].partitions[0].current_leader == (5, 6)
 
 
-def test_value_that_a_version_cannot_say_is_refused() -> None:
+def test_value_unsupported_by_version_is_rejected() -> None:
     response = FetchResponse(
         responses=(
             FetchableTopicResponse("t", partitions=(PartitionData(preferred_read_replica=2),)),
@@ -170,7 +170,7 @@ def test_unknown_version_is_refused() -> None:
         kafka.find_api(999, 0)
 
 
-def test_every_message_cut_short_anywhere_is_refused() -> None:
+def test_truncated_message_is_rejected() -> None:
     rng = random.Random(3)
     for _, declaration, version in kinds():
         body = kafka.encode_message(random_message(rng, declaration, version), version)
@@ -181,7 +181,7 @@ def test_every_message_cut_short_anywhere_is_refused() -> None:
                     kafka.decode_message(declaration, body[:cut], version)
 
 
-def test_damaged_messages_end_in_typed_errors_only() -> None:
+def test_corrupt_messages_raise_typed_errors_only() -> None:
     seed = random.SystemRandom().randrange(1 << 32)
     print(f"seed {seed}")
     rng = random.Random(seed)
@@ -221,7 +221,7 @@ def test_more_entries_than_allowed_are_refused() -> None:
         kafka.decode_message(ProduceRequest, body, 9, entries_max=50)
 
 
-def test_records_are_a_view_into_what_was_received() -> None:
+def test_records_are_view_of_receive_buffer() -> None:
     request = ProduceRequest(
         topic_data=(TopicProduceData("t", partition_data=(PartitionProduceData(0, b"abc"),)),)
     )
@@ -237,7 +237,7 @@ def test_unknown_error_code_reads_as_an_unknown_error() -> None:
     assert not kafka.KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED.retriable
 
 
-def test_what_may_be_tried_again_may_be_tried_again_with_kafka_clients() -> None:
+def test_retriable_errors_match_kafka_clients() -> None:
     for code in ErrorCode:
         found = kafka.kafka_code_of(code)
         assert (found is kafka.KafkaErrorCode.NONE) == (code is ErrorCode.NONE)

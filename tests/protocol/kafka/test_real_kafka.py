@@ -33,7 +33,7 @@ def connection(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KafkaClient
 
 
 @pytest.mark.timeout(300)
-def test_versions_are_those_of_kafka(connection: KafkaClient) -> None:
+def test_versions_match_kafka(connection: KafkaClient) -> None:
     for version in range(6):
         response = connection.ask(ApiVersionsRequest("streambus", "0.1"), version)
         assert response.error_code == 0
@@ -55,7 +55,7 @@ def test_unknown_version_is_answered_in_version_0(connection: KafkaClient) -> No
 
 
 @pytest.mark.timeout(300)
-def test_kafka_ignores_bytes_behind_a_request(connection: KafkaClient) -> None:
+def test_kafka_ignores_trailing_request_bytes(connection: KafkaClient) -> None:
     assert connection.ask(MetadataRequest(()), 12, behind=b"more").brokers[0].node_id == 1
 
 

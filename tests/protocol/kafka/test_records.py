@@ -107,14 +107,14 @@ def test_both_kinds_of_snappy_are_read() -> None:
         assert columns.values == [b"value" * 50] * 100
 
 
-def test_blocks_of_lz4_stand_alone() -> None:
+def test_lz4_blocks_are_independent() -> None:
     """Kafka's Java refuses others: "Dependent block stream is unsupported"."""
     flags = compress_records(Codec.LZ4, b"value" * 50_000)[4]
     assert flags & 0x20
 
 
 @pytest.mark.parametrize("codec", CODECS[1:])
-def test_bomb_takes_no_memory(codec: Codec) -> None:
+def test_decompression_bomb_uses_bounded_memory(codec: Codec) -> None:
     section = bytes(200_000_000)
     if codec is Codec.SNAPPY:
         packed = bytes(cramjam.snappy.compress_raw(section))
@@ -141,7 +141,7 @@ def test_cap_is_the_size_of_the_records(codec: Codec) -> None:
 
 
 @pytest.mark.parametrize("codec", CODECS)
-def test_damaged_records_behind_a_good_checksum_end_in_typed_errors(codec: Codec) -> None:
+def test_corrupt_records_with_valid_checksum_raise_typed_errors(codec: Codec) -> None:
     seed = random.SystemRandom().randrange(1 << 32)
     print(f"seed {seed}")
     rng = random.Random(seed)
@@ -160,7 +160,7 @@ def test_damaged_records_behind_a_good_checksum_end_in_typed_errors(codec: Codec
             continue
 
 
-def test_damage_is_noticed_by_the_checksum() -> None:
+def test_corruption_is_detected_by_checksum() -> None:
     data = kafka.encode_record_batch([b"value"], base_timestamp_ms=0)
     for at in range(CHECKED_FROM, len(data)):
         broken = bytearray(data)
@@ -256,7 +256,7 @@ def test_old_compressed_messages_are_read(magic: int, codec: Codec) -> None:
     assert list(columns.timestamps_ms) == ([99] * 3 if magic else [-1] * 3)
 
 
-def test_damaged_old_messages_end_in_typed_errors() -> None:
+def test_corrupt_old_messages_raise_typed_errors() -> None:
     seed = random.SystemRandom().randrange(1 << 32)
     print(f"seed {seed}")
     rng = random.Random(seed)

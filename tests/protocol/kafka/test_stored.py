@@ -46,7 +46,7 @@ def kafka_batch(**options: Any) -> bytes:
 
 
 @pytest.mark.parametrize("codec", Codec)
-def test_batch_comes_out_as_it_went_in(codec: Codec) -> None:
+def test_stored_batch_round_trips(codec: Codec) -> None:
     sent = kafka_batch(codec=codec, producer=ProducerStamp(5, 6, 7), flags=BatchFlags.TRANSACTIONAL)
     stored = stamp_batch(kafka.wrap_record_batch(sent), 2**33, 4)
     fetched = kafka.unwrap_record_batch(stored)
@@ -93,7 +93,7 @@ def test_kafka_reader_gets_native_records(codec: Codec) -> None:
     assert list(kafka.decode_record_batch(timed).timestamps_ms) == [77] * 4
 
 
-def test_changed_header_gets_both_checksums_anew() -> None:
+def test_header_change_recomputes_both_checksums() -> None:
     stored = kafka.wrap_record_batch(kafka_batch())
     for changed in (set_append_time(stored, 5_000), set_producer(stored, 9, 8, 7)):
         check_batch(changed)
@@ -103,7 +103,7 @@ def test_changed_header_gets_both_checksums_anew() -> None:
     assert list(decode_columns(set_append_time(stored, 5_000)).timestamps_ms) == [5_000] * 4
 
 
-def test_wrapped_batch_is_as_good_as_any_new_one() -> None:
+def test_wrapped_batch_passes_new_batch_validation() -> None:
     stored = kafka.wrap_record_batch(kafka_batch())
     assert check_produced_batch(stored, len(kafka_batch())).record_count == 4
     with pytest.raises(BatchTooLargeError):
@@ -113,7 +113,7 @@ def test_wrapped_batch_is_as_good_as_any_new_one() -> None:
         check_produced_batch(transactional, 1 << 20)
 
 
-def test_batch_that_is_damaged_or_empty_is_not_stored() -> None:
+def test_batch_that_is_corrupt_or_empty_is_not_stored() -> None:
     sent = kafka_batch()
     with pytest.raises(CorruptBatchError, match="checksum"):
         kafka.wrap_record_batch(sent[:-1] + b"x")
@@ -122,7 +122,7 @@ def test_batch_that_is_damaged_or_empty_is_not_stored() -> None:
         decode_columns(kafka.wrap_record_batch(bomb), decompressed_bytes_max=1 << 19)
 
 
-def test_damaged_stored_batches_end_in_typed_errors() -> None:
+def test_corrupt_stored_batches_raise_typed_errors() -> None:
     seed = random.SystemRandom().randrange(1 << 32)
     print(f"seed {seed}")
     rng = random.Random(seed)
@@ -147,7 +147,7 @@ def test_vectors_of_stored_batches() -> None:
 
 
 @pytest.mark.parametrize("codec", Codec)
-def test_thinned_batches_are_read_by_both(codec: Codec) -> None:
+def test_filtered_batches_are_read_by_native_and_kafka_readers(codec: Codec) -> None:
     """A compacted batch keeps its offsets for both kinds of client."""
     stored = stamp_batch(kafka.wrap_record_batch(kafka_batch(codec=codec)), 100, 0)
     thinned = thin_batch(decode_columns(stored), [False, True, False, False])
@@ -160,7 +160,7 @@ def test_thinned_batches_are_read_by_both(codec: Codec) -> None:
         assert columns.header.next_offset == 104
 
 
-def test_control_batch_of_a_broker_is_one_that_kafka_clients_pass_over() -> None:
+def test_kafka_clients_skip_broker_control_batch() -> None:
     mark = encode_batch([b"order"], [b"mark"], base_timestamp_ms=5, flags=2, base_offset=9)
     (columns,) = kafka.iterate_records(kafka.unwrap_record_batch(mark))
     assert columns.header.flags == BatchFlags.CONTROL

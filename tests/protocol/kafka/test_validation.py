@@ -22,7 +22,7 @@ def test_long_batch_is_accepted() -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_damaged_records_get_the_same_verdict(seed: int) -> None:
+def test_corrupt_records_get_same_verdict(seed: int) -> None:
     rng = random.Random(seed)
     fields = [None, b"", b"a", bytes(64), b"\x80" * 200, bytes(9000)]
     headers: list[list[str | bytes | None] | None] = [None, ["h", b"v"]]
@@ -39,7 +39,7 @@ def test_damaged_records_get_the_same_verdict(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_damage_within_a_run_of_equal_records_gets_the_same_verdict(seed: int) -> None:
+def test_corruption_within_run_of_equal_records_gets_same_verdict(seed: int) -> None:
     rng = random.Random(seed)
     for _ in range(60):
         runs = [(rng.choice([None, b"", b"ab", bytes(70)]), rng.randrange(90)) for _ in range(3)]
@@ -68,7 +68,7 @@ def test_the_largest_timestamp_delta_is_found(seed: int) -> None:
         assert _walk(encode_records(values, None, deltas), len(values)) == max(deltas)
 
 
-def test_offsets_that_begin_again_where_their_varint_is_full_are_refused() -> None:
+def test_offsets_wrapping_at_varint_boundary_are_rejected() -> None:
     with pytest.raises(CorruptBatchError, match="ascend"):
         check_records(encode_records([b"a"] * 128, offset_deltas=[*range(64)] * 2), 128)
 

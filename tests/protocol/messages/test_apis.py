@@ -18,7 +18,7 @@ from streambus_protocol import (
 from streambus_protocol.errors import UnsupportedApiError, UnsupportedVersionError
 
 
-def test_negotiation_with_oneself_chooses_the_newest() -> None:
+def test_negotiation_with_same_versions_chooses_newest() -> None:
     assert negotiate(supported_ranges()) == {api.key: api.version_max for api in APIS.values()}
 
 
@@ -35,7 +35,7 @@ def test_negotiation_takes_the_lower_of_both_maxima() -> None:
     assert version_for(chosen, ApiKey.PRODUCE) == newest
 
 
-def test_unknown_api_and_version_are_told_apart() -> None:
+def test_unknown_api_and_version_are_distinguished() -> None:
     with pytest.raises(UnsupportedApiError) as unknown:
         find_api(999, 0)
     assert unknown.value.code is ErrorCode.UNSUPPORTED_API
@@ -49,7 +49,7 @@ def test_api_is_found_from_its_request() -> None:
         assert api_of(api.request) is api
 
 
-def test_every_error_code_advises_and_says_whether_to_retry() -> None:
+def test_every_error_code_has_advice_and_retry_flag() -> None:
     for code in ErrorCode:
         assert code.advice.endswith(".")
         assert isinstance(code.retriable, bool)

@@ -40,7 +40,7 @@ def test_message_round_trips(message_type: type[tuple[Any, ...]], data: st.DataO
 
 @pytest.mark.parametrize("message_type", MESSAGE_TYPES, ids=lambda kind: kind.__name__)
 @given(data=st.data())
-def test_message_decoder_and_fault_finder_agree_on_anything(
+def test_decoder_and_error_locator_agree_on_any_input(
     message_type: type[tuple[Any, ...]], data: st.DataObject
 ) -> None:
     newest = newest_version(message_shape(message_type))
@@ -75,7 +75,7 @@ def test_message_error_names_the_field() -> None:
         encode_message(good, 0)
 
 
-def test_message_of_many_announced_elements_takes_no_memory_for_them() -> None:
+def test_declared_element_count_allocates_no_memory() -> None:
     body = b"\xdd\xff\xff\xff\xff" * 100
     with pytest.raises(MalformedMessageError, match="not msgpack"):
         decode_message(protocol.MetadataRequest, body, 0)
@@ -92,9 +92,7 @@ BOMBS = {
 
 @pytest.mark.parametrize("filling", BOMBS.values(), ids=BOMBS)
 @pytest.mark.parametrize("chained", [False, True], ids=["beside", "inside"])
-def test_message_of_16_mebibytes_of_small_objects_is_refused_unbuilt(
-    filling: bytes, chained: bool
-) -> None:
+def test_16_mib_of_small_objects_is_rejected_before_decoding(filling: bytes, chained: bool) -> None:
     rows = 16 * 1024 * 1024 // (99_999 * len(filling))
     row = b"\xdd\x00\x01\x86\xa0" + filling * 99_999
     body = row * rows if chained else b"\xdc" + rows.to_bytes(2, "big") + (row + b"\xc0") * rows

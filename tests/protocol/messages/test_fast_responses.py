@@ -44,7 +44,7 @@ def only(frame: bytes) -> Frame:
 
 
 @given(produce_versions, ids, offsets, offsets)
-def test_plain_produced_is_the_general_answer(
+def test_fast_produce_response_matches_general_encoding(
     version: int, correlation_id: int, base: int, start: int
 ) -> None:
     plain = plain_produced(version)
@@ -62,7 +62,7 @@ def test_plain_produced_is_the_general_answer(
 
 
 @given(fetch_versions, ids, offsets, offsets, st.binary(max_size=300))
-def test_plain_fetched_is_the_general_answer(
+def test_fast_fetch_response_matches_general_encoding(
     version: int, correlation_id: int, watermark: int, start: int, batches: bytes
 ) -> None:
     plain = plain_fetched(version)
@@ -80,7 +80,7 @@ def test_plain_fetched_is_the_general_answer(
 
 
 @given(ids, offsets, st.integers(0, 2**31 - 1))
-def test_an_answer_that_sends_the_consumer_on_is_not_plain(
+def test_redirect_response_bypasses_fast_path(
     correlation_id: int, watermark: int, replica: int
 ) -> None:
     part = FetchedPartition(0, None, watermark, 2**40, b"", replica)
@@ -104,7 +104,7 @@ def fetched(*, error: int = 0, correlation_id: int = 3, flags: int = 1, count: i
 @pytest.mark.parametrize(
     ("plain", "made"), [(PlainProduced(0), produced), (PlainFetched(0), fetched)]
 )
-def test_anything_else_is_left_to_the_general_decoder(
+def test_other_responses_fall_back_to_general_decoder(
     plain: PlainProduced | PlainFetched, made: Callable[..., bytes]
 ) -> None:
     good = made()
@@ -120,7 +120,7 @@ def test_anything_else_is_left_to_the_general_decoder(
 
 
 @given(st.data(), st.sampled_from([ApiKey.PRODUCE, ApiKey.FETCH]))
-def test_a_changed_byte_is_never_read_as_something_else(data: st.DataObject, api: ApiKey) -> None:
+def test_changed_byte_is_never_misread(data: st.DataObject, api: ApiKey) -> None:
     """What the short way still accepts, the general decoder reads in the same way."""
     if api is ApiKey.PRODUCE:
         frame = plain_produced(0).frame(3, 100, 7)

@@ -92,7 +92,7 @@ def test_batch_with_gaps_keeps_its_offsets() -> None:
         check_produced_batch(data, 10**6)
 
 
-def test_batch_stamped_keeps_its_checksum_and_append_time_renews_it() -> None:
+def test_stamping_keeps_checksum_and_append_time_recomputes_it() -> None:
     data = encode_batch([b"a", b"b"], base_timestamp_ms=1, timestamp_deltas=[0, 9])
     stamped = stamp_batch(data, 2**40, 2**20)
     assert check_batch(stamped)[3:] == check_batch(data)[3:]
@@ -111,7 +111,7 @@ def test_batch_with_any_changed_byte_is_refused(data: st.DataObject) -> None:
 
 
 @given(st.integers(0, 200))
-def test_batch_cut_short_is_refused(length: int) -> None:
+def test_batch_truncated_is_rejected(length: int) -> None:
     batch = encode_batch([b"v" * 200], base_timestamp_ms=0)
     with pytest.raises(CorruptBatchError):
         check_batch(batch[:length])
@@ -168,7 +168,7 @@ def test_batch_whose_columns_do_not_fit_is_refused(columns: Any) -> None:
         decode_columns(forge(columns))
 
 
-def test_batch_whose_offsets_end_elsewhere_is_refused() -> None:
+def test_batch_with_wrong_last_offset_is_rejected() -> None:
     with pytest.raises(CorruptBatchError, match="last offset does not match"):
         decode_columns(forge([VALUES, None, None, None, None], last_offset_delta=5))
     with pytest.raises(CorruptBatchError, match="last offset does not match"):
@@ -241,7 +241,7 @@ def test_batch_of_a_producer_is_exactly_one_data_batch() -> None:
         )
 
 
-def test_batches_behind_each_other_are_walked_over() -> None:
+def test_concatenated_batches_are_iterated() -> None:
     batches = [encode_batch([b"x" * n], base_timestamp_ms=0, base_offset=n) for n in range(5)]
     walked = list(iterate_batches(b"".join(batches)))
     assert [header.base_offset for header, _ in walked] == [0, 1, 2, 3, 4]
@@ -267,13 +267,13 @@ def test_batches_behind_each_other_are_walked_over() -> None:
     ],
     ids=lambda arguments: repr(arguments)[:60],
 )
-def test_records_that_are_none_are_refused(arguments: dict[str, Any]) -> None:
+def test_invalid_records_are_rejected(arguments: dict[str, Any]) -> None:
     with pytest.raises(InvalidRecordError):
         encode_batch(**arguments, base_timestamp_ms=0)
     assert decode_columns(encode_batch([b"next"], base_timestamp_ms=0)).values == [b"next"]
 
 
-def test_headers_that_are_none_are_refused() -> None:
+def test_invalid_headers_are_rejected() -> None:
     assert flatten_headers([("a", b"1"), ("a", None)]) == ["a", b"1", "a", None]
     for wrong in [(b"name", b"v"), ("name", "v")]:
         with pytest.raises(InvalidRecordError):
@@ -313,7 +313,7 @@ def test_a_detached_batch_keeps_all_but_its_producer() -> None:
     assert decode_columns(detached)[1:] == decode_columns(made)[1:]
 
 
-def test_a_batch_is_the_same_without_the_check_of_types_and_keeps_the_other_checks() -> None:
+def test_skipping_type_check_keeps_encoding_and_other_checks() -> None:
     values, keys = [b"a", None], [None, b"k"]
     rest: dict[str, Any] = {"base_timestamp_ms": 5, "flat_headers": [["h", b"1"], None]}
     assert encode_batch(values, keys, verify=False, **rest) == encode_batch(values, keys, **rest)

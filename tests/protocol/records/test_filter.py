@@ -58,7 +58,7 @@ def rows(batch: bytes) -> list[tuple[Any, ...]]:
 
 
 @pytest.mark.parametrize("codec", Codec)
-def test_what_is_left_is_as_it_was_however_the_rest_went(codec: Codec) -> None:
+def test_filter_leaves_remaining_records_unchanged(codec: Codec) -> None:
     seed = 7 + int(codec)
     random = Random(seed)
     for _ in range(150):
@@ -81,7 +81,7 @@ def test_what_is_left_is_as_it_was_however_the_rest_went(codec: Codec) -> None:
         assert thin_batch(decode_columns(first), rest) == thin, seed
 
 
-def test_a_thinned_batch_is_neither_produced_nor_taken_for_a_lone_record() -> None:
+def test_filtered_batch_is_not_producible_or_read_as_single_record() -> None:
     batch = encode_batch([b"a", b"b"], [b"k", b"l"], base_timestamp_ms=0)
     thin = thin_batch(decode_columns(batch), [False, True])
     with pytest.raises(UnsupportedBatchError, match="compacted batch"):
@@ -89,7 +89,7 @@ def test_a_thinned_batch_is_neither_produced_nor_taken_for_a_lone_record() -> No
     assert read_lone_record(thin) is None
 
 
-def test_no_record_lies_outside_of_a_thinned_batch() -> None:
+def test_records_stay_within_bounds_of_filtered_batch() -> None:
     with pytest.raises(InvalidRecordError, match="ascend from 0"):  # only thinning may do that
         encode_batch([b"a", b"b"], base_timestamp_ms=0, offset_deltas=[1, 2])
     batch = encode_batch([b"a", b"b"], base_timestamp_ms=0, offset_deltas=[0, 5])

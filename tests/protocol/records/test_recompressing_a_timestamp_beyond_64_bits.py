@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 @pytest.mark.parametrize(
     ("checks", "code"), [(True, Code.CORRUPT_MESSAGE), (False, Code.INVALID_REQUEST)]
 )
-def test_the_batch_is_refused(tmp_path: Path, checks: bool, code: Code) -> None:
+def test_timestamp_overflow_rejects_batch(tmp_path: Path, checks: bool, code: Code) -> None:
     config = config_for(tmp_path, kafka_listen="127.0.0.1:0", kafka_check_records=checks)
     with EmbeddedBroker(config) as broker, KafkaClient(broker.kafka_address or "") as client:
         client.create("t", 1, {"compression.type": "zstd"})

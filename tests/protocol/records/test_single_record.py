@@ -21,7 +21,7 @@ short = st.binary(max_size=255)
 
 
 @given(short, st.none() | short, st.integers(-(2**40), 2**50), st.integers(0, 2**60))
-def test_a_plain_record_is_what_the_general_decoder_gives(
+def test_plain_record_matches_general_decoder(
     value: bytes, key: bytes | None, time_ms: int, offset: int
 ) -> None:
     producer = ProducerStamp(9, 1, 5)
@@ -35,7 +35,7 @@ def test_a_plain_record_is_what_the_general_decoder_gives(
     assert (list(columns.offsets), list(columns.timestamps_ms)) == ([offset], [time_ms])
 
 
-def test_anything_else_is_left_to_the_general_decoder() -> None:
+def test_other_batches_fall_back_to_general_decoder() -> None:
     plain = encode_batch([b"v"], base_timestamp_ms=5)
     assert read_lone_record(plain) is not None
     for batch in [
@@ -59,7 +59,7 @@ def test_anything_else_is_left_to_the_general_decoder() -> None:
 
 
 @given(st.data(), short, st.none() | short, st.booleans())
-def test_what_is_read_of_changed_bytes_is_what_the_general_decoder_reads(
+def test_mutated_batch_matches_general_decoder(
     data: st.DataObject, value: bytes, key: bytes | None, mend_checksum: bool
 ) -> None:
     batch = encode_batch([value], None if key is None else [key], base_timestamp_ms=5)

@@ -37,6 +37,8 @@ class OptionalFirst(NamedTuple):
     ],
     ids=["nested-first", "optional-first"],
 )
-def test_what_was_decoded_before_does_not_matter(messages: tuple[tuple[object, ...], ...]) -> None:
+def test_decoding_is_independent_of_earlier_messages(
+    messages: tuple[tuple[object, ...], ...],
+) -> None:
     for message in messages:
         assert decode_message(type(message), encode_message(message, 0), 0) == message

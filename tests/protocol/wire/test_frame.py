@@ -22,7 +22,7 @@ frames = st.builds(
 
 
 @given(st.lists(frames, max_size=8), st.data())
-def test_frames_survive_any_division_of_the_stream(sent: list[Frame], data: st.DataObject) -> None:
+def test_frames_survive_any_chunking(sent: list[Frame], data: st.DataObject) -> None:
     stream = b"".join(encode_frame(*frame) for frame in sent)
     cuts = sorted(data.draw(st.lists(st.integers(0, len(stream)), max_size=12)))
     decoder = FrameDecoder()
@@ -44,9 +44,7 @@ long_frames = st.builds(
 
 
 @given(st.lists(frames | long_frames, min_size=1, max_size=4), st.data())
-def test_long_frames_survive_any_division_of_the_stream(
-    sent: list[Frame], data: st.DataObject
-) -> None:
+def test_long_frames_survive_any_chunking(sent: list[Frame], data: st.DataObject) -> None:
     stream = b"".join(encode_frame(*frame) for frame in sent)
     near = st.sampled_from([0, 1, 4, 11, 12, 13, 4095, 4096])
     cuts = data.draw(st.lists(st.integers(0, len(stream)) | near, max_size=12))
@@ -60,7 +58,7 @@ def test_long_frames_survive_any_division_of_the_stream(
     assert received == sent
 
 
-def test_long_frame_byte_by_byte_costs_no_object_for_each() -> None:
+def test_long_frame_allocates_no_object_per_byte() -> None:
     decoder = FrameDecoder()
     frame = encode_frame(2, 1, 1, 7, bytes(100_000))
     tracemalloc.start()

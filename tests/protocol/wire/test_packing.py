@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 
-def test_a_call_in_the_middle_of_another_one_changes_neither() -> None:
+def test_packing_is_reentrant() -> None:
     """The garbage collector runs finalizers at any allocation, and these let other threads run."""
     inner: list[bytes] = []
 

@@ -35,5 +35,5 @@ def test_trace_context_has_the_text_form_of_w3c() -> None:
         "00-" + "g" * 32 + "-0001020304050607-01",
     ],
 )
-def test_trace_context_that_is_none_is_ignored(text: str) -> None:
+def test_invalid_trace_context_is_ignored(text: str) -> None:
     assert TraceContext.from_traceparent(text) is None

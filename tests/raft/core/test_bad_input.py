@@ -108,14 +108,14 @@ def test_misdirected_messages_are_refused() -> None:
         assert caught.value.node_id == 1
 
 
-def test_term_that_nobody_can_have_reached_is_ignored() -> None:
+def test_implausibly_high_term_is_ignored() -> None:
     box = Cluster()[1]
     box.step(VoteRequest(NodeId(2), NodeId(1), Term(2**63 - 1), 9, Term(9), False, True))
     box.work()
     assert box.core.status().term == 0
 
 
-def test_committed_entry_that_the_leader_contradicts_is_a_reason_to_stop() -> None:
+def test_conflict_with_committed_entry_stops_node() -> None:
     box: Box = Cluster()[2]
     first = [Entry(index, Term(1), EntryKind.COMMAND, b"x") for index in (1, 2)]
     box.step(AppendRequest(NodeId(1), NodeId(2), Term(1), 1, 0, Term(0), 2, first))

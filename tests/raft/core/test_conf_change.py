@@ -86,7 +86,7 @@ def test_03_one_change_at_a_time() -> None:
         ([1, 2, 3, 4, 5], [change(REMOVE, 1), change(REMOVE, 2), change(LEARNER, 3)]),
     ],
 )
-def test_14_leader_leaves_and_hands_over(voters: list[int], changes: list[Change]) -> None:
+def test_14_leaving_leader_transfers_leadership(voters: list[int], changes: list[Change]) -> None:
     cluster = Cluster(voters)
     leader = cluster.elect(1)
     leader.core.propose_membership(changes)
@@ -113,7 +113,9 @@ def test_14_leader_leaves_and_hands_over(voters: list[int], changes: list[Change
     [([1, 2, 3], False), ([1, 2], False), ([1, 2, 3], True), ([1, 2, 3, 4], True)],
 )
 @pytest.mark.parametrize("steps", range(12))
-def test_14_crash_at_each_step_of_leaving_heals(voters: list[int], joint: bool, steps: int) -> None:
+def test_14_cluster_recovers_from_crash_at_each_removal_step(
+    voters: list[int], joint: bool, steps: int
+) -> None:
     cluster = Cluster(voters)
     leader = cluster.elect(1)
     changes = [change(REMOVE, 1)] + ([change(LEARNER, 2)] if joint else [])
@@ -278,7 +280,7 @@ def test_learner_receives_everything_and_is_promoted() -> None:
         [Change(VOTER, NodeId(1 << 63))],
     ],
 )
-def test_senseless_changes_are_refused(changes: list[Change]) -> None:
+def test_invalid_changes_are_rejected(changes: list[Change]) -> None:
     cluster = Cluster()
     leader = cluster.elect(1)
     with pytest.raises(MembershipError):
@@ -288,7 +290,7 @@ def test_senseless_changes_are_refused(changes: list[Change]) -> None:
 
 @pytest.mark.parametrize(("voters", "dead"), [([1], None), ([1, 2, 3], 3)])
 @pytest.mark.parametrize("ticks_since_check", range(10))
-def test_a_voter_that_is_added_does_not_cost_the_leader_its_office(
+def test_adding_voter_does_not_depose_leader(
     voters: list[int], dead: int | None, ticks_since_check: int
 ) -> None:
     """It had no time to answer before the check for a quorum; etcd has the same case."""
@@ -309,7 +311,7 @@ def test_a_voter_that_is_added_does_not_cost_the_leader_its_office(
     assert leader.role != Role.LEADER, "a silent voter counts for one check alone"
 
 
-def test_senseless_first_memberships_are_refused() -> None:
+def test_invalid_initial_memberships_are_rejected() -> None:
     for voters, learners in (([], []), ([1, 1], []), ([1], [1]), ([0], []), ([1 << 63], [])):
         with pytest.raises(MembershipError):
             new_membership(voters, learners)

@@ -52,7 +52,7 @@ def test_01_vote_is_sent_only_when_durable_and_never_given_twice() -> None:
     assert box.term == term
 
 
-def test_01_crash_between_vote_and_disk_loses_the_vote_unheard() -> None:
+def test_01_crash_before_sync_discards_unsent_vote() -> None:
     box = Cluster()[1]
     box.step(vote_request(2, 1, 1))
     box.work(durable=False)
@@ -79,7 +79,7 @@ def test_01_vote_within_a_known_term_is_written_too() -> None:
 
 
 @pytest.mark.parametrize("pre_vote", [True, False])
-def test_01_candidate_alone_waits_for_its_disk(pre_vote: bool) -> None:
+def test_01_sole_candidate_waits_for_sync(pre_vote: bool) -> None:
     box = Cluster([1], pre_vote=pre_vote)[1]
     box.core.campaign()
     box.work(durable=False)
@@ -146,7 +146,7 @@ def test_10_candidate_with_a_high_term_rejoins_without_pre_vote(check_quorum: bo
     assert cluster[3].commands == [b"while it was away"]
 
 
-def test_10_leader_of_the_past_hears_of_the_present_term() -> None:
+def test_10_stale_leader_learns_current_term() -> None:
     cluster = Cluster()
     cluster.elect(1)
     box = cluster[2]
@@ -180,7 +180,7 @@ def test_11_every_permutation_with_an_electable_quorum_elects_in_time(
         assert leader.term >= max(terms)
 
 
-def test_11_quick_candidate_that_cannot_win_does_not_keep_the_other_from_winning() -> None:
+def test_11_fast_unelectable_candidate_does_not_block_election() -> None:
     cluster = Cluster(pre_vote=False, check_quorum=False)
     _grow(cluster[1], 1, 1, 5)
     cluster[1].settings["priority"] = 1  # waits much longer than node 2, whose log is empty
@@ -218,7 +218,7 @@ def test_12_pre_vote_replies_never_count_as_votes() -> None:
     assert box.core.status().role == Role.LEADER
 
 
-def test_12_pre_candidate_that_hears_its_leader_goes_on_following() -> None:
+def test_12_pre_candidate_that_hears_its_leader_continues_following() -> None:
     cluster = Cluster()
     leader = cluster.elect(1)
     cluster[2].core.campaign()
@@ -228,7 +228,7 @@ def test_12_pre_candidate_that_hears_its_leader_goes_on_following() -> None:
     assert cluster[2].core.status().leader == leader.id
 
 
-def test_13_removed_voter_that_does_not_know_cannot_disrupt() -> None:
+def test_13_unaware_removed_voter_cannot_disrupt() -> None:
     cluster = Cluster([1, 2, 3, 4])
     leader = cluster.elect(1)
     cluster.isolate(4)
@@ -261,7 +261,7 @@ def test_13_learner_never_campaigns() -> None:
     assert cluster[3].term == 0
 
 
-def test_low_priority_waits_longer_for_its_first_campaign_alone() -> None:
+def test_low_priority_delays_only_first_campaign() -> None:
     """Found by seed 1076277: without pre-vote a removed voter was always a term ahead of it."""
     box = Cluster(pre_vote=False, priority=1)[1]
     campaigns = []
@@ -287,7 +287,7 @@ def test_priority_zero_never_campaigns_by_itself() -> None:
 @pytest.mark.parametrize(
     ("voters", "learners", "priority"), [((1, 2), (3,), 100), ((1, 2, 3), (), 0)]
 )
-def test_11_who_never_campaigns_does_not_go_on_protecting_a_leader_that_is_gone(
+def test_11_non_campaigning_node_stops_protecting_dead_leader(
     voters: tuple[int, ...], learners: tuple[int, ...], priority: int
 ) -> None:
     """Found by seed 2071131: two learners by their own logs, needed as voters, took turns."""
@@ -308,7 +308,7 @@ def test_11_who_never_campaigns_does_not_go_on_protecting_a_leader_that_is_gone(
     assert box.core.status().leader == 1
 
 
-def test_vote_goes_only_to_a_log_that_is_as_complete() -> None:
+def test_vote_requires_up_to_date_log() -> None:
     """Paper, 5.4.1."""
     cluster = Cluster()
     _grow(cluster[1], 3, 2, 3)
@@ -356,7 +356,7 @@ def test_05_voters_elect_at_once_when_the_leaders_process_has_ended(*, late: boo
     assert {cluster[each].term for each in survivors} == {2}
 
 
-def test_05_a_leader_that_lives_after_all_is_deposed_and_follows() -> None:
+def test_05_leader_presumed_dead_is_deposed_and_follows() -> None:
     cluster = Cluster()
     cluster.elect(1)
     for each in (1, 2, 3):

@@ -38,14 +38,14 @@ def test_quiet_ticks_change_nothing(seed: int) -> None:
     assert quiet_ticks > 60
 
 
-def test_an_only_member_waits_for_nothing() -> None:
+def test_sole_member_has_maximum_idle_ticks() -> None:
     cluster = Cluster((1,))
     cluster.tick_until_leader()
     cluster.tick(30)
     assert cluster[1].core.quiet_ticks() == 100
 
 
-def test_a_leader_waits_for_a_late_quorum_and_not_for_ever() -> None:
+def test_leader_wait_for_late_quorum_is_bounded() -> None:
     cluster = Cluster(election_ticks=10, quorum_ticks=30)
     leader = cluster.elect(1)
     cluster.isolate(1)

@@ -43,7 +43,7 @@ def test_23_lagging_target_is_brought_up_to_date_first() -> None:
     assert cluster.leaders() == [2]
 
 
-def test_23_target_that_crashes_is_given_up_in_time() -> None:
+def test_23_transfer_to_crashed_target_times_out() -> None:
     cluster = Cluster()
     leader = cluster.elect(1)
     cluster.isolate(2)
@@ -88,7 +88,7 @@ def test_23_proposals_end_committed_or_dropped_and_never_twice() -> None:
 
 
 @pytest.mark.parametrize("target", [4, 9])
-def test_23_senseless_targets_are_refused(target: int) -> None:
+def test_23_invalid_targets_are_rejected(target: int) -> None:
     cluster = Cluster([1, 2, 3], [4])
     leader = cluster.elect(1)
     with pytest.raises(TransferError):
@@ -124,7 +124,7 @@ def test_23_transfer_is_redirected_by_another_call() -> None:
         cluster[1].core.transfer_leadership(NodeId(3))
 
 
-def test_23_transfer_is_taken_back_by_the_leader() -> None:
+def test_23_leader_cancels_transfer() -> None:
     cluster = pending_transfer()
     cluster[1].core.transfer_leadership(NodeId(1))
     cluster[1].core.propose(b"goes on")
@@ -154,7 +154,7 @@ def test_23_membership_waits_for_the_end_of_a_transfer() -> None:
     assert cluster[1].core.status().membership.voters == (1, 2)
 
 
-def test_23_order_from_somebody_who_does_not_lead_is_ignored() -> None:
+def test_23_timeout_now_from_non_leader_is_ignored() -> None:
     cluster = Cluster()
     leader = cluster.elect(1)
     cluster.tick(3)
@@ -163,7 +163,7 @@ def test_23_order_from_somebody_who_does_not_lead_is_ignored() -> None:
     assert cluster.leaders() == [1]
 
 
-def test_23_learner_ignores_the_order() -> None:
+def test_23_learner_ignores_timeout_now() -> None:
     cluster = Cluster([1, 2], [3])
     leader = cluster.elect(1)
     cluster.tick(3)

@@ -45,7 +45,7 @@ def append(to: int, term: int, prev: int, prev_term: int, items: list[Entry]) ->
 
 
 @pytest.mark.parametrize("role", [Role.FOLLOWER, Role.CANDIDATE, Role.LEADER])
-def test_section_5_1_a_higher_term_makes_a_follower_of_anybody(role: Role) -> None:
+def test_section_5_1_higher_term_converts_any_role_to_follower(role: Role) -> None:
     cluster = Cluster(pre_vote=False)
     box = cluster[1]
     if role != Role.FOLLOWER:
@@ -147,7 +147,7 @@ def test_section_5_3_an_entry_is_committed_when_a_majority_holds_it() -> None:
         assert (leader.commands == [b"x"]) == (acknowledging >= 2)
 
 
-def test_section_5_3_a_commit_takes_along_what_came_before() -> None:
+def test_section_5_3_commit_includes_preceding_entries() -> None:
     cluster = Cluster()
     with_log(cluster[1], 3, 1, 2, 2)
     with_log(cluster[2], 3, 1, 2, 2)
@@ -168,7 +168,7 @@ def test_section_5_3_a_commit_takes_along_what_came_before() -> None:
         ((1, 2), 1, 2, False),
     ],
 )
-def test_section_5_3_the_entry_before_has_to_match(
+def test_section_5_3_previous_entry_must_match(
     log: tuple[int, ...], prev: int, prev_term: int, accepted: bool
 ) -> None:
     box = with_log(Cluster()[2], 3, *log)
@@ -190,7 +190,7 @@ def test_section_5_3_the_entry_before_has_to_match(
     ],
     ids="abcdef",
 )
-def test_section_5_3_figure_7_every_follower_is_brought_into_line(log: tuple[int, ...]) -> None:
+def test_section_5_3_figure_7_follower_logs_converge(log: tuple[int, ...]) -> None:
     leader_log = (1, 1, 1, 4, 4, 5, 5, 6, 6, 6)
     cluster = Cluster()
     with_log(cluster[1], 7, *leader_log)
@@ -218,7 +218,7 @@ def test_section_5_3_figure_7_every_follower_is_brought_into_line(log: tuple[int
         ((2,), 1, 1, False),
     ],
 )
-def test_section_5_4_1_a_vote_needs_a_log_as_complete(
+def test_section_5_4_1_vote_requires_up_to_date_log(
     log: tuple[int, ...], last: int, last_term: int, granted: bool
 ) -> None:
     box = with_log(Cluster(check_quorum=False)[1], 2, *log)
@@ -270,7 +270,7 @@ def test_thesis_6_2_a_leader_without_a_quorum_steps_down() -> None:
     assert leader.term == 1
 
 
-def test_thesis_10_2_1_a_leader_sends_while_its_own_disk_still_works() -> None:
+def test_thesis_10_2_1_leader_replicates_in_parallel_with_disk_write() -> None:
     cluster = Cluster()
     leader = cluster.elect(1)
     leader.core.propose(b"x")

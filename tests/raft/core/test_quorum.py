@@ -38,7 +38,7 @@ def test_majority_is_the_largest_value_that_more_than_half_have() -> None:
             assert majority_value(voters, reached) == expected
 
 
-def test_nobody_decides_without_voters() -> None:
+def test_empty_voter_set_has_no_quorum() -> None:
     assert majority_value((), {NodeId(1): 5}) == 0
     assert vote_result(Membership(), {NodeId(1): True}) != VoteResult.WON
 
@@ -58,7 +58,7 @@ def test_joint_commit_needs_both_majorities() -> None:
             assert quorum_value(membership, reached) == expected
 
 
-def test_joint_election_is_won_by_both_and_lost_when_one_cannot_be_won() -> None:
+def test_joint_election_needs_both_majorities() -> None:
     for new, old in product(subsets(3), [(), *subsets(3)]):
         membership = Membership(voters=new, outgoing=old)
         everyone = sorted({*new, *old})
@@ -81,14 +81,14 @@ def test_joint_election_is_won_by_both_and_lost_when_one_cannot_be_won() -> None
             assert has_quorum(membership, votes) == (expected == VoteResult.WON)
 
 
-def test_votes_of_others_do_not_count() -> None:
+def test_non_voter_votes_are_ignored() -> None:
     membership = Membership(voters=NODES[:3], learners=NODES[3:])
     votes = {NODES[3]: True, NODES[4]: True, NODES[0]: True}
     assert vote_result(membership, votes) == VoteResult.PENDING
     assert quorum_value(membership, {NODES[3]: 9, NODES[4]: 9, NODES[0]: 9}) == 0
 
 
-def test_any_two_quorums_of_neighbouring_configurations_meet() -> None:
+def test_quorums_of_adjacent_configurations_intersect() -> None:
     """What makes changes safe: nothing can be decided twice, before and after a step."""
     for before, after in product(subsets(4), subsets(4)):
         if before == after:

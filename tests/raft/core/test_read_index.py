@@ -45,7 +45,7 @@ def test_08_isolated_leader_answers_no_read() -> None:
     assert leader.reads_failed == [ticket]
 
 
-def test_08_answer_to_an_earlier_round_confirms_nothing_later() -> None:
+def test_08_response_to_earlier_round_confirms_no_later_read() -> None:
     cluster = Cluster()
     leader = cluster.elect(1)
     cluster.drop = lambda message: isinstance(message, HeartbeatReply)
@@ -83,7 +83,7 @@ def test_08_every_read_is_answered_once() -> None:
     assert [read.ticket for read in cluster[2].reads] == tickets[3:]
 
 
-def test_08_answer_to_a_read_of_an_earlier_life_answers_none_of_this() -> None:
+def test_08_read_response_from_before_restart_is_ignored() -> None:
     cluster = Cluster()
     cluster.elect(1)
     follower = cluster[2]
@@ -107,7 +107,7 @@ def test_follower_without_a_leader_fails_reads_at_once() -> None:
     assert cluster[2].reads_failed == [ticket]
 
 
-def test_forwarded_read_whose_answer_is_lost_fails_in_time() -> None:
+def test_forwarded_read_whose_response_is_lost_fails_in_time() -> None:
     cluster = Cluster()
     cluster.elect(1)
     cluster.drop = lambda message: isinstance(message, ReadReply)
@@ -124,7 +124,7 @@ def test_read_request_to_a_node_that_does_not_lead_is_refused() -> None:
     assert [each.index for each in cluster[3].take(ReadReply)] == [0]
 
 
-def test_reader_that_asks_a_leader_of_the_past_learns_so_at_once() -> None:
+def test_read_from_stale_leader_fails_immediately() -> None:
     cluster = Cluster()
     cluster.elect(1)
     cluster.isolate(3)  # it goes on following node 1
@@ -158,7 +158,7 @@ def test_09_lease_holds_while_a_quorum_answers_and_ends_by_the_clock() -> None:
     assert cluster[2].core.read_lease(cluster.now) is None
 
 
-def test_09_lease_needs_an_answer() -> None:
+def test_09_lease_needs_response() -> None:
     cluster = Cluster()
     cluster.drop = lambda message: isinstance(message, HeartbeatReply)
     leader = cluster.elect(1)
@@ -166,7 +166,7 @@ def test_09_lease_needs_an_answer() -> None:
     assert leader.core.read_lease(cluster.now) is None
 
 
-def test_09_answered_heartbeats_tell_since_when_a_leader_is_known() -> None:
+def test_09_heartbeat_responses_set_leadership_confirmation_time() -> None:
     cluster = Cluster()
     leader = cluster.elect(1)
     term = leader.core.status().term
@@ -189,7 +189,7 @@ def test_09_answered_heartbeats_tell_since_when_a_leader_is_known() -> None:
     assert confirmed > last, "a read's round counts, too"
 
 
-def test_09_lease_ends_before_anybody_else_can_lead() -> None:
+def test_09_lease_expires_before_another_leader_is_possible() -> None:
     """A leader that is cut off, or paused, with the others' clocks as fast as is allowed."""
     cluster = Cluster(clock_drift_max=0.1)
     leader = cluster.elect(1)
@@ -261,7 +261,7 @@ def test_09_read_during_a_transfer_is_answered_or_failed() -> None:
     assert answered + leader.reads_failed == [ticket]
 
 
-def test_read_with_a_single_voter_needs_nobody() -> None:
+def test_single_voter_reads_locally() -> None:
     cluster = Cluster([1])
     leader = cluster.elect(1)
     ticket = leader.core.read_index()
@@ -272,7 +272,7 @@ def test_read_with_a_single_voter_needs_nobody() -> None:
     assert leader.core.confirmed_at(term, cluster.now + 1e6) == cluster.now + 1e6
 
 
-def test_lease_of_an_only_voter_is_an_ordinary_one_once_there_are_two() -> None:
+def test_sole_voter_lease_becomes_normal_with_second_voter() -> None:
     cluster = Cluster([1], [2])
     leader = cluster.elect(1)
     leader.core.propose_membership([Change(ChangeKind.VOTER, NodeId(2))])
@@ -282,7 +282,7 @@ def test_lease_of_an_only_voter_is_an_ordinary_one_once_there_are_two() -> None:
     assert leader.core.read_lease(cluster.now + 10) is None
 
 
-def test_leader_that_will_be_the_only_voter_needs_the_others_until_then() -> None:
+def test_leader_needs_quorum_until_it_is_sole_voter() -> None:
     """They may not have heard of the change, and elect another leader."""
     cluster = Cluster()
     leader = cluster.elect(1)

@@ -33,7 +33,7 @@ def append(
     )
 
 
-def test_02_entry_of_an_earlier_term_waits_for_one_of_the_present() -> None:
+def test_02_old_term_entry_commits_only_with_current_term_entry() -> None:
     """Figure 8 of the paper, with five nodes."""
     cluster = Cluster([1, 2, 3, 4, 5], append_bytes_max=1)
     first = cluster.elect(1)
@@ -71,7 +71,7 @@ def _session(leader: Box, node: int) -> int:
     return int(sessions[-1])
 
 
-def test_04_late_short_and_repeated_appends_take_nothing_back() -> None:
+def test_04_late_short_and_duplicate_appends_truncate_nothing() -> None:
     box = Cluster()[2]
     long = append(2, 1, 0, 0, [entry(1, 1), entry(2, 1), entry(3, 1), entry(4, 1)])
     box.step(long)
@@ -89,7 +89,7 @@ def test_04_late_short_and_repeated_appends_take_nothing_back() -> None:
     assert replies == [4, 2, 3, 1, 4]
 
 
-def test_04_only_a_contradicting_entry_and_what_follows_it_go() -> None:
+def test_04_truncation_starts_at_conflicting_entry() -> None:
     box = Cluster()[2]
     box.step(append(2, 1, 0, 0, [entry(1, 1), entry(2, 1), entry(3, 1)]))
     box.step(append(2, 2, 1, 1, [entry(2, 2, b"new")]))
@@ -157,7 +157,7 @@ def test_06_readded_node_ignores_late_replies() -> None:
     assert leader.core.status().members[NodeId(3)].match == 0
 
 
-def test_24_full_window_lost_answers_and_compaction_do_not_stall() -> None:
+def test_24_full_window_lost_responses_and_compaction_do_not_stall() -> None:
     cluster = Cluster(inflight_appends_max=2, append_bytes_max=20)
     leader = cluster.elect(1)
     cluster.drop = lambda message: isinstance(message, AppendReply)
@@ -201,7 +201,7 @@ def test_24_uncommitted_bytes_are_bounded_and_return_to_zero() -> None:
     assert cluster[1].core.status().uncommitted_bytes == 0
 
 
-def test_overtaking_appends_do_not_breed_more_of_them() -> None:
+def test_reordered_appends_cause_no_amplification() -> None:
     """A network that reorders used to make the leader send its whole window for each rejection."""
     cluster = Cluster([1, 2], append_bytes_max=1, inflight_appends_max=64)
     leader = cluster.elect(1)
@@ -224,7 +224,7 @@ def test_overtaking_appends_do_not_breed_more_of_them() -> None:
     assert delivered < 8000
 
 
-def test_what_the_transport_lost_is_sent_anew_at_once_where_it_says_so() -> None:
+def test_reported_transport_loss_triggers_immediate_resend() -> None:
     cluster = Cluster([1, 2])
     leader = cluster.elect(1)
     cluster.drop = lambda message: isinstance(message, AppendRequest)
@@ -241,7 +241,7 @@ def test_what_the_transport_lost_is_sent_anew_at_once_where_it_says_so() -> None
     assert leader.core.status().members[NodeId(2)].state == ProgressState.REPLICATE
 
 
-def test_proposals_are_refused_with_the_leader_s_name() -> None:
+def test_rejected_proposal_names_leader() -> None:
     cluster = Cluster(command_bytes_max=10)
     cluster.elect(1)
     with pytest.raises(NotLeaderError) as caught:
@@ -316,7 +316,7 @@ def test_divergent_tail_is_replaced_in_few_exchanges() -> None:
         ([(1, 90), (3, 2), (6, 90)], [(1, 30), (2, 90), (4, 2), (5, 90)], 3),
     ],
 )
-def test_logs_meet_after_few_appends_however_far_they_differ(
+def test_divergent_logs_converge_in_few_appends(
     leader: list[tuple[int, int]], follower: list[tuple[int, int]], rejections: int
 ) -> None:
     """Each append skips a whole term on both sides; etcd has such cases (paper, 5.3)."""
@@ -340,7 +340,7 @@ def test_logs_meet_after_few_appends_however_far_they_differ(
     assert len(rejected) <= rejections, f"rejected were appends after {rejected[:9]}"
 
 
-def test_stranger_s_and_out_of_range_replies_have_no_effect() -> None:
+def test_unknown_node_and_out_of_range_replies_are_ignored() -> None:
     cluster = Cluster()
     leader = cluster.elect(1)
     before = leader.core.status()

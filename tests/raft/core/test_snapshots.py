@@ -37,7 +37,7 @@ def lagging(cluster: Cluster, behind: int = 3) -> Box:
     return leader
 
 
-def test_19_follower_behind_a_purged_log_gets_a_snapshot_and_goes_on() -> None:
+def test_19_follower_behind_purged_log_gets_snapshot_and_continues() -> None:
     cluster = Cluster(snapshot_chunk_bytes=16)
     leader = lagging(cluster)
     cluster.heal()
@@ -60,7 +60,7 @@ def test_19_snapshot_at_the_leader_s_last_index_resumes_replication() -> None:
     assert leader.core.status().members[NodeId(3)].state == ProgressState.REPLICATE
 
 
-def test_18_interrupted_transfer_resumes_at_its_byte() -> None:
+def test_18_interrupted_transfer_resumes_at_offset() -> None:
     cluster = Cluster(snapshot_chunk_bytes=16)
     leader = lagging(cluster)
     cluster.heal()
@@ -91,7 +91,7 @@ def test_18_interrupted_transfer_resumes_at_its_byte() -> None:
     assert leader.core.status().members[NodeId(3)].match == 11
 
 
-def test_18_power_cut_between_the_last_piece_and_the_installation() -> None:
+def test_18_power_cut_between_last_chunk_and_install() -> None:
     """Found by seed 1001480: every piece was there, none was left to ask for, and so for ever."""
     cluster = Cluster(snapshot_chunk_bytes=16)
     leader = lagging(cluster)
@@ -108,7 +108,7 @@ def test_18_power_cut_between_the_last_piece_and_the_installation() -> None:
     assert leader.core.status().members[NodeId(3)].match == leader.core.status().last
 
 
-def test_18_another_leader_goes_on_with_the_same_snapshot() -> None:
+def test_18_another_leader_continues_with_same_snapshot() -> None:
     cluster = Cluster(snapshot_chunk_bytes=16)
     lagging(cluster)
     compact(cluster[2])  # the same facts: the same bytes
@@ -137,7 +137,7 @@ def test_18_another_leader_goes_on_with_the_same_snapshot() -> None:
     assert 16 not in offsets
 
 
-def test_18_piece_of_another_snapshot_begins_a_new_transfer() -> None:
+def test_18_chunk_of_another_snapshot_starts_new_transfer() -> None:
     cluster = Cluster(snapshot_chunk_bytes=16)
     leader = lagging(cluster)
     cluster.heal()
@@ -164,7 +164,7 @@ def test_18_piece_of_another_snapshot_begins_a_new_transfer() -> None:
     assert leader.core.status().members[NodeId(3)].match == 1
 
 
-def test_18_old_or_repeated_snapshot_takes_nothing_back() -> None:
+def test_18_stale_or_duplicate_snapshot_reverts_nothing() -> None:
     cluster = Cluster()
     leader = lagging(cluster)
     cluster.heal()
@@ -232,7 +232,7 @@ def test_18_commit_never_passes_an_unverified_log() -> None:
     assert b"divergent" not in cluster[3].commands
 
 
-def test_18_snapshot_of_entries_that_are_here_only_moves_the_commit() -> None:
+def test_18_snapshot_of_existing_entries_only_advances_commit() -> None:
     cluster = Cluster()
     leader = cluster.elect(1)
     cluster.drop = lambda message: isinstance(message, Heartbeat) and message.to == 3
@@ -250,7 +250,7 @@ def test_18_snapshot_of_entries_that_are_here_only_moves_the_commit() -> None:
     assert box.restored == []
 
 
-def test_17_snapshot_s_configuration_beats_an_uncommitted_one() -> None:
+def test_17_snapshot_configuration_overrides_uncommitted_one() -> None:
     cluster = Cluster([1, 2, 3, 4])
     leader = cluster.elect(4)
     cluster.isolate(4)
@@ -308,7 +308,7 @@ def test_node_that_joined_late_makes_no_snapshot_without_a_configuration() -> No
         waiting.core.membership_at(0)
 
 
-def test_snapshot_that_is_replaced_while_it_is_sent_starts_anew() -> None:
+def test_snapshot_that_is_replaced_while_it_is_sent_restarts() -> None:
     cluster = Cluster(snapshot_chunk_bytes=16)
     leader = lagging(cluster)
     cluster.heal()

@@ -33,7 +33,7 @@ def replace_disk(cluster: Cluster, node: int, storage_id: int = 900) -> Box:
     return box
 
 
-def test_20_lost_tail_is_noticed_from_the_commit_that_was_written_down() -> None:
+def test_20_lost_tail_is_detected_from_persisted_commit() -> None:
     box = Cluster()[1]
     entries = [Entry(index, Term(1), EntryKind.COMMAND, b"x") for index in (1, 2, 3)]
     box.disk.write(Write(1, HardState(Term(1), NodeId(0), 3), (), None, entries, True))
@@ -53,7 +53,7 @@ def test_20_lost_tail_is_noticed_from_the_commit_that_was_written_down() -> None
         box.core.read_index()
 
 
-def test_20_lost_tail_is_noticed_from_what_the_leader_knows() -> None:
+def test_20_lost_tail_is_detected_from_leader_progress() -> None:
     cluster = Cluster()
     leader = cluster.elect(1)
     leader.core.propose_many([b"x"] * 5)
@@ -79,7 +79,7 @@ def test_20_lost_tail_is_noticed_from_what_the_leader_knows() -> None:
     ("applied", "hard_state", "entries"),
     [(5, HardState(Term(1)), 3), (None, HardState(Term(0)), 3)],
 )
-def test_20_contradictions_at_the_start_are_reasons(
+def test_20_inconsistent_state_at_startup_is_detected(
     applied: int | None, hard_state: HardState, entries: int
 ) -> None:
     box = Cluster()[1]
@@ -138,7 +138,7 @@ def test_20_replaced_disk_neither_counts_nor_campaigns_once_it_knows() -> None:
     assert box.role == Role.FOLLOWER
 
 
-def test_20_disk_that_is_gone_is_not_written_down_again() -> None:
+def test_20_replaced_disk_is_not_registered_again() -> None:
     """Found by seed 1004746: the leader still knew the old disk, and registered it once more."""
     cluster = Cluster()
     leader = cluster.elect(1)
@@ -153,7 +153,7 @@ def test_20_disk_that_is_gone_is_not_written_down_again() -> None:
     assert not leader.core.status().members[NodeId(3)].foreign
 
 
-def test_20_voter_taken_in_again_that_has_not_heard_of_it_votes() -> None:
+def test_20_readded_voter_votes_before_learning_of_it() -> None:
     """Found by seed 1025058: its own log still called it a stranger, and its vote was needed."""
     cluster = Cluster()
     leader = cluster.elect(1)
@@ -169,7 +169,7 @@ def test_20_voter_taken_in_again_that_has_not_heard_of_it_votes() -> None:
     assert box.commands == cluster[2].commands
 
 
-def test_20_replaced_disk_is_taken_in_again_through_learner_and_voter() -> None:
+def test_20_replaced_disk_rejoins_as_learner_then_voter() -> None:
     cluster = Cluster()
     leader = cluster.elect(1)
     leader.core.propose(b"one")
@@ -188,7 +188,7 @@ def test_20_replaced_disk_is_taken_in_again_through_learner_and_voter() -> None:
     assert leader.commands == [b"one", b"two"]
 
 
-def test_20_identities_are_written_down_by_the_first_leader() -> None:
+def test_20_first_leader_records_storage_ids() -> None:
     cluster = Cluster(registered=False)
     leader = cluster.elect(1)
     cluster.tick(15)
@@ -247,7 +247,7 @@ def test_21_crash_between_any_two_writes_applies_everything_once(kept: int, part
     assert box.commands == [b"8", b"9"]
 
 
-def test_22_leader_whose_disk_hangs_hands_over_in_bounded_time() -> None:
+def test_22_leader_with_hung_disk_transfers_in_bounded_time() -> None:
     cluster = Cluster(storage_stall_ticks=15)
     leader = cluster.elect(1)
     cluster.tick(10)
@@ -275,7 +275,7 @@ def test_22_leader_whose_disk_hangs_hands_over_in_bounded_time() -> None:
     assert leader.role == Role.FOLLOWER, "it does not campaign while its disk hangs"
 
 
-def test_22_leader_stays_where_the_disks_of_all_hang() -> None:
+def test_22_leader_stays_if_all_disks_hang() -> None:
     """Seen with three brokers on one disk: one leader a second, and none that could commit."""
     cluster = Cluster(storage_stall_ticks=15)
     leader = cluster.elect(1)

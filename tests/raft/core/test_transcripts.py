@@ -14,7 +14,7 @@ FILES = sorted(FOLDER.glob("*.txt"))
 
 
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
-def test_transcript_is_as_written(path: Path) -> None:
+def test_transcript_matches_recording(path: Path) -> None:
     transcript = Transcript()
     written = path.read_text(encoding="utf-8")
     blocks = []
@@ -30,5 +30,5 @@ def test_transcript_is_as_written(path: Path) -> None:
     assert found == written
 
 
-def test_there_are_transcripts() -> None:
+def test_transcripts_exist() -> None:
     assert len(FILES) >= 8

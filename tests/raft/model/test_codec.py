@@ -68,7 +68,7 @@ MESSAGES: list[Message] = [
 
 
 @pytest.mark.parametrize("message", MESSAGES, ids=lambda each: type(each).__name__)
-def test_message_survives_the_wire(message: Message) -> None:
+def test_message_round_trips(message: Message) -> None:
     codec = Codec("test")
     decoded = codec.decode(codec.encode(message))
     assert decoded == message
@@ -124,7 +124,7 @@ def test_message_of_another_cluster_version_or_size_is_refused() -> None:
         [[[0, 3], [2, 4]], b"\0\0", [b"a", b"b"]],
     ],
 )
-def test_entries_that_cannot_be_are_refused(columns: list[Any]) -> None:
+def test_invalid_entries_are_rejected(columns: list[Any]) -> None:
     fields = row(AppendRequest(*HEAD, 4, 7, Term(3), 6, []))
     with pytest.raises(MessageMalformedError):
         Codec("test").decode(msgpack.packb([*fields[:-1], columns]))
@@ -154,7 +154,7 @@ def test_flipped_bytes_are_a_message_or_a_typed_error() -> None:
             assert codec.decode(codec.encode(found)) == found
 
 
-def test_membership_survives_and_is_checked() -> None:
+def test_membership_round_trips_and_is_validated() -> None:
     membership = Membership(
         (NodeId(1), NodeId(3)),
         (NodeId(1), NodeId(2)),

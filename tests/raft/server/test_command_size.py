@@ -13,7 +13,7 @@ from tests.raft.servers import put, run, running
     [(4096, [100] * 100), (4096, [0] * 1000), (1 << 20, [1000, (1 << 20) - 136, 1000])],
     ids=["small", "empty", "largest"],
 )
-def test_each_command_has_the_whole_limit(limit: int, lengths: list[int]) -> None:
+def test_size_limit_applies_per_command(limit: int, lengths: list[int]) -> None:
     async def test() -> None:
         commands = [put("a", bytes(length)) for length in lengths]
         async with running(1, limits={"command_bytes_max": limit}) as cluster:

@@ -30,7 +30,7 @@ def test_power_cuts_under_virtual_time_lose_nothing(first: int) -> None:
         assert report.acknowledged > 50
 
 
-def test_the_same_seed_cuts_the_same_power() -> None:
+def test_power_cuts_are_determined_by_seed() -> None:
     assert simulate_power_cuts(3, 1.0) == simulate_power_cuts(3, 1.0)
 
 
@@ -41,7 +41,7 @@ def test_the_command_counts_what_was_acknowledged(capsys: pytest.CaptureFixture[
     assert "power cuts" in printed
 
 
-def test_the_trial_notices_a_command_that_is_applied_twice() -> None:
+def test_checker_detects_duplicate_command() -> None:
     async def test() -> None:
         async with running(0) as cluster:
             trial = Trial(0, cluster, virtual=False)
@@ -55,7 +55,7 @@ def test_the_trial_notices_a_command_that_is_applied_twice() -> None:
     run(test)
 
 
-def test_the_trial_notices_a_command_that_is_gone() -> None:
+def test_checker_detects_lost_command() -> None:
     async def test() -> None:
         async with running(0) as cluster:
             trial = Trial(0, cluster, virtual=False)

@@ -62,7 +62,7 @@ class Faulty(Register):
 
 
 @pytest.mark.parametrize("backend", BACKENDS)
-def test_a_state_machine_that_raises_stops_its_node_alone(backend: str) -> None:
+def test_state_machine_error_stops_only_its_node(backend: str) -> None:
     async def test() -> None:
         async with running() as cluster:
             first = await cluster.leader()
@@ -102,7 +102,7 @@ class Short(Register):
         return super().apply(index, commands)[1:]
 
 
-def test_a_missing_answer_is_a_failure_of_the_state_machine() -> None:
+def test_missing_result_is_state_machine_failure() -> None:
     async def test() -> None:
         async with running(0) as cluster:
             cluster.make_machine = lambda _node: Short()
@@ -114,7 +114,7 @@ def test_a_missing_answer_is_a_failure_of_the_state_machine() -> None:
     run(test)
 
 
-def test_a_disk_that_fails_to_sync_costs_the_leader_its_office() -> None:
+def test_sync_failure_ends_leadership() -> None:
     disks = {node: SimulatedFileSystem(Random(node)) for node in (1, 2, 3)}
 
     def storage(node: int) -> LogStorage:
@@ -165,7 +165,7 @@ def test_a_node_that_fails_without_a_leader_tells_its_supervisor() -> None:
     run(test)
 
 
-def test_a_node_with_an_emptied_disk_does_not_count_until_taken_in_anew(tmp_path: Path) -> None:
+def test_wiped_node_does_not_count_until_readded(tmp_path: Path) -> None:
     def storage(node: int) -> LogStorage:
         return FileLogStorage(tmp_path / str(node), node_id=node)
 
@@ -214,7 +214,7 @@ def _is_foreign(cluster: Cluster, node: int) -> bool:
     )
 
 
-def test_everything_is_there_after_a_restart_of_all(tmp_path: Path) -> None:
+def test_state_survives_full_cluster_restart(tmp_path: Path) -> None:
     async def test() -> None:
         for life in range(3):
             async with running(0, limits=DISK_LIMITS, keep_entries=2, forward=True) as cluster:
@@ -301,7 +301,7 @@ def replica_with_session() -> tuple[Replica, int]:
     return replica, replica.apply(1, opening)[0]
 
 
-def test_repetitions_within_one_entry_are_applied_once() -> None:
+def test_duplicates_within_entry_are_applied_once() -> None:
     replica, session = replica_with_session()
     request = SessionRequest(session, 1, 1)
     commands = [put("a", 1), put("b", 1), put("a", 1)]
@@ -309,7 +309,7 @@ def test_repetitions_within_one_entry_are_applied_once() -> None:
     assert answers == [[0, None], [1, None], [0, None]]
 
 
-def test_a_state_machine_sees_an_index_once_whatever_is_repeated() -> None:
+def test_state_machine_sees_each_index_once_despite_retries() -> None:
     """Found by power cuts, seed 81: a retry between new requests split their entry in two.
 
     A state machine that skips what it has applied already, by index, lost the second part.
@@ -327,7 +327,7 @@ def test_a_state_machine_sees_an_index_once_whatever_is_repeated() -> None:
     assert machine.indexes == [2, 3]
 
 
-def test_a_session_pushed_out_within_its_entry_takes_nothing_along(
+def test_session_evicted_within_entry_keeps_its_results(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("streambus_raft._server.sessions.SESSIONS_MAX", 1)
@@ -338,7 +338,7 @@ def test_a_session_pushed_out_within_its_entry_takes_nothing_along(
     assert isinstance(replica.apply(3, one(session, 1, 1))[0], SessionExpiredError)
 
 
-def test_what_was_pushed_out_is_never_applied_again() -> None:
+def test_evicted_request_is_never_reapplied() -> None:
     """Whatever the order in which requests come: here the newest first."""
     replica, session = replica_with_session()
     count = ANSWERS_MAX + 10
@@ -352,7 +352,7 @@ def test_what_was_pushed_out_is_never_applied_again() -> None:
     assert machine.count == count
 
 
-def test_acknowledged_and_pushed_out_answers_are_refused() -> None:
+def test_retry_of_acknowledged_or_evicted_result_is_rejected() -> None:
     replica, session = replica_with_session()
     for sequence in (1, 2):
         replica.apply(1 + sequence, one(session, sequence, 1))
@@ -391,18 +391,18 @@ def test_a_snapshot_carries_the_sessions() -> None:
         b"\x93\x01\x01\x01",
     ],
 )
-def test_an_entry_that_is_no_envelope_is_a_typed_error(data: bytes) -> None:
+def test_malformed_envelope_raises_typed_error(data: bytes) -> None:
     with pytest.raises(EnvelopeError):
         decode_envelope(data)
 
 
-def test_envelopes_come_back_as_they_were() -> None:
+def test_envelopes_round_trip() -> None:
     for requests in (None, [None, SessionRequest(5, 6, 2)]):
         envelope = Envelope(3, 2**62, [b"", b"command"], requests)
         assert decode_envelope(encode_envelope(envelope)) == envelope
 
 
-def test_a_new_cluster_begins_with_its_peers_and_a_joining_node_with_nobody() -> None:
+def test_new_cluster_starts_with_peers_and_joining_node_with_none() -> None:
     async def test() -> None:
         async with running(1) as cluster:
             assert cluster.storages[1].snapshot().membership == new_membership([1])
@@ -413,7 +413,7 @@ def test_a_new_cluster_begins_with_its_peers_and_a_joining_node_with_nobody() ->
     run(test)
 
 
-def test_a_founder_with_an_emptied_disk_does_not_found_again(tmp_path: Path) -> None:
+def test_wiped_initial_member_does_not_bootstrap_again(tmp_path: Path) -> None:
     """It could: a majority of the founders, which is itself, agrees."""
 
     async def test() -> None:

@@ -47,7 +47,7 @@ def stands_still(server: RaftServer) -> bool:
 
 
 @pytest.mark.parametrize("backend", BACKENDS)
-def test_a_leader_without_room_leads_no_more_and_goes_on_when_there_is(backend: str) -> None:
+def test_leader_with_full_disk_steps_down_and_recovers(backend: str) -> None:
     async def test() -> None:
         async with running(0) as cluster:
             disks = await started(cluster)
@@ -82,7 +82,7 @@ def test_a_leader_without_room_leads_no_more_and_goes_on_when_there_is(backend: 
     run(test, backend)
 
 
-def test_a_follower_without_room_catches_up_later() -> None:
+def test_follower_with_full_disk_catches_up_later() -> None:
     async def test() -> None:
         async with running(0, keep_entries=0) as cluster:
             disks = await started(cluster)
@@ -104,7 +104,7 @@ def test_a_follower_without_room_catches_up_later() -> None:
     run(test)
 
 
-def test_without_room_anywhere_nothing_is_lost() -> None:
+def test_nothing_is_lost_if_all_disks_are_full() -> None:
     async def test() -> None:
         async with running(0) as cluster:
             disks = await started(cluster)
@@ -131,7 +131,7 @@ def test_without_room_anywhere_nothing_is_lost() -> None:
     run(test)
 
 
-def test_a_failure_while_there_is_no_room_is_final() -> None:
+def test_failure_while_disk_is_full_is_permanent() -> None:
     async def test() -> None:
         async with running(0) as cluster:
             disks = await started(cluster)

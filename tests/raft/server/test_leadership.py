@@ -55,7 +55,7 @@ def test_watching_leadership_yields_every_change_that_lasts() -> None:
     run(test)
 
 
-def test_a_transfer_is_redirected_taken_back_and_holds_up_membership() -> None:
+def test_transfer_is_redirected_cancelled_and_blocks_membership() -> None:
     async def test() -> None:
         async with running(limits={"election_ticks": 100}) as cluster:
             leader = await cluster.leader()
@@ -89,7 +89,7 @@ def test_a_transfer_is_redirected_taken_back_and_holds_up_membership() -> None:
     run(test)
 
 
-def test_reads_go_on_while_leadership_moves() -> None:
+def test_reads_continue_while_leadership_moves() -> None:
     """Those of the former leader are passed on to the new one."""
 
     async def test() -> None:

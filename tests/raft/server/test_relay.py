@@ -83,7 +83,7 @@ class Follower:
 REQUEST = SessionRequest(5, 1, 1)
 
 
-def test_refused_is_certainly_not_proposed() -> None:
+def test_rejected_proposal_is_definitely_not_proposed() -> None:
     follower = Follower()
     caller = follower.propose()
     follower.refuse(BUSY)
@@ -94,7 +94,7 @@ def test_refused_is_certainly_not_proposed() -> None:
     assert isinstance(caller.told, NotLeaderError)
 
 
-def test_unanswered_in_time_is_unknown() -> None:
+def test_timed_out_proposal_has_unknown_outcome() -> None:
     follower = Follower()
     caller = follower.propose()
     follower.relay.pass_time(9)
@@ -104,7 +104,7 @@ def test_unanswered_in_time_is_unknown() -> None:
 
 
 @pytest.mark.parametrize("reason", [BUSY, NOT_LEADER])
-def test_what_an_earlier_leader_did_not_refuse_stays_unknown(reason: int) -> None:
+def test_proposal_not_rejected_by_former_leader_stays_unknown(reason: int) -> None:
     """A session's request goes to the next leader too; the first one may have appended it."""
     follower = Follower()
     caller = follower.propose(REQUEST)
@@ -116,7 +116,7 @@ def test_what_an_earlier_leader_did_not_refuse_stays_unknown(reason: int) -> Non
     assert isinstance(caller.told, ProposalUnknownError)
 
 
-def test_end_of_the_server_tells_apart_what_was_sent() -> None:
+def test_shutdown_distinguishes_sent_from_unsent_proposals() -> None:
     follower = Follower()
     callers = [follower.propose(), follower.propose(REQUEST)]
     follower.refuse(NOT_LEADER)  # the second; the first is still with the leader

@@ -53,7 +53,7 @@ def test_propose_and_read_on_every_event_loop(backend: str) -> None:
 
 
 @pytest.mark.parametrize("backend", BACKENDS)
-def test_an_only_voter_leads_and_answers_before_the_first_tick(backend: str) -> None:
+def test_sole_voter_serves_before_first_tick(backend: str) -> None:
     async def test() -> None:
         async with running(1, limits={"tick_seconds": 3600}) as cluster:
             assert await cluster.servers[1].wait_for_leader() == 1
@@ -67,7 +67,7 @@ def test_an_only_voter_leads_and_answers_before_the_first_tick(backend: str) -> 
 
 
 @pytest.mark.parametrize("backend", BACKENDS)
-def test_many_callers_at_once_share_entries(backend: str) -> None:
+def test_concurrent_proposals_share_entries(backend: str) -> None:
     async def test() -> None:
         async with running() as cluster:
             leader = await cluster.leader()
@@ -98,7 +98,7 @@ def test_other_sizes_of_cluster(nodes: int) -> None:
     run(test)
 
 
-def test_a_node_that_does_not_lead_says_who_does() -> None:
+def test_non_leader_names_leader() -> None:
     async def test() -> None:
         async with running() as cluster:
             leader, follower = await cluster.leader(), await cluster.follower()
@@ -126,7 +126,7 @@ def test_forwarding_without_a_leader_gives_up_in_time() -> None:
 
 
 @pytest.mark.parametrize("backend", BACKENDS)
-def test_the_leader_stops_and_another_goes_on(backend: str) -> None:
+def test_new_leader_takes_over_after_stop(backend: str) -> None:
     async def test() -> None:
         async with running() as cluster:
             leader = await cluster.leader()
@@ -143,7 +143,7 @@ def test_the_leader_stops_and_another_goes_on(backend: str) -> None:
     run(test, backend)
 
 
-def test_a_cut_off_leader_answers_no_read_and_drops_its_proposals() -> None:
+def test_isolated_leader_serves_no_read_and_drops_proposals() -> None:
     async def test() -> None:
         async with running(patience_ticks=60) as cluster:
             leader = await cluster.leader()
@@ -176,7 +176,7 @@ def test_a_cut_off_leader_answers_no_read_and_drops_its_proposals() -> None:
 @pytest.mark.parametrize(
     ("by_snapshot", "outcome"), [(False, ProposalDroppedError), (True, ProposalUnknownError)]
 )
-def test_a_membership_change_of_a_cut_off_leader_has_an_end(
+def test_membership_change_on_isolated_leader_terminates(
     by_snapshot: bool, outcome: type[Exception]
 ) -> None:
     """Found by reading: only a later change of the membership ended the waiting for it."""
@@ -211,7 +211,7 @@ def test_a_membership_change_of_a_cut_off_leader_has_an_end(
     run(test)
 
 
-def test_members_come_and_go() -> None:
+def test_members_join_and_leave() -> None:
     async def test() -> None:
         async with running() as cluster:
             leader = await cluster.leader()
@@ -256,7 +256,7 @@ def test_a_follower_catches_up_by_snapshot() -> None:
     run(test)
 
 
-def test_a_snapshot_by_hand_serves_a_restart() -> None:
+def test_restart_uses_manual_snapshot() -> None:
     async def test() -> None:
         async with running(1, keep_entries=0) as cluster:
             server = await cluster.leader()
@@ -275,7 +275,7 @@ def test_a_snapshot_by_hand_serves_a_restart() -> None:
     run(test)
 
 
-def test_a_query_that_raises_is_the_readers_alone() -> None:
+def test_query_error_affects_only_its_caller() -> None:
     async def test() -> None:
         async with running() as cluster:
             leader = await cluster.leader()
@@ -286,7 +286,7 @@ def test_a_query_that_raises_is_the_readers_alone() -> None:
     run(test)
 
 
-def test_limits_are_typed_errors_and_pass() -> None:
+def test_limit_errors_are_typed_and_transient() -> None:
     async def test() -> None:
         limits = {"command_bytes_max": 2000, "uncommitted_bytes_max": 6000}
         async with running(limits=limits) as cluster:
@@ -317,7 +317,7 @@ def test_limits_are_typed_errors_and_pass() -> None:
     run(test)
 
 
-def test_what_waits_for_a_leader_is_bounded() -> None:
+def test_requests_waiting_for_leader_are_bounded() -> None:
     async def test() -> None:
         limits = {"command_bytes_max": 2000, "uncommitted_bytes_max": 6000}
         async with running(forward=True, limits=limits, patience_ticks=30) as cluster:
@@ -357,7 +357,7 @@ def test_cancelling_stops_the_waiting_not_the_proposal(backend: str) -> None:
 
 
 @pytest.mark.parametrize("backend", BACKENDS)
-def test_an_error_in_the_body_comes_out_as_it_is(backend: str) -> None:
+def test_error_in_with_block_propagates_unchanged(backend: str) -> None:
     async def test() -> None:
         transport = MemoryNetwork().transport(1)
         server = RaftServer(1, [1], Register(), MemoryLogStorage(1), transport, bootstrap=True)
@@ -417,7 +417,7 @@ class Nobody:
         raise AssertionError
 
 
-def test_two_lives_of_a_node_with_one_seed_use_other_tickets() -> None:
+def test_restart_with_same_seed_uses_new_tickets() -> None:
     async def test() -> None:
         tickets = []
         async with running(1) as cluster:
@@ -431,7 +431,7 @@ def test_two_lives_of_a_node_with_one_seed_use_other_tickets() -> None:
     run(test)
 
 
-def test_an_entry_of_an_earlier_life_answers_nobody_of_this_one() -> None:
+def test_entry_from_before_restart_completes_no_new_proposal() -> None:
     proposals = Proposals(1, 100, 1 << 20)
     proposals.add(b"command", None, Slot(Collector(Nobody(), 1), 0))
     (group,) = proposals.take_groups()

@@ -59,7 +59,7 @@ def play(seed: int) -> tuple[list[tuple[float, int, int]], list[list[int]], floa
     return leaders, [machine.indexes[-20:] for machine in machines.values()], simulation.loop.time()
 
 
-def test_the_same_seed_gives_the_same_run_and_another_seed_another() -> None:
+def test_run_is_determined_by_seed() -> None:
     first = play(1)
     assert play(1) == first
     assert play(2) != first

@@ -29,7 +29,9 @@ def make(machine: Register, folder: Path) -> RaftServer:
 
 
 @pytest.mark.parametrize("mistake", MISTAKES.values(), ids=MISTAKES)
-def test_a_mended_state_machine_goes_on(mistake: Callable[[], Any], tmp_path: Path) -> None:
+def test_node_recovers_after_state_machine_is_fixed(
+    mistake: Callable[[], Any], tmp_path: Path
+) -> None:
     class Faulty(Register):
         def snapshot(self) -> Any:
             return mistake()

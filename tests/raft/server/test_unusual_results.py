@@ -23,7 +23,7 @@ class Board(Register):
 
 
 @pytest.mark.parametrize("backend", BACKENDS)
-def test_stop_iteration_in_a_query_is_the_readers_alone(backend: str) -> None:
+def test_stop_iteration_in_query_affects_only_its_caller(backend: str) -> None:
     async def test() -> None:
         async with anyio.create_task_group() as group:
             cluster = Cluster(group)
@@ -37,7 +37,7 @@ def test_stop_iteration_in_a_query_is_the_readers_alone(backend: str) -> None:
     run(test, backend, seconds=10)
 
 
-def test_an_answer_with_tuples_as_keys_can_be_repeated() -> None:
+def test_result_with_tuple_keys_survives_retry() -> None:
     async def test() -> None:
         async with anyio.create_task_group() as group:
             cluster = Cluster(group)

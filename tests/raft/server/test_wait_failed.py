@@ -11,7 +11,7 @@ from tests.raft.servers import BACKENDS, Register, run
 
 
 @pytest.mark.parametrize("backend", BACKENDS)
-def test_the_reason_of_a_server_that_does_not_run_is_that(backend: str) -> None:
+def test_wait_failed_returns_stopped_error_if_not_running(backend: str) -> None:
     async def test() -> None:
         parts = Register(), MemoryLogStorage(1), MemoryNetwork().transport(1)
         server = RaftServer(1, [1], *parts, bootstrap=True)

@@ -64,7 +64,7 @@ def storage(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[LogStora
     made.close()
 
 
-def test_entries_come_back_within_their_byte_limit(storage: LogStorage) -> None:
+def test_entry_reads_respect_byte_limit(storage: LogStorage) -> None:
     for first in range(1, 200, 20):
         put(storage, entries_from(first, 20))
     expected = [entry for first in range(1, 200, 20) for entry in entries_from(first, 20)]
@@ -104,7 +104,7 @@ def test_a_conflicting_suffix_is_replaced(storage: LogStorage) -> None:
     ]  # fmt: skip
 
 
-def test_a_snapshot_arrives_in_pieces_and_replaces_the_log(storage: LogStorage) -> None:
+def test_chunked_snapshot_replaces_log(storage: LogStorage) -> None:
     put(storage, entries_from(1, 5), HardState(Term(1), NodeId(2), 3))
     source = MemoryLogStorage(9)
     put(source, entries_from(1, 100))
@@ -126,7 +126,7 @@ def test_a_snapshot_arrives_in_pieces_and_replaces_the_log(storage: LogStorage) 
         storage.read_snapshot(meta._replace(index=50), 0, 10)
 
 
-def test_a_snapshot_that_does_not_match_its_facts_is_refused(storage: LogStorage) -> None:
+def test_snapshot_not_matching_metadata_is_rejected(storage: LogStorage) -> None:
     meta = SnapshotMeta(10, Term(1), MEMBERS, 4, 12345)
     piece = SnapshotPiece(meta, 0, b"data")
 
@@ -138,7 +138,7 @@ def test_a_snapshot_that_does_not_match_its_facts_is_refused(storage: LogStorage
         install()
 
 
-def test_an_interrupted_transfer_goes_on_where_it_was(tmp_path: Path) -> None:
+def test_interrupted_transfer_resumes(tmp_path: Path) -> None:
     meta = SnapshotMeta(10, Term(1), MEMBERS, 300_000, 0)
     storage = FileLogStorage(tmp_path, node_id=1)
     pieces = (SnapshotPiece(meta, 0, b"a" * 100_000), SnapshotPiece(meta, 100_000, b"b" * 50_000))
@@ -180,7 +180,7 @@ def test_reopening_finds_everything(tmp_path: Path) -> None:
         assert storage.entries(1, 301, 1 << 30) == entries_from(1, 300)
 
 
-def test_compaction_gives_segments_back(tmp_path: Path) -> None:
+def test_compaction_deletes_segments(tmp_path: Path) -> None:
     with FileLog(tmp_path) as storage:
         for first in range(1, 1000, 50):
             put(storage, entries_from(first, 50))
@@ -219,7 +219,7 @@ def test_a_torn_tail_is_cut_off_and_reported(tmp_path: Path) -> None:
     assert segment.stat().st_size >= size
 
 
-def test_damage_before_the_last_sync_names_file_and_offset(tmp_path: Path) -> None:
+def test_corruption_before_last_sync_names_file_and_offset(tmp_path: Path) -> None:
     with FileLog(tmp_path) as storage:
         put(storage, entries_from(1, 10))
         put(storage, entries_from(11, 10))
@@ -234,7 +234,7 @@ def test_damage_before_the_last_sync_names_file_and_offset(tmp_path: Path) -> No
     assert segment.read_bytes() == data
 
 
-def test_a_missing_segment_is_damage(tmp_path: Path) -> None:
+def test_missing_segment_is_corruption(tmp_path: Path) -> None:
     with FileLog(tmp_path) as storage:
         for first in range(1, 400, 50):
             put(storage, entries_from(first, 50))
@@ -244,7 +244,7 @@ def test_a_missing_segment_is_damage(tmp_path: Path) -> None:
         FileLogStorage(tmp_path, node_id=1)
 
 
-def test_a_log_that_vanished_beside_its_identity_is_a_loss(tmp_path: Path) -> None:
+def test_identity_without_log_is_data_loss(tmp_path: Path) -> None:
     with FileLog(tmp_path) as storage:
         put(storage, entries_from(1, 10))
     for segment in tmp_path.glob("*.seg"):
@@ -255,7 +255,7 @@ def test_a_log_that_vanished_beside_its_identity_is_a_loss(tmp_path: Path) -> No
             put(storage, entries_from(1, 1))
 
 
-def test_a_log_without_its_identity_is_damage(tmp_path: Path) -> None:
+def test_log_without_its_identity_is_corruption(tmp_path: Path) -> None:
     with FileLog(tmp_path) as storage:
         put(storage, entries_from(1, 10))
     (tmp_path / "identity").unlink()
@@ -270,7 +270,7 @@ def test_the_disk_of_another_node_or_cluster_is_refused(tmp_path: Path) -> None:
             FileLogStorage(tmp_path, node_id=node_id, cluster=cluster)
 
 
-def test_an_emptied_disk_is_refused_where_none_is_to_be_created(tmp_path: Path) -> None:
+def test_wiped_disk_is_rejected_if_creation_is_disabled(tmp_path: Path) -> None:
     FileLogStorage(tmp_path / "log", node_id=1).close()
     shutil.rmtree(tmp_path / "log")
     with pytest.raises(StorageMissingError):
@@ -286,14 +286,14 @@ def test_a_new_disk_has_another_identity(tmp_path: Path) -> None:
     assert len(found) == 2
 
 
-def test_a_second_opener_is_kept_out(tmp_path: Path) -> None:
+def test_second_open_is_rejected(tmp_path: Path) -> None:
     with FileLog(tmp_path), pytest.raises(StorageLockedError):
         FileLogStorage(tmp_path, node_id=1)
     with FileLog(tmp_path):
         pass
 
 
-def test_a_closed_storage_refuses(tmp_path: Path) -> None:
+def test_closed_storage_rejects_calls(tmp_path: Path) -> None:
     with FileLog(tmp_path) as storage:
         pass
     storage.close()

@@ -285,7 +285,7 @@ def test_failed_sync_is_never_retried() -> None:
     storage.close()
 
 
-def test_every_flipped_bit_of_synced_bytes_is_noticed() -> None:
+def test_every_flipped_bit_of_synced_bytes_is_detected() -> None:
     files = SimulatedFileSystem(Random(5))
     workload = Workload(5, files)
     workload.run(25)

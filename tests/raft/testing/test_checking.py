@@ -81,7 +81,7 @@ def draw(random: Random) -> bytes:
     return random.choice([b"red", b"green", b"blue"])
 
 
-def test_a_sound_state_machine_passes() -> None:
+def test_correct_state_machine_passes() -> None:
     assert check_state_machine(Words, draw, seeds=range(20)) > 500
 
 
@@ -96,9 +96,7 @@ def test_a_sound_state_machine_passes() -> None:
         (Raises, "failed to apply at .*KeyError"),
     ],
 )
-def test_a_faulty_state_machine_is_found_out_and_the_seed_shows_it_again(
-    faulty: type[Words], complaint: str
-) -> None:
+def test_faulty_state_machine_is_detected_reproducibly(faulty: type[Words], complaint: str) -> None:
     with pytest.raises(StateMachineFaultError, match=complaint) as caught:
         check_state_machine(faulty, draw)
     with pytest.raises(StateMachineFaultError, match=complaint) as again:
@@ -107,7 +105,7 @@ def test_a_faulty_state_machine_is_found_out_and_the_seed_shows_it_again(
     assert set(caught.value.commands) <= {b"red", b"green", b"blue"}
 
 
-def test_a_broken_invariant_names_the_place() -> None:
+def test_invariant_violation_reports_location() -> None:
     def short(machine: Words) -> None:
         assert len(machine.words) < 5, "five words"
 
@@ -116,7 +114,7 @@ def test_a_broken_invariant_names_the_place() -> None:
     assert len(caught.value.commands) >= 4
 
 
-def test_states_may_be_compared_by_something_else_than_snapshots() -> None:
+def test_state_comparison_is_customizable() -> None:
     class Unordered(Words):
         """Encodes the same state now in one order, now in the other."""
 
@@ -136,6 +134,6 @@ def test_states_may_be_compared_by_something_else_than_snapshots() -> None:
     )
 
 
-def test_what_is_no_state_machine_is_refused() -> None:
+def test_invalid_state_machine_is_rejected() -> None:
     with pytest.raises(ConfigError, match="no method apply"):
         check_state_machine(dict, draw)  # type: ignore[type-var]  # that is the test

@@ -134,7 +134,7 @@ def test_checker_agrees_with_the_definition(seed: int) -> None:
     assert (find_violation(history) is None) == brute_force(history), history
 
 
-def test_long_history_is_judged_quickly() -> None:
+def test_long_history_is_checked_quickly() -> None:
     random = Random(1)
     history, state, now = [], None, 0.0
     for value in range(2000):

@@ -17,14 +17,14 @@ SLICE = range(500_000, 500_120)
 
 
 @pytest.mark.parametrize("first", range(SLICE.start, SLICE.stop, 20))
-def test_25_seeds_hold(first: int) -> None:
+def test_25_seeds_pass(first: int) -> None:
     for seed in range(first, first + 20):
         print(f"seed {seed}")
         report = Simulation(plan_of(seed)).run()
         assert report.committed > 0
 
 
-def test_25_same_seed_gives_the_same_conversation() -> None:
+def test_25_same_seed_gives_same_trace() -> None:
     for seed in (3, 45, 97):
         runs = []
         for _ in range(2):
@@ -46,7 +46,7 @@ def test_25_faults_of_every_kind_happen() -> None:
     }  # fmt: skip
 
 
-def test_calm_cluster_elects_once_and_answers_everything() -> None:
+def test_fault_free_cluster_elects_once_and_serves_all_requests() -> None:
     plan = replace(
         plan_of(1), voters=3, learners=0, weights=(), loss=0.0, duplication=0.0, straggler=0.0,
         delay_max=0.005, sync_max=0.0, seconds=20.0, pre_vote=True, check_quorum=True,
@@ -59,7 +59,7 @@ def test_calm_cluster_elects_once_and_answers_everything() -> None:
     assert report.operations > 10
 
 
-def test_oracle_notices_a_second_leader() -> None:
+def test_oracle_detects_second_leader() -> None:
     simulation = Simulation(replace(plan_of(2), voters=3, weights=()))
     simulation.run()
     leader = simulation.faults.leader()
@@ -70,7 +70,7 @@ def test_oracle_notices_a_second_leader() -> None:
         simulation.oracle.observe(other, simulation.nodes)
 
 
-def test_oracle_notices_a_commit_that_falls() -> None:
+def test_oracle_detects_commit_regression() -> None:
     simulation = Simulation(replace(plan_of(2), voters=3, weights=()))
     simulation.run()
     node = simulation.nodes[simulation.faults.leader().id]  # type: ignore[union-attr]  # it ran
@@ -79,7 +79,7 @@ def test_oracle_notices_a_commit_that_falls() -> None:
         simulation.oracle.observe(node, simulation.nodes)
 
 
-def test_no_disk_is_replaced_on_the_word_of_a_leader_of_the_past() -> None:
+def test_stale_leader_causes_no_disk_replacement() -> None:
     """Found by seed 2037188: by then the others had changed to two voters, one of them this."""
     simulation = Simulation(replace(plan_of(2), voters=3, learners=0, weights=()))
     simulation.run()
@@ -96,7 +96,7 @@ def test_no_disk_is_replaced_on_the_word_of_a_leader_of_the_past() -> None:
     assert (status.membership.voters, status.last) == ((), 0)
 
 
-def test_command_goes_on_after_a_seed_that_fails(
+def test_command_continues_after_seed_that_fails(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Nothing can be at rest at once: every seed fails, and the command has to say so.
@@ -120,7 +120,7 @@ def test_command_goes_on_after_a_seed_that_fails(
         2071131,  # learners went on protecting a leader that was gone
     ],
 )
-def test_25_seeds_that_once_failed_hold(seed: int) -> None:
+def test_25_regression_seeds_pass(seed: int) -> None:
     Simulation(plan_of(seed)).run()
 
 

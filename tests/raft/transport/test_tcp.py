@@ -99,7 +99,7 @@ GREETING = encode_hello(Hello(VERSION, "kv", 2, 1))
 
 
 @pytest.mark.parametrize("backend", BACKENDS)
-def test_messages_arrive_in_order_over_a_connection_that_comes_back(backend: str) -> None:
+def test_messages_arrive_in_order_across_reconnect(backend: str) -> None:
     async def test() -> None:
         async with listening() as (one, inbox):
             two = TcpTransport(
@@ -122,7 +122,7 @@ def test_messages_arrive_in_order_over_a_connection_that_comes_back(backend: str
 
 
 @pytest.mark.parametrize("backend", BACKENDS)
-def test_peers_come_move_and_go_while_it_runs(backend: str) -> None:
+def test_peers_are_added_moved_and_removed_at_runtime(backend: str) -> None:
     async def test() -> None:
         async with listening() as (old, first), listening() as (new, second):
             two = TcpTransport(2, cluster="kv", listen=("127.0.0.1", 0), options=OPTIONS)
@@ -148,7 +148,7 @@ def test_peers_come_move_and_go_while_it_runs(backend: str) -> None:
     run(test, backend)
 
 
-def test_every_division_of_the_stream_gives_the_same_frames() -> None:
+def test_frames_survive_any_chunking() -> None:
     stream = b"".join(encode_frame(FrameKind.MESSAGE, bytes([n]) * n) for n in range(1, 20))
     for step in range(1, 60):
         reader = FrameReader(100)
@@ -167,9 +167,7 @@ def test_every_division_of_the_stream_gives_the_same_frames() -> None:
         (Hello(VERSION, "kv", 1, 1), RefusalCode.WRONG_NODE),
     ],
 )
-def test_a_greeting_that_does_not_fit_is_refused_with_a_reason(
-    hello: Hello, code: RefusalCode
-) -> None:
+def test_mismatched_handshake_is_rejected_with_reason(hello: Hello, code: RefusalCode) -> None:
     async def test() -> None:
         async with listening() as (transport, inbox):
             async with await dial(transport, encode_hello(hello)) as stream:
@@ -232,7 +230,7 @@ def test_garbage_closes_that_connection_only_and_is_counted(garbage: bytes) -> N
 
 
 @pytest.mark.parametrize("greeting", [b"\0" * 40, encode_frame(FrameKind.MESSAGE, b"x"), b"x" * 64])
-def test_garbage_in_place_of_a_greeting_is_counted(greeting: bytes) -> None:
+def test_garbage_handshake_is_counted(greeting: bytes) -> None:
     async def test() -> None:
         async with listening() as (transport, _), await dial(transport, greeting) as stream:
             assert await is_closed(stream)
@@ -241,7 +239,7 @@ def test_garbage_in_place_of_a_greeting_is_counted(greeting: bytes) -> None:
     run(test)
 
 
-def test_whoever_does_not_greet_is_shown_out() -> None:
+def test_peer_without_handshake_is_disconnected() -> None:
     async def test() -> None:
         impatient = replace(OPTIONS, greeting_seconds_max=0.1)
         async with (
@@ -254,7 +252,7 @@ def test_whoever_does_not_greet_is_shown_out() -> None:
     run(test)
 
 
-def test_no_memory_is_taken_for_what_a_frame_only_promises() -> None:
+def test_declared_frame_length_allocates_no_memory() -> None:
     reader = FrameReader(1 << 20)
     with pytest.raises(MessageError):
         reader.feed(struct.pack("<IBQ", (1 << 20) + 1, 4, 0))
@@ -352,7 +350,7 @@ async def agree(ports: Ports, *, lose_one: bool) -> None:
 
 
 @pytest.mark.parametrize("backend", BACKENDS)
-def test_a_cluster_over_tcp_loses_its_leader_and_takes_it_back(backend: str) -> None:
+def test_tcp_cluster_loses_leader_and_lets_it_rejoin(backend: str) -> None:
     run(lambda: agree(Ports(), lose_one=True), backend)
 
 
@@ -408,7 +406,7 @@ def test_a_cluster_over_tls(backend: str, tmp_path: Path) -> None:
     assert all(transport.metrics.connects for transport in ports.transports.values())
 
 
-def test_without_a_certificate_nobody_joins_in(tmp_path: Path) -> None:
+def test_peer_without_certificate_cannot_join(tmp_path: Path) -> None:
     server_context, _ = make_contexts(tmp_path)
 
     async def test() -> None:

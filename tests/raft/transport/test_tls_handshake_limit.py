@@ -20,7 +20,7 @@ def context(tmp_path_factory: pytest.TempPathFactory) -> ssl.SSLContext:
 
 
 @pytest.mark.parametrize("backend", BACKENDS)
-def test_handshakes_count_as_pending_greetings(backend: str, context: ssl.SSLContext) -> None:
+def test_tls_handshakes_count_toward_pending_limit(backend: str, context: ssl.SSLContext) -> None:
     async def test() -> None:
         options = replace(OPTIONS, greetings_pending_max=1, greeting_seconds_max=60)
         async with (
@@ -34,7 +34,7 @@ def test_handshakes_count_as_pending_greetings(backend: str, context: ssl.SSLCon
     run(test, backend, seconds=10)
 
 
-def test_a_handshake_has_the_time_of_a_greeting(context: ssl.SSLContext) -> None:
+def test_tls_handshake_times_out(context: ssl.SSLContext) -> None:
     async def test() -> None:
         options = replace(OPTIONS, greeting_seconds_max=0.1)
         async with (

@@ -41,7 +41,7 @@ loops = pytest.mark.parametrize("run", [on_asyncio, on_trio])
 
 
 @loops
-def test_all_that_programs_do(run: Callable[[Program], None], tmp_path: Path) -> None:
+def test_common_operations(run: Callable[[Program], None], tmp_path: Path) -> None:
     async def program() -> None:
         async with await AsyncLSMTree.open(tmp_path / "tree") as tree:
             await tree.put(b"a", b"1")
@@ -95,7 +95,7 @@ def test_many_tasks_share_syncs_and_wait_for_their_turn(tmp_path: Path) -> None:
 
 
 @loops
-def test_writes_that_cannot_be_done_say_why(
+def test_failed_writes_report_reason(
     run: Callable[[Program], None], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def program() -> None:
@@ -127,7 +127,7 @@ def test_writes_that_cannot_be_done_say_why(
     run(program)
 
 
-def test_cancelled_task_leaves_the_tree_whole(tmp_path: Path) -> None:
+def test_cancelled_task_leaves_tree_consistent(tmp_path: Path) -> None:
     async def program() -> None:
         async with await AsyncLSMTree.open(tmp_path / "tree") as tree:
             for number in range(3_000):
@@ -150,7 +150,7 @@ def test_cancelled_task_leaves_the_tree_whole(tmp_path: Path) -> None:
 
 
 @loops
-def test_sync_that_ends_after_the_loop_disturbs_nobody(run: Callable[[Program], None]) -> None:
+def test_sync_finishing_after_loop_closes_is_harmless(run: Callable[[Program], None]) -> None:
     bells: list[ThreadSafeEvent] = []
 
     async def program() -> None:

@@ -29,7 +29,7 @@ def _fill_one_table(path: Path) -> None:
 
 
 @pytest.mark.parametrize(("begin", "step"), [("first", "next"), ("last", "prev")])
-def test_cursor_does_not_take_damage_for_the_end(tmp_path: Path, begin: str, step: str) -> None:
+def test_cursor_does_not_mistake_corruption_for_end(tmp_path: Path, begin: str, step: str) -> None:
     _fill_one_table(tmp_path)
     [table] = tmp_path.glob("*.sst")
     table.write_bytes(table.read_bytes().replace(b"value 0500", b"VALUE 0500"))
@@ -79,11 +79,11 @@ def test_cancelled_block_closes_the_async_tree(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("ttl", "error"), [(1e30, InvalidArgumentError), ("5", InvalidTypeError)])
-def test_odd_time_to_live_is_a_typed_error(tmp_path: Path, ttl: Any, error: Any) -> None:
+def test_invalid_ttl_raises_typed_error(tmp_path: Path, ttl: Any, error: Any) -> None:
     with LSMTree.open(tmp_path) as tree, pytest.raises(error, match="ttl_seconds"):
         Expiring(tree).put(b"key", b"value", ttl_seconds=ttl)
 
 
-def test_name_that_is_no_unicode_is_a_typed_error(tmp_path: Path) -> None:
+def test_non_unicode_name_raises_typed_error(tmp_path: Path) -> None:
     with LSMTree.open(tmp_path) as tree, pytest.raises(InvalidArgumentError, match="UTF-8"):
         tree.named("\udcff")

@@ -26,7 +26,7 @@ def tree(tmp_path: Path) -> Iterator[LSMTree]:
         yield tree
 
 
-def test_transaction_reads_its_own_writes_and_nobody_else_does(tree: LSMTree) -> None:
+def test_uncommitted_writes_are_visible_only_to_transaction(tree: LSMTree) -> None:
     with tree.transaction() as own:
         own[b"a"] = b"new"
         own.delete(b"0")
@@ -88,9 +88,7 @@ WRITES: dict[str, Callable[[LSMTree], object]] = {
 @pytest.mark.parametrize("flushed", [False, True])
 @pytest.mark.parametrize("write", WRITES)
 @pytest.mark.parametrize("read", READS)
-def test_what_was_read_and_then_written_is_a_conflict(
-    tree: LSMTree, read: str, write: str, flushed: bool
-) -> None:
+def test_write_to_read_key_conflicts(tree: LSMTree, read: str, write: str, flushed: bool) -> None:
     with (
         pytest.raises(ConflictError, match="since the transaction began"),
         tree.transaction() as own,
@@ -103,7 +101,7 @@ def test_what_was_read_and_then_written_is_a_conflict(
     assert b"result" not in tree
 
 
-def test_what_was_not_read_is_no_conflict(tree: LSMTree) -> None:
+def test_write_to_unread_key_does_not_conflict(tree: LSMTree) -> None:
     with tree.transaction() as own:
         assert own.first() == (b"0", b"old")
         assert own.last() == (b"9", b"old")
@@ -139,7 +137,7 @@ def test_transaction_that_lasts_too_long_is_a_conflict(tree: LSMTree) -> None:
             tree.flush()
 
 
-def test_transact_tries_again_and_counts_right(tree: LSMTree) -> None:
+def test_transact_retries_and_counts_correctly(tree: LSMTree) -> None:
     def add(own: Transaction) -> int:
         count = int(own.get(b"count", b"0")) + 1
         own.put(b"count", b"%d" % count)
@@ -166,7 +164,7 @@ def test_transact_tries_again_and_counts_right(tree: LSMTree) -> None:
         tree.transact(meddle, attempts_max=3)
 
 
-def test_transactions_are_as_if_one_came_after_the_other() -> None:
+def test_transactions_are_serializable() -> None:
     """Money moves between accounts; each transaction checks the sum. Then the power goes."""
     for seed in range(4):
         source = random.Random(seed)
@@ -203,7 +201,7 @@ def test_transactions_are_as_if_one_came_after_the_other() -> None:
         tree.close()
 
 
-def test_reader_has_transactions_that_only_read(tree: LSMTree) -> None:
+def test_read_only_tree_has_read_only_transactions(tree: LSMTree) -> None:
     with LSMTree.open(tree.path, read_only=True) as reader:
         with reader.transaction() as own:
             assert own.count() == 10

@@ -40,7 +40,7 @@ def fill(tree: LSMTree, count: int, *, begin: int = 0) -> dict[bytes, bytes]:
     return written
 
 
-def test_open_makes_a_tree_and_finds_it_again(tmp_path: Path) -> None:
+def test_open_creates_and_reopens_tree(tmp_path: Path) -> None:
     path = str(tmp_path / "a" / "b" / "tree")
     with LSMTree.open(path, SMALL) as tree:
         written = fill(tree, 500)
@@ -101,7 +101,7 @@ def test_wrong_types_are_refused_everywhere(tmp_path: Path, bad: object) -> None
         assert tree.last_sequence == 0
 
 
-def test_what_is_no_path_no_options_no_batch_is_refused(tmp_path: Path) -> None:
+def test_invalid_path_options_and_batch_are_rejected(tmp_path: Path) -> None:
     for wrong in (b"/tmp/tree", 1, None):
         with pytest.raises(InvalidTypeError):
             LSMTree.open(wrong)  # type: ignore[arg-type]  # that is the test
@@ -167,7 +167,7 @@ def test_buffers_are_taken_as_keys_and_values(tmp_path: Path) -> None:
         assert memoryview(b"other") not in tree
 
 
-def test_large_values_have_a_place_once_flushed(tmp_path: Path) -> None:
+def test_large_values_can_be_located_after_flush(tmp_path: Path) -> None:
     large = os.urandom(100_000)
     with LSMTree.open(str(tmp_path / "tree")) as tree:
         tree.put(b"large", large)
@@ -248,7 +248,7 @@ def test_snapshot_and_scan_outlive_each_other(tmp_path: Path) -> None:
         assert tree.stats().snapshots == 0
 
 
-def test_durability_is_waited_for_and_called_back(tmp_path: Path) -> None:
+def test_durability_wait_and_callback(tmp_path: Path) -> None:
     with LSMTree.open(str(tmp_path / "tree")) as tree:
         done = threading.Event()
         seen: list[StorageError | None] = []
@@ -281,7 +281,7 @@ def test_durability_is_waited_for_and_called_back(tmp_path: Path) -> None:
         assert tree.durable_sequence == latest
 
 
-def test_many_threads_write_and_read_at_once(tmp_path: Path) -> None:
+def test_concurrent_reads_and_writes(tmp_path: Path) -> None:
     errors: list[Exception] = []
     with LSMTree.open(str(tmp_path / "tree"), SMALL) as tree:
 
@@ -344,7 +344,7 @@ def test_child_of_a_fork_has_a_closed_tree_and_the_parent_keeps_its_lock(tmp_pat
         assert tree.get(b"k") == b"parent"
 
 
-def test_ingest_loads_above_what_was_written(tmp_path: Path) -> None:
+def test_ingest_overrides_earlier_writes(tmp_path: Path) -> None:
     with LSMTree.open(str(tmp_path / "tree"), SMALL) as tree:
         tree.put(b"000010", b"old")
         before = tree.snapshot()
@@ -365,7 +365,7 @@ def test_ingest_loads_above_what_was_written(tmp_path: Path) -> None:
         assert tree.get(b"000999") == b"loaded 999"
 
 
-def test_checkpoint_lives_without_its_source(tmp_path: Path) -> None:
+def test_checkpoint_is_independent_of_source(tmp_path: Path) -> None:
     with LSMTree.open(str(tmp_path / "tree"), SMALL) as tree:
         written = fill(tree, 400)
         tree.delete_range(b"000100", b"000200")
@@ -509,7 +509,7 @@ def test_options_out_of_range_are_refused() -> None:
             Options(**kind)
 
 
-def test_pressure_tells_what_the_next_write_has_to_expect(tmp_path: Path) -> None:
+def test_pressure_predicts_next_write_stall(tmp_path: Path) -> None:
     options = Options(memtable_bytes=4096, memtables_max=1, stall_seconds_max=0.05)
     with LSMTree.open(str(tmp_path / "tree"), options) as tree:
         assert tree.pressure is Pressure.NONE

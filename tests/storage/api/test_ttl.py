@@ -27,7 +27,7 @@ class Clock:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_expired_entries_are_not_seen_and_go(seed: int) -> None:
+def test_expired_entries_are_hidden_and_removed(seed: int) -> None:
     source, clock, world = random.Random(seed), Clock(), new_world(seed)
     expected: dict[bytes, tuple[bytes, float | None]] = {}
     with open_tree(world, memtable_bytes=20_000) as tree:
@@ -62,7 +62,7 @@ def test_expired_entries_are_not_seen_and_go(seed: int) -> None:
         assert cache.sweep() == 0
 
 
-def test_time_that_is_left(tmp_path: Path) -> None:
+def test_remaining_ttl(tmp_path: Path) -> None:
     clock = Clock()
     with LSMTree.open(tmp_path / "tree") as tree:
         cache = Expiring(tree, clock=clock)
@@ -81,7 +81,7 @@ def test_time_that_is_left(tmp_path: Path) -> None:
         assert b"c" not in cache
 
 
-def test_writers_that_sweep_at_once_lose_nothing(tmp_path: Path) -> None:
+def test_concurrent_sweeps_lose_nothing(tmp_path: Path) -> None:
     with LSMTree.open(tmp_path / "tree") as tree:
         cache = Expiring(tree)
         fresh = [b"%d" % number for number in range(20)]

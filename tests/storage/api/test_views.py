@@ -30,9 +30,7 @@ def tree(tmp_path: Path) -> Iterator[LSMTree]:
 
 
 @pytest.mark.parametrize("prefix", [b"p", b"\xff", b"a\xff\xff", b"", b"x" * 1_000])
-def test_view_does_what_a_tree_of_its_own_does(
-    tree: LSMTree, tmp_path: Path, prefix: bytes
-) -> None:
+def test_view_behaves_like_separate_tree(tree: LSMTree, tmp_path: Path, prefix: bytes) -> None:
     """The same random calls, on a view and on a tree; neighbours of the prefix stay as they are."""
     around = {} if not prefix else {prefix[:-1]: b"before", b"\xff" * 2_000: b"after"}
     around = {key: value for key, value in around.items() if not key.startswith(prefix)}
@@ -80,7 +78,7 @@ def test_view_does_what_a_tree_of_its_own_does(
     assert dict(tree.scan()) == around
 
 
-def test_named_trees_are_apart_and_share_batches(tree: LSMTree) -> None:
+def test_named_trees_are_isolated_and_share_batches(tree: LSMTree) -> None:
     names = ["a", "ab", "b", "ä", "名前", "with space/and more"]
     for name in names:
         tree.named(name)[b"name"] = name.encode()
@@ -140,7 +138,7 @@ def test_batches_know_their_size_and_can_be_joined(tree: LSMTree) -> None:
 
 
 @pytest.mark.parametrize("mode", ["drop", "random"])
-def test_power_cuts_leave_batches_over_named_trees_whole(mode: Any) -> None:
+def test_batches_across_named_trees_are_atomic_under_power_cuts(mode: Any) -> None:
     world = new_world()
     tree = open_tree(world, memtable_bytes=3_000)
     disks = record_cuts(world, mode)

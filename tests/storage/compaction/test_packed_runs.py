@@ -66,7 +66,7 @@ def test_packed_runs_write_the_same_table_as_a_memtable(tmp_path: Path, keys: st
         assert table_of(job, tmp_path / "packed") == table_of(general, tmp_path / "general")
 
 
-def test_a_range_delete_keeps_a_flush_from_packed_runs(tmp_path: Path) -> None:
+def test_range_delete_disables_packed_run_flush(tmp_path: Path) -> None:
     with LSMTree.open(tmp_path / "tree", Options(reserve_bytes=0)) as tree:
         with tree.batch() as batch:
             for serial in range(WRITES):

@@ -53,7 +53,7 @@ def test_choose_moves_only_what_overlaps_nothing_anywhere() -> None:
     assert sorted(t.number for t in plan.tables) == list(range(3, 20))
 
 
-def test_choose_merges_only_the_deep_place_of_level_0() -> None:
+def test_choose_merges_only_overlapping_level_0_tables() -> None:
     deep = [(0, table(n, 100, 200)) for n in (1, 2, 3)]
     apart = [(0, table(n, 1000 * n, 1000 * n + 1)) for n in (4, 5)]
     plan = choose(version(*deep, *apart), OPTIONS)
@@ -92,7 +92,7 @@ def test_choose_moves_a_table_that_overlaps_nothing_below() -> None:
     assert choose(full, OPTIONS) == Move((table(1, 0, 10, size=5000),), DEEPEST)
 
 
-def test_choose_rewrites_a_table_with_many_holes() -> None:
+def test_choose_rewrites_table_with_many_deleted_ranges() -> None:
     holes = [(b"%04d" % at, b"%04d" % (at + 1)) for at in (11, 13, 15)]
     before = version((DEEPEST, table(1, 10, 20)))
     plan = choose(before.apply(VersionEdit(deleted=holes, sequence=5)), OPTIONS)
@@ -100,21 +100,21 @@ def test_choose_rewrites_a_table_with_many_holes() -> None:
     assert plan.level == DEEPEST
 
 
-def test_place_is_the_deepest_level_only_where_nothing_overlaps() -> None:
+def test_placement_is_deepest_level_only_without_overlap() -> None:
     present = version((DEEPEST, table(1, 10, 20)))
     assert place(present, table(2, 20, 30), None) == DEEPEST
     assert place(present, table(2, 19, 30), None) == 0
     assert place(present, table(2, 20, 30), (b"0025", b"0026")) == 0
 
 
-def test_targets_skip_levels_that_are_not_worth_having() -> None:
+def test_targets_skip_unneeded_levels() -> None:
     assert targets(version(), OPTIONS).base == DEEPEST
     large = version((DEEPEST, table(1, 0, 9, size=10_000)))
     assert targets(large, OPTIONS).base == 1
     assert targets(version((DEEPEST, table(1, 0, 9, size=3000))), OPTIONS).base == DEEPEST - 2
 
 
-def test_whole_range_is_nothing_to_do_where_it_lies_clean_in_one_level() -> None:
+def test_clean_range_in_one_level_needs_no_compaction() -> None:
     present = version((DEEPEST, table(1, 10, 20)), (DEEPEST, table(2, 20, 30)))
     assert whole_range(present, b"", b"9", force=False) is None
     forced = whole_range(present, b"0010", b"0015", force=True)
@@ -187,7 +187,7 @@ def test_closure_leaves_no_overlap_behind(
             assert not any(left.overlaps(t.lower, t.upper) for _, t in taken)
 
 
-def test_merge_job_takes_along_what_it_needs_of_the_version_and_no_more() -> None:
+def test_merge_job_carries_only_needed_version_state() -> None:
     upper = [(1, table(n, 100 * n, 100 * n + 50)) for n in range(1, 4)]
     middle = [(2, table(n, 100 * n, 100 * n + 50)) for n in range(11, 14)]
     deepest = [(DEEPEST, table(n, 100 * (n - 20), 100 * (n - 20) + 50)) for n in range(21, 24)]

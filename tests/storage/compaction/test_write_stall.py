@@ -72,7 +72,7 @@ def test_rate_halves_from_slow_to_stop() -> None:
         assert math.isclose(faster / slower, 2 ** (HALVINGS / steps))
 
 
-def test_dues_add_up_to_the_rate_and_are_waited_for_in_lumps() -> None:
+def test_throttle_delays_are_batched_and_match_rate() -> None:
     pace, now, waited = Pace(Pressure.SLOW, 1e6), 100.0, 0.0
     throttle = WriteThrottle()
     for _ in range(1_000):
@@ -112,7 +112,7 @@ def test_load_at_full_speed_is_slowed_down_and_never_refused() -> None:
         assert tree.stats().slowdowns == stats.slowdowns
 
 
-def test_tree_that_never_waits_refuses_what_is_not_its_turn() -> None:
+def test_zero_stall_timeout_rejects_throttled_writes() -> None:
     world = new_world()
     with behind(world, 11, memtable_bytes=64 << 20, stall_seconds_max=0) as tree:
         batch = WriteBatch()
@@ -133,7 +133,7 @@ def test_tree_that_never_waits_refuses_what_is_not_its_turn() -> None:
         assert tree.get(b"k") == b"v"
 
 
-def test_memtable_that_outgrew_itself_is_frozen_by_the_next_write() -> None:
+def test_oversized_memtable_is_frozen_by_next_write() -> None:
     """No segment was prepared in time; then one was, and the gate was still closed."""
     world = new_world(eagerness=0.0)
     with open_tree(world, memtable_bytes=4096) as tree:
@@ -151,7 +151,7 @@ def test_memtable_that_outgrew_itself_is_frozen_by_the_next_write() -> None:
         assert len(list(tree.scan())) == number + 1
 
 
-def test_writer_that_finds_less_pressure_than_was_remembered_goes_on_at_once() -> None:
+def test_writer_proceeds_if_cached_pressure_is_stale() -> None:
     world = new_world()
     with behind(world, 5) as tree:
         tree._store.pace = STOPPED  # stale: from before another thread's merge ended

@@ -61,7 +61,7 @@ def test_range_delete_during_a_merge_removes_what_the_merge_wrote_unread() -> No
     assert contents(world) == {}
 
 
-def test_filter_is_not_asked_about_deletes_and_must_answer_with_a_verdict() -> None:
+def test_filter_skips_deletes_and_must_return_verdict() -> None:
     world = new_world()
     asked: list[bytes] = []
     answer: list[Any] = [True]
@@ -85,7 +85,7 @@ def test_filter_is_not_asked_about_deletes_and_must_answer_with_a_verdict() -> N
         assert dict(tree.scan()) == expected
 
 
-def test_compaction_that_fails_in_the_background_warns_and_is_tried_again(
+def test_compaction_that_fails_in_background_warns_and_is_retried(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     world = new_world()
@@ -129,7 +129,7 @@ def test_compaction_keeps_to_its_rate_unless_writers_wait() -> None:
 
 
 @pytest.mark.parametrize("eagerness", [0.0, 1.0])
-def test_writer_that_waits_for_a_flush_is_told_that_the_disk_is_full(eagerness: float) -> None:
+def test_writer_waiting_for_flush_gets_disk_full_error(eagerness: float) -> None:
     world = new_world(eagerness=eagerness)
     tree = open_tree(world, memtable_bytes=2048, memtables_max=1)
     world.disk.fail("append", path=".sst", times=None, error=errno.ENOSPC)
@@ -191,7 +191,7 @@ def test_merge_that_is_running_when_the_tree_fails_ends_without_a_result() -> No
     assert contents(world) == expected
 
 
-def test_background_of_a_failed_tree_does_nothing_and_the_first_failure_is_told() -> None:
+def test_failed_tree_stops_background_work_and_reports_first_error() -> None:
     world = new_world(eagerness=0.0)
     tree = open_tree(world)
     tree.put(b"k", b"v")
@@ -224,7 +224,7 @@ def test_durability_callback_may_ask_for_another() -> None:
         assert called == ["first", "second"]
 
 
-def test_failed_cleaning_up_of_a_failed_flush_is_left_to_the_next_open() -> None:
+def test_failed_flush_cleanup_is_deferred_to_next_open() -> None:
     world = new_world()
     tree = open_tree(world)
     expected = {b"%03d" % number: b"v" * 100 for number in range(60)}
@@ -255,7 +255,7 @@ def loads() -> list[Callable[[LSMTree], int]]:
 
 
 @pytest.mark.parametrize("load", loads())
-def test_load_whose_manifest_sync_fails_is_there_whole_or_not_at_all(
+def test_ingest_is_atomic_if_manifest_sync_fails(
     load: Callable[[LSMTree], int],
 ) -> None:
     for nth in range(1, 5):

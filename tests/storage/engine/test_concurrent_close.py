@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_write_whose_rotation_meets_a_close_is_done_and_says_so(tmp_path: Path, seed: int) -> None:
+def test_write_succeeds_if_rotation_races_with_close(tmp_path: Path, seed: int) -> None:
     path = str(tmp_path / str(seed))
     tree = LSMTree.open(path, Options(memtable_bytes=2_000))
     accepted: list[bytes] = []
@@ -53,7 +53,7 @@ def test_closed_tree_refuses_to_rotate() -> None:
     tree._writer._rotate_if_full()  # after a write that is done: silently nothing
 
 
-def test_nothing_is_called_durable_that_a_failed_tree_did_not_sync() -> None:
+def test_failed_tree_reports_no_unsynced_write_as_durable() -> None:
     world = new_world()
     tree = open_tree(world)
     sequence = tree.put(b"k", b"v")

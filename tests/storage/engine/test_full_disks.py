@@ -56,7 +56,7 @@ def settle(world: SimulatedWorld) -> None:
     world.scheduler.run_until_idle()
 
 
-def test_space_comes_back_without_a_write_or_a_flush() -> None:
+def test_space_is_reclaimed_without_write_or_flush() -> None:
     world = new_world()
     with open_tree(world) as tree:
         fill(tree)
@@ -80,7 +80,7 @@ def test_space_comes_back_without_a_write_or_a_flush() -> None:
     assert contents(world) == {**kept, b"a0001": b"again"}
 
 
-def test_sweep_spares_what_was_written_after_the_delete_and_what_a_snapshot_reads() -> None:
+def test_sweep_keeps_later_writes_and_snapshot_data() -> None:
     world = new_world()
     with open_tree(world) as tree:
         old = fill(tree)
@@ -99,7 +99,7 @@ def test_sweep_spares_what_was_written_after_the_delete_and_what_a_snapshot_read
     assert contents(world) == {b"a0051": b"newer", b"z": b""}
 
 
-def test_sweep_that_is_cut_at_any_call_leaves_a_state_that_was() -> None:
+def test_power_cut_during_sweep_leaves_valid_state() -> None:
     for seed in range(3):
         world = new_world(seed)
         tree = open_tree(world)
@@ -125,7 +125,7 @@ def put_until_full(world: SimulatedWorld, tree: LSMTree) -> None:
                 tree.put(b"a%05d.%d" % (number, size), bytes(size))
 
 
-def test_full_disk_gives_space_back_by_its_reserve_and_writes_go_on() -> None:
+def test_full_disk_reclaims_space_using_reserve() -> None:
     world = new_world()
     options = {"reserve_bytes": 20_000}
     tree = open_tree(world, **options)
@@ -221,7 +221,7 @@ def without_reserve(world: SimulatedWorld) -> SimulatedWorld:
     return other
 
 
-def test_manifest_that_finds_no_room_for_the_sweep_uses_the_reserve() -> None:
+def test_manifest_that_finds_no_space_for_sweep_uses_reserve() -> None:
     world = new_world()
     with open_tree(world, reserve_bytes=20_000) as tree:
         fill(tree)
@@ -258,7 +258,7 @@ def test_closing_on_a_full_disk_uses_the_reserve_or_says_so() -> None:
         assert contents(world) == written
 
 
-def test_reserve_whose_file_could_not_be_removed_is_made_anew() -> None:
+def test_reserve_whose_file_could_not_be_removed_is_recreated() -> None:
     world = new_world()
     with open_tree(world, reserve_bytes=20_000) as tree:
         fill(tree)
@@ -271,7 +271,7 @@ def test_reserve_whose_file_could_not_be_removed_is_made_anew() -> None:
         assert tree.get(b"k") == b"v"
 
 
-def test_range_deletes_go_on_until_the_reserve_is_used_up() -> None:
+def test_range_deletes_continue_until_reserve_is_used_up() -> None:
     world = new_world()
     with open_tree(world, reserve_bytes=50_000, memtable_bytes=20_000) as tree:
         put_until_full(world, tree)
@@ -288,7 +288,7 @@ def test_range_deletes_go_on_until_the_reserve_is_used_up() -> None:
 
 @pytest.mark.parametrize("effect", ["none", "done"])
 @pytest.mark.parametrize("kind", ["create", "reserve", "unlink", "exists"])
-def test_failing_reserve_is_no_harm(kind: str, effect: Literal["none", "done"]) -> None:
+def test_reserve_failure_is_harmless(kind: str, effect: Literal["none", "done"]) -> None:
     world = new_world()
     world.disk.fail(kind, times=None, path="RESERVE", effect=effect)
     with open_tree(world) as tree:
@@ -297,7 +297,7 @@ def test_failing_reserve_is_no_harm(kind: str, effect: Literal["none", "done"]) 
     assert contents(world) == written
 
 
-def test_write_that_fails_otherwise_does_not_touch_the_reserve() -> None:
+def test_other_write_errors_do_not_use_reserve() -> None:
     world = new_world()
     with open_tree(world) as tree:
         world.scheduler.run_until_idle()
@@ -307,7 +307,7 @@ def test_write_that_fails_otherwise_does_not_touch_the_reserve() -> None:
         assert any(path.endswith("/RESERVE") for path in world.disk.files())
 
 
-def test_table_that_was_read_as_its_range_was_deleted_goes_though_nothing_can_be_written() -> None:
+def test_table_read_during_range_delete_is_removed_on_full_disk() -> None:
     world = new_world()
     with open_tree(world) as tree:
         fill(tree)
@@ -327,7 +327,7 @@ def test_table_that_was_read_as_its_range_was_deleted_goes_though_nothing_can_be
         world.disk.heal()
 
 
-def test_merge_that_found_no_room_does_not_hold_what_is_deleted_then() -> None:
+def test_merge_out_of_space_does_not_pin_deleted_data() -> None:
     world = new_world()
     with open_tree(world) as tree:
         for number in range(2):
@@ -344,7 +344,7 @@ def test_merge_that_found_no_room_does_not_hold_what_is_deleted_then() -> None:
         assert tables(world.disk) == []
 
 
-def test_error_that_is_raised_again_and_again_gathers_no_frames() -> None:
+def test_reraised_error_does_not_grow_traceback() -> None:
     world = new_world()
     with open_tree(world, memtable_bytes=20_000, memtables_max=1) as tree:
         world.disk.fail("create", times=None, error=errno.ENOSPC, path=".sst")
@@ -362,7 +362,7 @@ def test_error_that_is_raised_again_and_again_gathers_no_frames() -> None:
         assert len(list(tree.scan())) == 200 - len(depths)
 
 
-def test_range_delete_that_waits_for_a_flush_goes_through_when_that_finds_no_room() -> None:
+def test_waiting_range_delete_succeeds_if_flush_runs_out_of_space() -> None:
     world = new_world(eagerness=0.0)
     with open_tree(world, memtable_bytes=20_000, memtables_max=1) as tree:
         tree.put(b"a", b"v")
@@ -467,7 +467,7 @@ def _has_room(action: Callable[[], object]) -> bool:
     return True
 
 
-def test_real_room_is_set_aside_and_given_back(tmp_path: Path) -> None:
+def test_real_reserve_is_allocated_and_released(tmp_path: Path) -> None:
     file = RealFileSystem().create(str(tmp_path / "file"))
     try:
         file.append(b"x" * 100)
@@ -502,7 +502,7 @@ def fill_logs(world: SimulatedWorld, tree: LSMTree) -> dict[bytes, bytes]:
 
 
 @pytest.mark.parametrize("reopened", [False, True])
-def test_small_disk_full_of_log_segments_comes_back_by_a_range_delete(reopened: bool) -> None:
+def test_range_delete_recovers_disk_full_of_log_segments(reopened: bool) -> None:
     """Deleted data is not flushed: there would be no room for it."""
     world = new_world()
     options = {"reserve_bytes": 10_000, "memtable_bytes": 20_000}
@@ -524,7 +524,7 @@ def test_small_disk_full_of_log_segments_comes_back_by_a_range_delete(reopened: 
     assert list(contents(world)) == [b"b%04d" % number for number in range(20)]
 
 
-def test_range_delete_that_a_power_cut_undoes_has_cost_nothing() -> None:
+def test_range_delete_undone_by_power_cut_loses_no_data() -> None:
     for seed in range(3):
         world = new_world(seed)
         tree = open_tree(world, reserve_bytes=10_000, memtable_bytes=20_000)

@@ -6,7 +6,7 @@ from streambus_storage import LSMTree
 from streambus_storage.testing import SimulatedWorld
 
 
-def test_tree_survives_though_somebody_else_made_its_directory() -> None:
+def test_tree_survives_in_directory_created_by_another_process() -> None:
     world = SimulatedWorld(1)
     world.disk.make_directory("/data/deep/tree")  # and the process dies, with nothing synced
     killed = world.process_kill()

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 # Python ignores an exception in a destructor, with a warning.
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
-def test_interrupted_ingest_is_done_or_not(tmp_path: Path) -> None:
+def test_interrupted_ingest_is_atomic(tmp_path: Path) -> None:
     options = Options(helper_processes=False, reserve_bytes=0)
     load = {b"a": b"loaded", b"b": b"loaded"}
     for moment in count(1, 7):

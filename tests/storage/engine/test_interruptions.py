@@ -69,7 +69,7 @@ def entries(tree: LSMTree) -> int:
     return sum(1 for _ in tree.scan())
 
 
-def test_interrupted_wake_loses_none_that_follows() -> None:
+def test_interrupted_wakeup_loses_no_later_wakeup() -> None:
     ran = threading.Semaphore(0)
 
     def step() -> bool:
@@ -181,7 +181,7 @@ def use_large_batch(tree: LSMTree) -> None:
         use_large_batch,
     ],
 )
-def test_tree_goes_on_after_an_interruption(use: Callable[[LSMTree], None], tmp_path: Path) -> None:
+def test_tree_continues_after_interruption(use: Callable[[LSMTree], None], tmp_path: Path) -> None:
     with LSMTree.open(tmp_path / "tree", OPTIONS) as tree:
         tree.put(b"a", b"1")
         for moment in moments(step=23):

@@ -73,7 +73,7 @@ def make_late(tree: LSMTree, call: Callable[[], Any]) -> tuple[LateLock, Outcome
 
 
 @pytest.mark.parametrize("kind", ["put", "delete", "delete_range"])
-def test_writer_overtaken_by_a_close_is_refused(tmp_path: Path, kind: str) -> None:
+def test_write_racing_with_close_is_rejected(tmp_path: Path, kind: str) -> None:
     path = str(tmp_path / "tree")
     tree = LSMTree.open(path)
     tree.put(b"before", b"1")
@@ -90,7 +90,7 @@ def test_writer_overtaken_by_a_close_is_refused(tmp_path: Path, kind: str) -> No
         assert dict(again.scan()) == {b"before": b"1"}
 
 
-def test_writers_overtaken_by_a_load_wait_and_come_after_it(tmp_path: Path) -> None:
+def test_writes_racing_with_ingest_are_ordered_after_it(tmp_path: Path) -> None:
     flushing, go = threading.Event(), threading.Event()
 
     def partitioner(key: bytes) -> bytes:
@@ -117,7 +117,7 @@ def test_writers_overtaken_by_a_load_wait_and_come_after_it(tmp_path: Path) -> N
         assert dict(tree.scan()) == {b"loaded": b"late writer", b"next": b"1", b"old": b"1"}
 
 
-def test_compaction_that_is_waited_for_ends_with_an_error_when_the_tree_closes(
+def test_close_fails_awaited_compaction(
     tmp_path: Path,
 ) -> None:
     merging, go = threading.Event(), threading.Event()

@@ -44,7 +44,7 @@ def store_file(disk: SimulatedFileSystem, path: str, data: bytes) -> None:
     file.close()
 
 
-def test_tables_without_current_are_a_damaged_tree_and_not_a_new_one() -> None:
+def test_tables_without_current_file_are_corruption() -> None:
     world = written(flush=True)
     world.disk.unlink(CURRENT)
     before = world.disk.files()
@@ -53,7 +53,7 @@ def test_tables_without_current_are_a_damaged_tree_and_not_a_new_one() -> None:
     assert world.disk.files() == before
 
 
-def test_log_records_without_current_are_a_damaged_tree_and_not_a_new_one() -> None:
+def test_log_records_without_current_file_are_corruption() -> None:
     world = written(flush=False)
     world.disk.unlink(CURRENT)
     before = world.disk.files()
@@ -62,7 +62,7 @@ def test_log_records_without_current_are_a_damaged_tree_and_not_a_new_one() -> N
     assert world.disk.files() == before
 
 
-def test_manifest_that_is_missing_or_current_that_is_too_long_is_damage() -> None:
+def test_missing_manifest_or_overlong_current_file_is_corruption() -> None:
     world = written(flush=True)
     [path] = manifests(world.disk)
     world.disk.unlink(path)
@@ -75,7 +75,7 @@ def test_manifest_that_is_missing_or_current_that_is_too_long_is_damage() -> Non
             LSMTree.open(PATH, world.options(**SMALL), read_only=read_only)
 
 
-def test_log_that_the_manifest_never_heard_of_is_damage_if_it_holds_records() -> None:
+def test_nonempty_log_unknown_to_manifest_is_corruption() -> None:
     world = written(flush=False)
     store_file(world.disk, segment_path(PATH, 50), world.disk.content(written_log(world.disk)))
     with pytest.raises(CorruptionError, match="does not list this log"):
@@ -84,7 +84,7 @@ def test_log_that_the_manifest_never_heard_of_is_damage_if_it_holds_records() ->
     assert contents(world) == {b"a": b"1", b"b": b"2"}
 
 
-def test_sealed_log_that_ends_at_a_record_too_early_is_damage() -> None:
+def test_sealed_log_truncated_at_record_boundary_is_corruption() -> None:
     world = new_world()
     tree = open_tree(world)
     tree.put(b"a", b"1")
@@ -98,9 +98,7 @@ def test_sealed_log_that_ends_at_a_record_too_early_is_damage() -> None:
 
 
 @pytest.mark.parametrize(("sequence", "durable"), [(3, 0), (2, 9)])
-def test_log_that_lacks_a_record_in_its_midst_or_knows_of_later_ones(
-    sequence: int, durable: int
-) -> None:
+def test_log_with_missing_middle_or_later_records(sequence: int, durable: int) -> None:
     """Valid records, of which the second should be number 2, or knows number 9 as durable."""
     disk = SimulatedFileSystem()
     header = encode_wal_header(1, 5)

@@ -45,7 +45,7 @@ def seen(tree: LSMTree) -> int:
     return int(number)
 
 
-def test_reader_sees_whole_moments_of_a_busy_writer(tmp_path: Path) -> None:
+def test_reader_sees_consistent_snapshots_of_busy_writer(tmp_path: Path) -> None:
     with subprocess.Popen(
         [sys.executable, "-c", WRITER], cwd=tmp_path, stdout=subprocess.PIPE
     ) as writer:
@@ -67,7 +67,7 @@ def test_reader_sees_whole_moments_of_a_busy_writer(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_follower_shows_what_the_writer_has(seed: int) -> None:
+def test_secondary_matches_writer(seed: int) -> None:
     print(f"seed {seed}")
     source = random.Random(seed)
     world = new_world(seed)
@@ -110,7 +110,7 @@ def test_follower_shows_what_the_writer_has(seed: int) -> None:
     tree.close()
 
 
-def test_writer_is_always_up_to_date_and_a_follower_writes_nothing(tmp_path: Path) -> None:
+def test_writer_is_always_current_and_secondary_writes_nothing(tmp_path: Path) -> None:
     with LSMTree.open(tmp_path / "tree") as tree:
         sequence = tree.put(b"a", b"1")
         assert tree.catch_up() == sequence
@@ -120,7 +120,7 @@ def test_writer_is_always_up_to_date_and_a_follower_writes_nothing(tmp_path: Pat
             assert follower.last_sequence == sequence
 
 
-def test_follower_of_a_tree_that_was_replaced_says_so(tmp_path: Path) -> None:
+def test_secondary_reports_replaced_tree(tmp_path: Path) -> None:
     with LSMTree.open(tmp_path / "tree") as tree:
         tree.put(b"a", b"1")
     follower = LSMTree.open(tmp_path / "tree", read_only=True)
@@ -133,7 +133,7 @@ def test_follower_of_a_tree_that_was_replaced_says_so(tmp_path: Path) -> None:
     follower.close()
 
 
-def test_damage_is_told_at_once_and_shows_nothing_new(tmp_path: Path) -> None:
+def test_corruption_is_reported_and_exposes_no_new_data(tmp_path: Path) -> None:
     options = Options(helper_processes=False)
     with LSMTree.open(tmp_path / "tree", options) as tree:
         tree.put(b"a", b"1")

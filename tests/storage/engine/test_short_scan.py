@@ -28,7 +28,7 @@ SHAPE = Shape(keys=150, value_bytes_max=200)
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_limited_scans_equal_the_beginning_of_whole_ones(tmp_path: Path, seed: int) -> None:
+def test_limited_scan_is_prefix_of_full_scan(tmp_path: Path, seed: int) -> None:
     draw = random_source(seed, "few")
     options = Options(**{**random_options(draw), "helper_processes": False, "reserve_bytes": 0})
     model = Model()
@@ -61,7 +61,7 @@ def test_limited_scans_equal_the_beginning_of_whole_ones(tmp_path: Path, seed: i
             assert list(inside) == [(key[1:], value) for key, value in wanted]
 
 
-def test_limited_scans_of_merged_spans_equal_the_beginning_of_whole_ones(tmp_path: Path) -> None:
+def test_limited_scan_of_merged_spans_is_prefix_of_full_scan(tmp_path: Path) -> None:
     """Only memtables of thousands of keys have spans, from which `KeyOrder.following` answers."""
     draw = random_source(1, "spans")
     expected: dict[bytes, bytes] = {}
@@ -86,7 +86,7 @@ def test_limited_scans_of_merged_spans_equal_the_beginning_of_whole_ones(tmp_pat
                 assert list(tree.scan(start, stop, limit=limit)) == wanted[:limit]
 
 
-def test_a_short_scan_keeps_its_moment_and_its_tree(tmp_path: Path) -> None:
+def test_short_scan_pins_snapshot_and_tree(tmp_path: Path) -> None:
     tree = LSMTree.open(tmp_path / "tree")
     for number in range(10):
         tree.put(b"%d" % number, b"old")

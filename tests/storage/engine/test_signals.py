@@ -77,9 +77,7 @@ def writes(source: random.Random) -> Iterator[dict[bytes, bytes]]:
 # interpreter ignores that. The write goes on as if there had been none.
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 @pytest.mark.parametrize("memtable_bytes", [1 << 20, 1 << 30])
-def test_interrupted_writes_are_done_or_not_and_harm_no_other(
-    tmp_path: Path, memtable_bytes: int
-) -> None:
+def test_interrupted_writes_are_atomic_and_isolated(tmp_path: Path, memtable_bytes: int) -> None:
     seed = random.SystemRandom().getrandbits(32)
     print(f"seed {seed}")
     source = random.Random(seed)
@@ -179,7 +177,7 @@ def test_write_whose_record_is_in_the_log_is_finished(write: str) -> None:
         assert contents(rebuilt(world)) == expected
 
 
-def test_write_that_cannot_be_finished_ends_the_tree_and_not_its_log() -> None:
+def test_unfinishable_write_fails_tree_but_keeps_log() -> None:
     world = new_world()
     tree = open_tree(world)
     tree.put(b"a", b"1")

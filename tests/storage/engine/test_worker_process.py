@@ -77,7 +77,7 @@ def write_everything(tree: LSMTree, seed: int = 1) -> dict[bytes, bytes]:
 
 
 @pytest.mark.parametrize("partitioner", [None, partition_of])
-def test_helper_writes_the_tables_that_a_thread_would_write(
+def test_worker_writes_tables_that_thread_would_write(
     tmp_path: Path, partitioner: KeyPartitioner | None
 ) -> None:
     found = []
@@ -101,7 +101,7 @@ def test_helper_writes_the_tables_that_a_thread_would_write(
     assert found[0] == found[1]
 
 
-def test_replayed_memtable_is_flushed_by_the_helper(tmp_path: Path) -> None:
+def test_replayed_memtable_is_flushed_by_worker(tmp_path: Path) -> None:
     path = str(tmp_path / "tree")
     code = (
         "import os, sys; from streambus_storage import LSMTree\n"
@@ -117,7 +117,7 @@ def test_replayed_memtable_is_flushed_by_the_helper(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("meanwhile", ["nothing", "range delete", "death", "close"])
-def test_helper_begins_the_next_flush_ahead(tmp_path: Path, meanwhile: str) -> None:
+def test_worker_starts_next_flush_early(tmp_path: Path, meanwhile: str) -> None:
     expected = {b"%05d" % number: b"new" for number in range(COUNT)}
     with LSMTree.open(tmp_path / "tree") as tree:
         flusher = tree._flusher
@@ -145,7 +145,7 @@ def test_helper_begins_the_next_flush_ahead(tmp_path: Path, meanwhile: str) -> N
         assert tree.verify()
 
 
-def test_helper_that_is_killed_is_replaced_by_the_thread(tmp_path: Path) -> None:
+def test_worker_that_is_killed_is_replaced_by_thread(tmp_path: Path) -> None:
     with LSMTree.open(str(tmp_path / "tree")) as tree:
         for number in range(COUNT):
             tree.put(b"%05d" % number, b"v")
@@ -161,7 +161,7 @@ def test_helper_that_is_killed_is_replaced_by_the_thread(tmp_path: Path) -> None
         assert tree.verify()
 
 
-def test_partitioner_that_cannot_travel_leaves_the_work_to_the_thread(tmp_path: Path) -> None:
+def test_unpicklable_partitioner_falls_back_to_thread(tmp_path: Path) -> None:
     with LSMTree.open(str(tmp_path / "a"), Options(key_partitioner=lambda key: key[:1])) as tree:
         write_everything(tree)
         assert not running(tree)
@@ -185,7 +185,7 @@ def _refuse(reason: str) -> None:
     raise ImportError(reason)
 
 
-def test_partitioner_whose_module_prints_disturbs_no_helper(
+def test_partitioner_whose_module_prints_disturbs_no_worker(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "chatty_partitions.py").write_text(
@@ -206,7 +206,7 @@ def test_partitioner_whose_module_prints_disturbs_no_helper(
         assert dict(tree.scan()) == expected
 
 
-def test_what_is_no_message_ends_the_conversation() -> None:
+def test_invalid_message_ends_worker_session() -> None:
     reader, writer = os.pipe()
     os.write(writer, b"site customized\n")
     with pytest.raises(EOFError, match="b'site'"):
@@ -215,7 +215,9 @@ def test_what_is_no_message_ends_the_conversation() -> None:
     os.close(writer)
 
 
-def test_no_executable_no_helper(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_worker_process_without_executable(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(sys, "executable", str(tmp_path / "nothing"))
     with LSMTree.open(str(tmp_path / "tree")) as tree:
         expected = write_everything(tree)
@@ -225,12 +227,12 @@ def test_no_executable_no_helper(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
         assert not helpers(tree)[0].takes(10**6)
 
 
-def test_simulated_world_has_no_helper() -> None:
+def test_simulation_has_no_worker_process() -> None:
     with open_tree(new_world()) as tree:
         assert not any(helper.takes(10**6) for helper in helpers(tree))
 
 
-def test_damaged_segment_is_flushed_from_memory(tmp_path: Path) -> None:
+def test_corrupt_segment_is_flushed_from_memory(tmp_path: Path) -> None:
     with LSMTree.open(str(tmp_path / "tree")) as tree:
         for number in range(COUNT):
             tree.put(b"%05d" % number, b"v" * 50)
@@ -243,7 +245,7 @@ def test_damaged_segment_is_flushed_from_memory(tmp_path: Path) -> None:
         assert tree.verify()
 
 
-def test_idle_helper_is_ended(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_idle_worker_is_ended(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(worker_process, "IDLE_SECONDS", 0.05)
     with LSMTree.open(str(tmp_path / "tree")) as tree:
         write_everything(tree)
@@ -256,7 +258,7 @@ def test_idle_helper_is_ended(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
         write_everything(tree, 2)
 
 
-def test_closing_does_not_wait_for_a_helper_that_hangs(
+def test_closing_does_not_wait_for_worker_that_hangs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path = tmp_path / "tree"
@@ -313,7 +315,7 @@ def in_threads(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("subprocess.Popen", ThreadInsteadOfProcess)
 
 
-def test_everything_by_a_helper_in_a_thread(tmp_path: Path, in_threads: None) -> None:
+def test_all_jobs_with_worker_in_thread(tmp_path: Path, in_threads: None) -> None:
     options = Options(key_partitioner=partition_of, raw_value_bytes=500, partition_bytes=1000)
     with LSMTree.open(str(tmp_path / "tree"), options) as tree:
         expected = write_everything(tree)
@@ -322,7 +324,7 @@ def test_everything_by_a_helper_in_a_thread(tmp_path: Path, in_threads: None) ->
         assert tree.verify()
 
 
-def test_helper_offers_its_core_after_each_slice_and_keeps_to_its_rate(
+def test_worker_yields_cpu_after_each_slice_and_obeys_rate(
     tmp_path: Path, in_threads: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     offers = 0
@@ -354,7 +356,7 @@ def test_helper_offers_its_core_after_each_slice_and_keeps_to_its_rate(
         assert time.monotonic() - begin > 0.1
 
 
-def test_helper_offers_its_core_while_it_starts_and_is_left_in_peace_afterwards() -> None:
+def test_worker_yields_cpu_during_startup_then_stops_timer() -> None:
     program = (
         "import os, signal, sys\n"
         "offers = []\n"
@@ -375,7 +377,7 @@ def test_helper_offers_its_core_while_it_starts_and_is_left_in_peace_afterwards(
     assert timer == "(0.0, 0.0)\n"
 
 
-def test_helper_says_what_went_wrong(tmp_path: Path, in_threads: None) -> None:
+def test_worker_reports_errors(tmp_path: Path, in_threads: None) -> None:
     options = Options(key_partitioner=_Stranger())
     with LSMTree.open(str(tmp_path / "unable"), options) as tree:
         expected = write_everything(tree)
@@ -393,7 +395,7 @@ def test_helper_says_what_went_wrong(tmp_path: Path, in_threads: None) -> None:
         assert len(list(tree.scan())) == COUNT
 
 
-def test_helper_ends_when_its_tree_goes_in_the_middle(tmp_path: Path, in_threads: None) -> None:
+def test_worker_exits_if_tree_disappears_mid_job(tmp_path: Path, in_threads: None) -> None:
     for after in ("nothing", "request", "number"):
         path = str(tmp_path / after)
         with LSMTree.open(path, Options(helper_processes=False)) as tree:
@@ -415,7 +417,7 @@ def test_helper_ends_when_its_tree_goes_in_the_middle(tmp_path: Path, in_threads
             process.wait(30)
 
 
-def test_helper_is_not_asked_for_a_segment_that_may_still_grow(tmp_path: Path) -> None:
+def test_worker_is_not_asked_for_segment_that_may_still_grow(tmp_path: Path) -> None:
     with LSMTree.open(str(tmp_path / "tree")) as tree:
         for number in range(COUNT):
             tree.put(b"%05d" % number, b"v")
@@ -424,7 +426,7 @@ def test_helper_is_not_asked_for_a_segment_that_may_still_grow(tmp_path: Path) -
         assert len(list(tree.scan())) == COUNT
 
 
-def test_full_disk_is_told_by_the_helper(
+def test_full_disk_is_reported_by_worker(
     tmp_path: Path, in_threads: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def full(*args: object) -> None:
@@ -441,7 +443,7 @@ def test_full_disk_is_told_by_the_helper(
         assert len(list(tree.scan())) == COUNT
 
 
-def test_large_batches_start_the_helper_ahead_of_the_flush(
+def test_large_batches_start_worker_ahead_of_flush(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(worker_process, "IDLE_SECONDS", 600.0)

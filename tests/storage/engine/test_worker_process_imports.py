@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     import pytest
 
 
-def test_helper_imports_nothing_from_the_working_directory(
+def test_worker_imports_nothing_from_working_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "signal.py").write_text("open('it ran', 'w').close()", "ascii")

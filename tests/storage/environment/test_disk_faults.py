@@ -47,7 +47,7 @@ def filled(tree: LSMTree, count: int = 60) -> dict[bytes, bytes]:
     return expected
 
 
-def test_checkpoint_copies_where_it_cannot_link() -> None:
+def test_checkpoint_copies_if_link_fails() -> None:
     world = new_world()
     with open_tree(world) as tree:
         expected = filled(tree)
@@ -59,7 +59,7 @@ def test_checkpoint_copies_where_it_cannot_link() -> None:
 
 
 @pytest.mark.parametrize("kind", ["link", "create", "append", "sync", "sync_directory", "rename"])
-def test_checkpoint_that_fails_leaves_nothing_and_may_be_tried_again(kind: str) -> None:
+def test_checkpoint_that_fails_leaves_nothing_and_may_be_retried(kind: str) -> None:
     world = new_world()
     with open_tree(world) as tree:
         expected = filled(tree)
@@ -75,7 +75,7 @@ def test_checkpoint_that_fails_leaves_nothing_and_may_be_tried_again(kind: str) 
         assert dict(copy.scan()) == expected
 
 
-def test_checkpoint_clears_what_a_crash_left_of_another() -> None:
+def test_checkpoint_removes_leftovers_of_crashed_checkpoint() -> None:
     world = new_world()
     with open_tree(world) as tree:
         expected = filled(tree)
@@ -89,7 +89,7 @@ def test_checkpoint_clears_what_a_crash_left_of_another() -> None:
 
 @pytest.mark.parametrize("kind", ["create", "append", "sync", "rename", "sync_directory"])
 @pytest.mark.parametrize("nth", [1, 2, 3, 5, 8])
-def test_load_that_fails_is_not_there_and_harms_nothing(kind: str, nth: int) -> None:
+def test_failed_ingest_has_no_effect(kind: str, nth: int) -> None:
     world = new_world()
     tree = open_tree(world)
     before = filled(tree, 20)
@@ -112,7 +112,7 @@ def test_load_that_fails_is_not_there_and_harms_nothing(kind: str, nth: int) -> 
     tree.close()
 
 
-def test_load_must_ascend_and_may_be_empty() -> None:
+def test_ingest_must_be_sorted_and_may_be_empty() -> None:
     world = new_world()
     with open_tree(world) as tree:
         before = filled(tree, 5)
@@ -127,7 +127,7 @@ def test_load_must_ascend_and_may_be_empty() -> None:
     assert contents(cut(world))[b"000"] == b"newer"
 
 
-def test_load_beside_marks_in_the_log_is_replayed_without_a_gap() -> None:
+def test_ingest_between_sync_marks_replays_without_gap() -> None:
     """A mark that was written before a load has an older number than the record after it."""
     world = new_world()
     tree = open_tree(world)
@@ -143,9 +143,7 @@ def test_load_beside_marks_in_the_log_is_replayed_without_a_gap() -> None:
 
 @pytest.mark.parametrize("reason", [errno.EACCES, errno.EROFS])
 @pytest.mark.parametrize("fresh", [True, False])
-def test_directory_that_cannot_be_written_is_named_and_can_be_read(
-    reason: int, fresh: bool
-) -> None:
+def test_unwritable_directory_is_reported_and_readable(reason: int, fresh: bool) -> None:
     world = new_world()
     expected = {}
     if not fresh:
@@ -215,7 +213,7 @@ def test_real_read_finishes_a_short_read(tmp_path: Path, monkeypatch: pytest.Mon
     reader.close()
 
 
-def test_real_lock_may_be_given_back_and_abandoned_again(tmp_path: Path) -> None:
+def test_real_lock_can_be_released_and_abandoned_repeatedly(tmp_path: Path) -> None:
     path = str(tmp_path / "LOCK")
     fs = RealFileSystem()
     lock = fs.lock(path)
@@ -243,7 +241,7 @@ def test_compression_without_its_library_loses_nothing_and_names_what_to_install
     assert contents(world) == expected
 
 
-def test_missing_table_is_named_when_the_tree_is_opened() -> None:
+def test_missing_table_is_reported_when_tree_is_opened() -> None:
     world = new_world()
     with open_tree(world) as tree:
         filled(tree)
@@ -255,7 +253,7 @@ def test_missing_table_is_named_when_the_tree_is_opened() -> None:
     assert world.disk.exists(PATH)
 
 
-def test_lock_of_a_process_that_is_gone_is_waited_for_and_another_is_not(tmp_path: Path) -> None:
+def test_open_waits_only_for_lock_of_dead_process(tmp_path: Path) -> None:
     path = str(tmp_path / "LOCK")
     gone = subprocess.Popen([sys.executable, "-c", "pass"])
     gone.wait()

@@ -84,14 +84,14 @@ def run(program: str, folder: Path, *arguments: str) -> None:
 @pytest.mark.parametrize(
     ("program", "entries"), [(OWNER, 10), (OWNER, 5_000), (GENERATOR, 2), (LATE, 1_001)]
 )
-def test_program_ends_that_left_its_tree_open(program: str, entries: int, tmp_path: Path) -> None:
+def test_program_exits_with_open_tree(program: str, entries: int, tmp_path: Path) -> None:
     run(program, tmp_path, str(entries))
     with LSMTree.open(tmp_path / "tree", create=False) as tree:
         assert len(list(tree.scan())) == entries
         assert tree.recovery.torn == []
 
 
-def test_dropped_tree_gives_lock_threads_and_files_back(tmp_path: Path) -> None:
+def test_dropped_tree_releases_lock_threads_and_files(tmp_path: Path) -> None:
     gc.collect()  # earlier tests may have left files to the collector
     threads = set(threading.enumerate())  # not counted: those of earlier tests may end meanwhile
     files = set(os.listdir("/proc/self/fd") if os.path.isdir("/proc") else ())
@@ -126,7 +126,7 @@ def test_scan_and_snapshot_hold_their_tree(tmp_path: Path) -> None:
         gc.collect()
 
 
-def test_tree_that_was_forgotten_in_a_cycle_can_be_opened_again(tmp_path: Path) -> None:
+def test_tree_leaked_in_reference_cycle_can_be_reopened(tmp_path: Path) -> None:
     with warnings.catch_warnings():
         warnings.simplefilter("ignore", ResourceWarning)
         forgotten: list[object] = [LSMTree.open(tmp_path / "tree")]
@@ -136,7 +136,7 @@ def test_tree_that_was_forgotten_in_a_cycle_can_be_opened_again(tmp_path: Path) 
             LSMTree.open(tmp_path / "tree")
 
 
-def test_closed_tree_is_dropped_without_a_word(tmp_path: Path) -> None:
+def test_closed_tree_is_dropped_without_warning(tmp_path: Path) -> None:
     with warnings.catch_warnings():
         warnings.simplefilter("error")
         LSMTree.open(tmp_path / "tree").close()
@@ -159,7 +159,7 @@ def test_program_may_change_its_directory(tmp_path: Path, monkeypatch: pytest.Mo
         assert len(list(tree.scan())) == 1_001
 
 
-def test_helper_processes_find_modules_after_a_change_of_directory(
+def test_worker_processes_find_modules_after_change_of_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "elsewhere").mkdir()
@@ -190,7 +190,7 @@ def test_relative_path_in_a_directory_that_is_gone(
     LSMTree.open(tmp_path / "tree").close()
 
 
-def test_reader_goes_on_in_a_forked_child(tmp_path: Path) -> None:
+def test_reader_continues_in_forked_child(tmp_path: Path) -> None:
     with LSMTree.open(tmp_path / "tree") as tree:
         tree.put(b"a", b"1")
         tree.flush()
@@ -212,7 +212,7 @@ def test_reader_goes_on_in_a_forked_child(tmp_path: Path) -> None:
             assert dict(reader.scan()) == {b"a": b"1", b"b": b"2"}
 
 
-def test_child_reads_on_whatever_threads_did_at_the_fork(tmp_path: Path) -> None:
+def test_forked_child_reads_regardless_of_parent_threads(tmp_path: Path) -> None:
     with LSMTree.open(tmp_path / "tree") as tree:
         for number in range(5_000):
             tree.put(b"%04d" % number, bytes(100))

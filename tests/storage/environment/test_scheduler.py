@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     import pytest
 
 
-def test_a_worker_whose_step_raises_tries_again(caplog: pytest.LogCaptureFixture) -> None:
+def test_worker_whose_step_raises_retries(caplog: pytest.LogCaptureFixture) -> None:
     """Found by chaos: an error behind a flush ended its thread, and writes stalled for good."""
     calls = 0
     done = threading.Event()

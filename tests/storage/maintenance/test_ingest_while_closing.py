@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-def test_it_raises_closed_error(tmp_path: Path) -> None:
+def test_ingest_during_close_raises_closed_error(tmp_path: Path) -> None:
     tree = LSMTree.open(tmp_path)
 
     def items() -> Iterator[tuple[bytes, bytes]]:

@@ -84,7 +84,7 @@ def doubtful(report: RepairReport, key: bytes) -> bool:
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_repaired_tree_has_all_that_the_report_does_not_name(seed: int) -> None:
+def test_repair_keeps_everything_not_reported_lost(seed: int) -> None:
     world, expected, history = written(seed % 6)
     source, disk = random.Random(seed), world.disk
     files = [path for path, size in disk.files().items() if size and not path.endswith("LOCK")]
@@ -110,7 +110,7 @@ def test_repaired_tree_has_all_that_the_report_does_not_name(seed: int) -> None:
     assert len(contents(world)) == len(found) + 1
 
 
-def test_sound_tree_loses_nothing_by_a_repair() -> None:
+def test_intact_tree_loses_nothing_by_repair() -> None:
     world, expected, _ = written(1)
     report = repaired(world)
     assert report
@@ -119,7 +119,7 @@ def test_sound_tree_loses_nothing_by_a_repair() -> None:
     assert contents(world) == expected
 
 
-def test_manifest_that_is_gone_is_made_anew_from_the_tables() -> None:
+def test_missing_manifest_is_rebuilt_from_tables() -> None:
     world, expected, _ = written(2)
     for path in list(world.disk.files()):
         if "MANIFEST" in path or "CURRENT" in path:
@@ -133,7 +133,7 @@ def test_manifest_that_is_gone_is_made_anew_from_the_tables() -> None:
     assert any(path.endswith(".damaged") for path in world.disk.files()), "its owner must notice"
 
 
-def test_records_behind_a_damaged_one_are_taken_over() -> None:
+def test_records_after_corrupt_record_are_recovered() -> None:
     world = new_world()
     with open_tree(world) as tree:
         for number in range(10):
@@ -170,7 +170,7 @@ def test_power_cut_during_a_repair_leaves_a_tree_that_can_be_repaired(seed: int)
         assert contents(cut) == after
 
 
-def test_repair_without_room_changes_nothing() -> None:
+def test_repair_without_space_changes_nothing() -> None:
     world, _, _ = written(3)
     world.disk.flip_bit(next(p for p in world.disk.files() if p.endswith(".sst")), 10)
     before = {path: world.disk.content(path) for path in world.disk.files()}
@@ -183,7 +183,7 @@ def test_repair_without_room_changes_nothing() -> None:
     assert repaired(world).rewritten == 1
 
 
-def test_destroyed_tree_is_gone_and_what_is_left_by_a_cut_is_empty() -> None:
+def test_destroy_removes_tree_and_power_cut_leaves_it_empty() -> None:
     world, _, _ = written(4)
     disks = record_cuts(world)
     destroy(PATH, world.options(**SMALL))
@@ -237,7 +237,7 @@ def test_destroy_and_repair_touch_nothing_else(tmp_path: Path) -> None:
         destroy(tmp_path / "tree")
 
 
-def test_damaged_large_value_costs_its_key_alone() -> None:
+def test_corrupt_large_value_loses_only_its_key() -> None:
     world = new_world()
     with open_tree(world) as tree:
         for number in range(5):
@@ -255,7 +255,7 @@ def test_damaged_large_value_costs_its_key_alone() -> None:
     assert not world.disk.exists(PATH)
 
 
-def test_table_whose_index_is_gone_is_named_with_its_keys() -> None:
+def test_table_without_index_is_reported_with_its_keys() -> None:
     world = new_world()
     with open_tree(world) as tree:
         for number in range(5):
@@ -272,7 +272,7 @@ def test_table_whose_index_is_gone_is_named_with_its_keys() -> None:
     assert (report.guessed, report.lost) == (True, [])
 
 
-def test_intact_manifest_is_used_when_current_is_damaged() -> None:
+def test_intact_manifest_is_used_when_current_is_corrupt() -> None:
     world, expected, _ = written(2)
     world.disk.flip_bit(f"{PATH}/CURRENT", 3)
     report = repaired(world)
@@ -306,7 +306,7 @@ def test_unknown_format_version_is_refused_untouched(
     assert files_of(tmp_path) == before
 
 
-def test_flipped_bit_in_a_version_field_is_damage() -> None:
+def test_flipped_bit_in_version_field_is_corruption() -> None:
     world, _, _ = written(1)
     table = next(path for path in world.disk.files() if path.endswith(".sst"))
     world.disk.flip_bit(table, world.disk.files()[table] - 12, 5)

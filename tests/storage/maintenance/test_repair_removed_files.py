@@ -13,7 +13,7 @@ from tests.storage.scenarios.disk import PATH, SMALL, contents, manifests, table
 
 @pytest.mark.parametrize("name", [".sst", ".wal", "MANIFEST"])
 @pytest.mark.parametrize("number", [errno.EACCES, errno.EMFILE])
-def test_file_that_cannot_be_opened_is_not_damaged(name: str, number: int) -> None:
+def test_file_that_cannot_be_opened_is_not_corrupt(name: str, number: int) -> None:
     world, expected, _ = written(1)
     world.disk.fail("open_read", times=None, error=number, path=name)
     with pytest.raises(StorageIOError) as raised:
@@ -24,7 +24,7 @@ def test_file_that_cannot_be_opened_is_not_damaged(name: str, number: int) -> No
     assert contents(world) == expected
 
 
-def test_table_on_bad_sectors_is_given_up() -> None:
+def test_table_on_bad_sectors_is_dropped() -> None:
     world, _, _ = written(1)
     table = tables(world.disk)[0]
     world.disk.fail("read", times=None, error=errno.EIO, path=table)
@@ -32,7 +32,7 @@ def test_table_on_bad_sectors_is_given_up() -> None:
     assert loss.path == table
 
 
-def test_damaged_files_stay_when_the_manifest_is_one_of_them() -> None:
+def test_corrupt_files_are_kept_if_manifest_is_corrupt() -> None:
     world, _, _ = written(1)
     damaged = [manifests(world.disk)[0], tables(world.disk)[0]]
     for path in damaged:

@@ -48,7 +48,7 @@ def table_of(tree: LSMTree) -> Path:
     return max(Path(tree.path).glob("*.sst"), key=lambda file: file.stat().st_size)
 
 
-def test_a_sound_tree_is_read_whole(tmp_path: Path) -> None:
+def test_intact_tree_is_read_whole(tmp_path: Path) -> None:
     with filled(tmp_path) as tree:
         steps = list(tree.scrub())
         assert not any(step.damage for step in steps)
@@ -56,7 +56,7 @@ def test_a_sound_tree_is_read_whole(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("share", [0.1, 0.5, 0.9, 1.0])
-def test_a_flipped_bit_is_found_and_mended(tmp_path: Path, share: float) -> None:
+def test_flipped_bit_is_found_and_repaired(tmp_path: Path, share: float) -> None:
     """In blocks, in the large value, and in the footer, after which the whole table is replaced."""
     with filled(tmp_path) as tree:
         everything = dict(tree.scan())
@@ -87,7 +87,7 @@ def test_a_flipped_bit_is_found_and_mended(tmp_path: Path, share: float) -> None
         assert dict(tree.scan()) == everything
 
 
-def test_damage_that_was_repaired_and_merged_ahead_of_the_scrub_is_not_reported(
+def test_corruption_that_was_repaired_and_merged_ahead_of_scrub_is_not_reported(
     tmp_path: Path,
 ) -> None:
     """The merge drops the range delete that hid the damage; the scrub still holds the old table."""
@@ -128,7 +128,7 @@ def ranges(tree: LSMTree) -> list[tuple[bytes, bytes]]:
 
 
 @pytest.mark.parametrize("in_log", [False, True])
-def test_each_damaged_value_of_a_block_is_told_until_it_is_mended(
+def test_each_corrupt_value_of_block_is_reported_until_it_is_repaired(
     tmp_path: Path, in_log: bool
 ) -> None:
     with large_values(tmp_path, in_log=in_log) as tree:
@@ -143,7 +143,7 @@ def test_each_damaged_value_of_a_block_is_told_until_it_is_mended(
         assert ranges(tree) == [(b"11", b"11\0")]
 
 
-def test_adjacent_damaged_values_are_one_damage(tmp_path: Path) -> None:
+def test_adjacent_corrupt_values_are_reported_together(tmp_path: Path) -> None:
     with large_values(tmp_path) as tree:
         spoil(tree, b"03", b"04", b"05", b"07")
         assert ranges(tree) == [(b"03", b"05\0"), (b"07", b"07\0")]
@@ -152,7 +152,7 @@ def test_adjacent_damaged_values_are_one_damage(tmp_path: Path) -> None:
         assert tree.locate_damage(caught.value) == damages(tree)[0]
 
 
-def test_a_removed_segment_is_told_while_it_is_still_open(tmp_path: Path) -> None:
+def test_removed_segment_is_reported_while_it_is_still_open(tmp_path: Path) -> None:
     with large_values(tmp_path, in_log=True) as tree:
         place = tree.locate(b"00")
         assert place is not None

@@ -50,7 +50,7 @@ def descending_keys(source: random.Random, count: int) -> list[bytes]:
 
 
 @pytest.mark.parametrize("make", [random_keys, ascending_keys, descending_keys])
-def test_readers_find_the_keys_of_their_moment_while_others_are_added(
+def test_readers_see_stable_keys_during_inserts(
     make: Callable[[random.Random, int], list[bytes]],
 ) -> None:
     seed = random.randrange(1 << 32)
@@ -78,7 +78,7 @@ def test_readers_find_the_keys_of_their_moment_while_others_are_added(
             assert known <= set(found)  # later keys may be among them: their entries are too new
 
 
-def test_readers_who_stopped_go_on_although_the_order_was_made_anew() -> None:
+def test_paused_readers_continue_after_rebuild() -> None:
     order, keys = KeyOrder({}), [b"%08d" % number for number in range(20_000)]
     for key in keys[1::2]:
         add(order, key)

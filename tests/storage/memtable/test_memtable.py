@@ -28,7 +28,7 @@ operations = st.lists(
 
 
 @given(operations)
-def test_memtable_shows_every_snapshot_its_own_moment(
+def test_memtable_isolates_snapshots(
     steps: list[tuple[str, bytes | None, bytes | None]],
 ) -> None:
     table = MemTable(1, 1)
@@ -102,7 +102,7 @@ def test_memtable_columns_equal_single_puts(is_numbered: bool, middle: bytes | N
 
 
 @pytest.mark.parametrize("is_numbered", [False, True])
-def test_memtable_counts_about_the_memory_that_it_holds(is_numbered: bool) -> None:
+def test_memtable_size_approximates_memory_use(is_numbered: bool) -> None:
     table = MemTable(1, 1)
     table.is_numbered = is_numbered
     tracemalloc.start()

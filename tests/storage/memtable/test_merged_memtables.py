@@ -17,7 +17,7 @@ def flat(slices: list[Slice], *, reverse: bool) -> list[tuple[bytes, bytes | Non
 
 
 @pytest.mark.parametrize("few", [1, 3, 40])
-def test_memtables_read_together_equal_memtables_that_are_merged(few: int) -> None:
+def test_combined_memtable_read_matches_merge(few: int) -> None:
     seed = random.randrange(1 << 32)
     print("seed", seed)
     source = random.Random(seed)

@@ -42,7 +42,7 @@ def assert_sound(intervals: RangeTombstones) -> None:
 
 
 @given(st.lists(ranges, max_size=12))
-def test_intervals_know_the_newest_delete_of_every_key(deletes: list[tuple[bytes, bytes]]) -> None:
+def test_tombstones_track_newest_delete_per_key(deletes: list[tuple[bytes, bytes]]) -> None:
     intervals, expected = built(deletes), model(deletes)
     assert_sound(intervals)
     assert {key: intervals.at(key) for key in KEYS} == {k: expected.get(k, -1) for k in KEYS}
@@ -52,7 +52,7 @@ def test_intervals_know_the_newest_delete_of_every_key(deletes: list[tuple[bytes
 
 
 @given(st.lists(ranges, max_size=8), st.lists(ranges, max_size=8))
-def test_intervals_overlay_equals_adding_one_by_one(
+def test_tombstone_overlay_matches_incremental_adds(
     older: list[tuple[bytes, bytes]], newer: list[tuple[bytes, bytes]]
 ) -> None:
     joined = flatten(built(newer))
@@ -63,7 +63,7 @@ def test_intervals_overlay_equals_adding_one_by_one(
 
 
 @given(st.lists(ranges, max_size=10), edges, ranges)
-def test_intervals_above_a_sequence_are_clipped_to_the_range(
+def test_tombstones_above_sequence_are_clipped_to_range(
     deletes: list[tuple[bytes, bytes]], sequence: int, within: tuple[bytes, bytes]
 ) -> None:
     found = built(deletes).above(sequence, *within)

@@ -150,7 +150,7 @@ def test_large_values_are_read_only_if_wanted(tmp_path: Path) -> None:
             assert cursor.value == bytes(100_000)
 
 
-def test_habits_of_a_dict(tmp_path: Path) -> None:
+def test_dict_interface(tmp_path: Path) -> None:
     with LSMTree.open(tmp_path / "tree") as tree:
         tree[b"a"] = b"1"
         tree[b"b"] = bytearray(b"2")

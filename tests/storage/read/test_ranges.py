@@ -40,7 +40,7 @@ def test_bounds_may_be_longer_than_keys_and_ranges_open(tmp_path: Path) -> None:
         assert keys() == []
 
 
-def test_estimates_are_near_and_read_no_entries(tmp_path: Path) -> None:
+def test_estimates_are_close_and_read_no_entries(tmp_path: Path) -> None:
     options = Options(memtable_bytes=300_000, table_bytes=100_000, helper_processes=False)
     with LSMTree.open(str(tmp_path / "tree"), options) as tree:
         assert tree.estimate() == (0, 0)

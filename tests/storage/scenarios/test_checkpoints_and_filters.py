@@ -34,7 +34,7 @@ def by_partition(key: bytes) -> bytes:
     return key[:4]
 
 
-def test_16_retired_leading_keys_cost_no_reads_and_their_space_comes_back_unread() -> None:
+def test_16_deleted_leading_keys_are_skipped_and_reclaimed_without_reads() -> None:
     """A range delete over whole tables drops them unread; the first key is found in O(1)."""
     world = new_world()
     tree = open_tree(world, key_partitioner=by_partition, cache_bytes=0, partition_bytes=1)
@@ -211,7 +211,7 @@ def test_18_power_cut_during_a_checkpoint_harms_neither_side() -> None:
     assert whole < len(disks)
 
 
-def test_18_checkpoint_into_a_taken_place_is_refused() -> None:
+def test_18_checkpoint_to_existing_path_is_rejected() -> None:
     world = new_world()
     tree = open_tree(world)
     tree.put(b"k", b"v")

@@ -118,7 +118,7 @@ def fill_until_full(world: SimulatedWorld, tree: LSMTree) -> dict[bytes, bytes]:
     raise AssertionError("the disk never filled up")
 
 
-def test_11_full_disk_in_the_log_keeps_reads_and_takes_writes_when_there_is_room() -> None:
+def test_11_full_disk_in_log_allows_reads_and_writes_resume_later() -> None:
     world = new_world()
     tree = open_tree(world)
     world.disk.capacity_bytes = world.disk.used_bytes + 5_000
@@ -212,7 +212,7 @@ def test_19_read_error_in_a_compaction_keeps_its_inputs() -> None:
         assert contents(trial) == expected
 
 
-def test_19_rotten_block_is_an_error_and_never_the_end_of_the_range() -> None:
+def test_19_corrupt_block_is_error_not_end_of_range() -> None:
     world, expected = compactable()
     for path in tables(world.disk):
         for at in range(0, world.disk.files()[path], 13):
@@ -239,7 +239,7 @@ def test_19_rotten_block_is_an_error_and_never_the_end_of_the_range() -> None:
                 assert error.path == path
 
 
-def test_19_rotten_manifest_byte_is_an_error_or_a_torn_tail_never_another_tree() -> None:
+def test_19_corrupt_manifest_byte_is_error_or_torn_tail() -> None:
     world, expected = compactable()
     for path in manifests(world.disk):
         for at in range(world.disk.files()[path]):

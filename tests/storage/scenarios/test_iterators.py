@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_22_held_iterators_equal_the_model_of_their_beginning(seed: int) -> None:
+def test_22_held_iterators_match_model_at_creation(seed: int) -> None:
     draw = random_source(seed, "iterators")
     world = new_world(seed, eagerness=draw.choice((0.0, 0.5, 1.0)))
     tree = open_tree(world, **random_options(draw))
@@ -168,7 +168,7 @@ def test_22_scan_ends_early_by_close_and_by_a_with_block() -> None:
     tree.close()
 
 
-def test_22_scan_of_a_snapshot_goes_on_when_the_snapshot_is_closed() -> None:
+def test_22_scan_of_snapshot_continues_when_snapshot_is_closed() -> None:
     world = new_world()
     tree = open_tree(world)
     expected = [(b"%02d" % number, b"old") for number in range(50)]
@@ -203,7 +203,7 @@ def test_22_iterator_of_a_closed_scan_never_shows_later_writes() -> None:
     tree.close()
 
 
-def test_22_iterator_that_met_an_error_never_looks_used_up_afterwards() -> None:
+def test_22_failed_iterator_never_appears_exhausted() -> None:
     world = new_world()
     tree = open_tree(world, cache_bytes=0)
     for number in range(500):
@@ -227,7 +227,7 @@ def test_22_iterator_that_met_an_error_never_looks_used_up_afterwards() -> None:
     tree.close()
 
 
-def test_22_interrupted_iterator_never_looks_used_up_afterwards() -> None:
+def test_22_interrupted_iterator_never_appears_exhausted() -> None:
     world = new_world()
     tree = open_tree(world, cache_bytes=0)
     for number in range(500):

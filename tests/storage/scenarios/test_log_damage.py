@@ -52,7 +52,7 @@ def flip(world: SimulatedWorld, path: str, at: int, end: int) -> None:
 
 
 @pytest.mark.parametrize("harm", [shorten, zero, garble, flip])
-def test_02_last_record_harmed_at_each_byte_loses_exactly_its_batch(
+def test_02_corrupt_last_record_loses_only_its_batch(
     harm: Callable[[SimulatedWorld, str, int, int], None],
 ) -> None:
     world, path, start, end = crashed_after_a_batch()
@@ -79,7 +79,7 @@ def test_02_garbage_or_zeros_after_the_last_record_are_dropped() -> None:
         assert contents(harmed) == {**BEFORE, **LAST}
 
 
-def test_03_bit_flipped_before_the_synced_position_is_an_error_with_its_place() -> None:
+def test_03_bit_flip_in_synced_data_is_error_with_location() -> None:
     world = new_world()
     tree = open_tree(world)
     for number in range(6):
@@ -105,7 +105,7 @@ def test_03_bit_flipped_before_the_synced_position_is_an_error_with_its_place() 
     assert survived < end / 3
 
 
-def test_03_open_after_damage_changes_nothing_on_the_disk() -> None:
+def test_03_open_after_corruption_changes_nothing_on_disk() -> None:
     world = new_world()
     tree = open_tree(world)
     for number in range(4):
@@ -140,9 +140,7 @@ def two_logs(*, synced: bool) -> tuple[SimulatedWorld, list[str]]:
 
 @pytest.mark.parametrize("segment", [0, 1])
 @pytest.mark.parametrize("synced", [False, True])
-def test_04_tail_of_an_older_log_damaged_while_a_newer_lives_leaves_no_hole(
-    segment: int, synced: bool
-) -> None:
+def test_04_corrupt_tail_of_older_log_leaves_no_gap(segment: int, synced: bool) -> None:
     world, segments = two_logs(synced=synced)
     whole = contents(rebuilt(world))
     path = segments[segment]
@@ -197,7 +195,7 @@ def test_04_garbage_of_a_failed_append_before_a_rotation_is_no_hole() -> None:
     assert contents(world) == expected
 
 
-def test_02_value_that_holds_a_copy_of_a_log_is_no_evidence_of_damage() -> None:
+def test_02_value_that_holds_copy_of_log_is_no_evidence_of_corruption() -> None:
     """Records inside a torn value look valid, but they are not records of this log."""
     other = new_world(1)
     with open_tree(other) as tree:

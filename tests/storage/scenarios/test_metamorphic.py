@@ -83,7 +83,7 @@ def hold(path: str, ready: object) -> None:
     time.sleep(60)
 
 
-def test_25_second_opener_is_refused_and_a_killed_one_leaves_no_lock(tmp_path: Path) -> None:
+def test_25_second_open_is_rejected_and_kill_leaves_no_lock(tmp_path: Path) -> None:
     path = str(tmp_path / "tree")
     context = multiprocessing.get_context("spawn")
     ready = context.Event()
@@ -129,7 +129,7 @@ def test_25_unknown_format_version_is_refused_and_nothing_is_touched(kind: str) 
     assert {name: killed.disk.content(name) for name in killed.disk.files()} == before
 
 
-def test_25_directory_that_is_no_tree_is_refused_by_name(tmp_path: Path) -> None:
+def test_25_non_tree_directory_is_rejected_by_name(tmp_path: Path) -> None:
     with pytest.raises(NotATreeError) as caught:
         LSMTree.open(str(tmp_path / "absent"), create=False)
     assert str(tmp_path / "absent") in str(caught.value)

@@ -27,7 +27,7 @@ SEEDS = range(1, 7)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_01_cut_at_every_call_leaves_a_prefix_with_every_acknowledgement(seed: int) -> None:
+def test_01_power_cut_at_every_call_keeps_acknowledged_prefix(seed: int) -> None:
     assert Run(seed, operations=16).execute() > 50
 
 
@@ -41,7 +41,7 @@ def test_01_the_same_seed_gives_the_same_trace() -> None:
 
 
 @pytest.mark.parametrize("mode", CUT_MODES)
-def test_06_what_recovery_served_is_still_there_after_a_cut_before_any_write(mode: str) -> None:
+def test_06_recovered_data_survives_immediate_power_cut(mode: str) -> None:
     world = new_world()
     tree = open_tree(world)
     tree.put(b"synced", b"1", sync=True)

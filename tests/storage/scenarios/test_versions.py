@@ -27,7 +27,7 @@ from tests.storage.scenarios.disk import (
 )
 
 
-def test_10_no_log_goes_before_all_of_it_is_in_tables() -> None:
+def test_10_log_is_kept_until_fully_flushed() -> None:
     """Several memtables wait; background work runs step by step, and the power goes after each."""
     for seed in range(12):
         world = new_world(seed, eagerness=0.0)
@@ -91,7 +91,7 @@ def test_12_compaction_never_splits_the_versions_of_a_key() -> None:
 STEPS = ("put", "delete", "range", "flush", "compact", "snapshot", "reopen")
 
 
-def test_13_deleted_key_never_comes_back_in_any_order_of_steps() -> None:
+def test_13_deleted_key_never_reappears_in_any_order_of_steps() -> None:
     """Every order of five steps out of seven; the oldest snapshot is of the empty tree."""
     orders = list(itertools.permutations(STEPS, 5))
     random.Random(13).shuffle(orders)
@@ -175,7 +175,7 @@ def test_14_range_deletes_under_snapshots_and_flushes_equal_the_model(seed: int)
 
 
 @pytest.mark.parametrize("steps", list(itertools.product((False, True), repeat=3)))
-def test_15_truncated_suffix_written_again_shows_only_the_new(steps: tuple[bool, ...]) -> None:
+def test_15_rewritten_suffix_shows_only_new_values(steps: tuple[bool, ...]) -> None:
     """A follower truncates its log and appends other records at the same offsets."""
     flush_old, flush_between, compact = steps
     world = new_world()

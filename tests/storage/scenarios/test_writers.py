@@ -93,7 +93,7 @@ def test_23_many_waiters_share_a_sync(tmp_path: Path) -> None:
     assert syncs < wanted / 4, f"{syncs} syncs for {wanted} waiters"
 
 
-def test_23_callback_is_called_once_and_truly_when_the_tree_closes_first() -> None:
+def test_23_callback_fires_once_with_correct_result_on_close() -> None:
     for fails in (False, True):
         world = new_world(eagerness=0.0)
         tree = open_tree(world)

@@ -13,7 +13,7 @@ MAP_OF_MAPS = b"\x81\x80\xc0"  # {{}: nil}
 
 
 @pytest.mark.parametrize("payload", [MAP_OF_MAPS, b"\x81\x90\xc0", b"\xc1", b"", b"\x91" * 2_000])
-def test_block_of_anything_is_a_typed_error(payload: bytes) -> None:
+def test_arbitrary_block_payload_raises_typed_error(payload: bytes) -> None:
     with pytest.raises((TypeError, ValueError, msgpack.UnpackException)):
         msgpack.unpackb(payload, strict_map_key=False)
     with pytest.raises(CorruptionError) as caught:

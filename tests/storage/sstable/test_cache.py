@@ -40,7 +40,7 @@ def misses(tree: LSMTree, read: Callable[[LSMTree, bytes], object], blocks: rang
 
 
 @pytest.mark.parametrize("read", READS)
-def test_blocks_that_are_read_once_drop_no_others(
+def test_blocks_read_once_evict_no_others(
     tree: LSMTree, read: Callable[[LSMTree, bytes], object]
 ) -> None:
     assert misses(tree, read, range(10)) == 10
@@ -49,7 +49,7 @@ def test_blocks_that_are_read_once_drop_no_others(
 
 
 @pytest.mark.parametrize("read", READS)
-def test_a_full_cache_follows_its_readers_to_other_blocks(
+def test_full_cache_adapts_to_new_working_set(
     tree: LSMTree, read: Callable[[LSMTree, bytes], object]
 ) -> None:
     misses(tree, read, range(100))

@@ -44,9 +44,7 @@ def packed_block(payload: bytes) -> Packed:
 
 
 @given(st.dictionaries(keys, stored, min_size=1, max_size=40), st.lists(keys, max_size=5))
-def test_packed_and_decoded_block_give_the_same_answers(
-    entries: dict[bytes, Any], others: list[bytes]
-) -> None:
+def test_packed_and_decoded_blocks_agree(entries: dict[bytes, Any], others: list[bytes]) -> None:
     ordered = sorted(entries)
     values = [entries[key] for key in ordered]
     packed = packed_block(encode_entries(ordered, values, marks(ordered)))
@@ -65,7 +63,7 @@ def test_packed_and_decoded_block_give_the_same_answers(
                 assert (part.keys, part.values) == (ordered[row:], values[row:])
 
 
-def test_ends_of_short_entries_are_those_that_are_counted() -> None:
+def test_short_entry_end_offsets_match_computed_offsets() -> None:
     ordered = [b"%04d" % number for number in range(300)]
     values = [b"v" * (number % 256) for number in range(300)]
     lengths = [sum(4 + len(value) for value in values[: row + 1]) for row in range(300)]
@@ -78,7 +76,7 @@ def test_ends_of_short_entries_are_those_that_are_counted() -> None:
 
 
 @pytest.mark.parametrize("value_bytes", [0, 100, 255])
-def test_ends_of_entries_of_a_fixed_width_are_those_that_are_counted(value_bytes: int) -> None:
+def test_fixed_width_end_offsets_match_computed_offsets(value_bytes: int) -> None:
     ordered, values = [b"%04d" % number for number in range(300)], [b"v" * value_bytes] * 300
     lengths = running_totals([4] * 300, [value_bytes] * 300)
     assert isinstance(lengths, range)
@@ -112,7 +110,7 @@ def test_entries_of_a_wrong_shape_are_corruption(entry: tuple[Any, Any]) -> None
 
 
 @given(st.binary(max_size=60), st.integers(0, 60))
-def test_payload_of_anything_is_read_or_corruption(rubbish: bytes, cut: int) -> None:
+def test_arbitrary_payload_decodes_or_raises_corruption(rubbish: bytes, cut: int) -> None:
     good = encode_entries([b"a", b"b"], [b"1", None], marks([b"a", b"b"]))
     for payload in (rubbish, good[:cut] + rubbish, rubbish + good[cut:], msgpack.packb([rubbish])):
         try:

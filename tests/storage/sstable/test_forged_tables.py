@@ -98,9 +98,7 @@ def test_forged_table_is_found_by_a_verification(
         ({"entries": 41}, "table does not match the manifest"),
     ],
 )
-def test_table_that_is_not_what_the_manifest_says(
-    tmp_path: Path, change: dict[str, Any], reason: str
-) -> None:
+def test_table_not_matching_manifest(tmp_path: Path, change: dict[str, Any], reason: str) -> None:
     path = forged(tmp_path / "tree", forge_meta=lambda meta: replace(meta, **change))
     with LSMTree.open(path) as tree:
         [problem] = tree.verify().problems
@@ -114,13 +112,13 @@ def test_keys_out_of_order_are_found_by_a_verification(tmp_path: Path) -> None:
         assert "out of order" in problem.reason
 
 
-def test_unforged_table_is_well(tmp_path: Path) -> None:
+def test_intact_table_verifies(tmp_path: Path) -> None:
     with LSMTree.open(forged(tmp_path / "tree"), read_only=True) as tree:
         assert tree.verify()
         assert [key for key, _ in tree.scan()] == KEYS[1::2]
 
 
-def test_table_cut_short_while_it_is_open_is_damage() -> None:
+def test_table_truncated_while_it_is_open_is_corruption() -> None:
     world = new_world()
     with open_tree(world, cache_bytes=0) as tree:
         for key in KEYS:
@@ -133,7 +131,7 @@ def test_table_cut_short_while_it_is_open_is_damage() -> None:
             tree.get(KEYS[0])
 
 
-def test_raw_value_is_read_again_from_a_file_that_was_let_go_and_checked() -> None:
+def test_raw_value_is_reread_from_evicted_file_and_checked() -> None:
     world = new_world()
     with open_tree(world, table_bytes=1024, open_files_max=1) as tree:
         for key in KEYS[:4]:

@@ -84,7 +84,7 @@ def is_ambiguous(answer: object) -> bool:
 
 @settings(max_examples=60, deadline=None)
 @given(st.lists(STEPS, max_size=25))
-def test_disk_answers_like_the_real_one(
+def test_simulated_disk_matches_real_disk(
     tmp_path_factory: pytest.TempPathFactory, steps: list[tuple[str, ...]]
 ) -> None:
     root = str(tmp_path_factory.mktemp("real"))
@@ -130,7 +130,7 @@ def disk_with(synced: bytes, unsynced: bytes) -> SimulatedFileSystem:
 
 @pytest.mark.parametrize("mode", CUT_MODES)
 @pytest.mark.parametrize("seed", range(30))
-def test_cut_keeps_what_was_synced_and_never_invents_length(mode: str, seed: int) -> None:
+def test_power_cut_keeps_synced_data_and_never_extends_files(mode: str, seed: int) -> None:
     synced, unsynced = b"s" * 700, b"u" * 2_000
     disk = disk_with(synced, unsynced)
     after = disk.power_cut(random_source(seed), mode)  # type: ignore[arg-type] # one of CUT_MODES
@@ -173,7 +173,7 @@ def test_name_is_lost_without_a_directory_sync() -> None:
     assert disk.power_cut(random_source(0), "drop").files() == {"/d/f": 1}
 
 
-def test_rename_is_kept_whole_or_undone_whole() -> None:
+def test_rename_is_atomic() -> None:
     disk = disk_with(b"new", b"")
     old = disk.create("/d/CURRENT")
     old.append(b"old")
@@ -218,7 +218,7 @@ def test_lock_and_open_files_end_with_the_cut() -> None:
         disk.lock("/d/LOCK")
 
 
-def test_full_disk_keeps_a_part_and_takes_more_when_there_is_room() -> None:
+def test_full_disk_writes_partially_and_resumes_when_freed() -> None:
     disk = SimulatedFileSystem(capacity_bytes=10)
     file = disk.create("/f")
     file.append(b"12345678")
@@ -316,7 +316,7 @@ def test_failed_append_leaves_a_part_or_all(effect: str, left: bytes) -> None:
     assert disk.power_cut(random_source(0), "drop").content("/d/f") == b"xy"
 
 
-def test_cut_at_stops_every_later_call() -> None:
+def test_scheduled_power_cut_fails_all_later_calls() -> None:
     disk = disk_with(b"1", b"2")
     disk.cut_at(disk.call_count + 2)
     disk.exists("/d")
@@ -352,7 +352,7 @@ def test_every_call_is_counted_traced_and_shown_before_it_takes_effect() -> None
         reader.close()
 
 
-def test_damage_is_durable_and_seen_at_once() -> None:
+def test_corruption_is_durable_and_seen_at_once() -> None:
     disk = disk_with(b"0123456789", b"")
     clone = disk.power_cut(random_source(0), "keep")
     reader = disk.open_read("/d/f")
@@ -382,7 +382,7 @@ def test_writing_after_a_clone_does_not_reach_the_clone() -> None:
     assert [each.content("/d/f") for each in (disk, one, two)] == [b"1a", b"1b", b"1c"]
 
 
-def test_kill_keeps_what_is_unsynced_unsynced() -> None:
+def test_kill_does_not_sync_pending_data() -> None:
     disk = disk_with(b"safe", b"cached")
     lock = disk.lock("/d/LOCK")
     disk.link("/d/f", "/d/g")
@@ -408,9 +408,7 @@ def test_kill_keeps_what_is_unsynced_unsynced() -> None:
 
 
 @pytest.mark.parametrize("real", [False, True])
-def test_taken_names_and_directories_are_refused_as_by_the_real_one(
-    tmp_path: Path, real: bool
-) -> None:
+def test_existing_names_and_directories_fail_as_on_real_disk(tmp_path: Path, real: bool) -> None:
     disk: FileSystem = RealFileSystem() if real else SimulatedFileSystem()
     root = str(tmp_path)
     disk.make_directory(f"{root}/d")

@@ -37,7 +37,7 @@ def test_eager_wake_runs_until_nothing_is_pending() -> None:
     assert scheduler.pending == []
 
 
-def test_lazy_wake_is_served_by_wait_in_an_order_that_the_seed_draws() -> None:
+def test_lazy_wakeups_run_during_wait_in_seeded_order() -> None:
     orders = set()
     for seed in range(20):
         log: list[str] = []
@@ -180,7 +180,7 @@ def test_host_runs_deferred_work_once_for_many_wakes() -> None:
     assert len(handed) == 1
 
 
-def test_clock_of_somebody_else_is_not_moved_and_delays_end_at_once() -> None:
+def test_external_clock_is_not_advanced_and_delays_end_immediately() -> None:
     moment = 100.0
     clock = SimulatedClock(lambda: moment)
     assert not clock.advance(1)

@@ -84,7 +84,7 @@ def test_scan_ends_where_the_first_bad_record_begins(
     assert read(data[:at])[1] == offset
 
 
-def test_judge_takes_for_damage_only_what_had_been_durable() -> None:
+def test_bad_tail_is_corruption_only_if_it_was_durable() -> None:
     assert classify_tail("x", 50, "bad", last=5, durable=5, sealed=None) is None
     assert classify_tail("x", 50, "bad", last=5, durable=6, sealed=None) is not None
     assert classify_tail("x", 50, "bad", last=5, durable=0, sealed=51) is not None
