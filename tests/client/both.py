@@ -1,7 +1,7 @@
-"""One test, both shells: drives a blocking client as if it were an async one.
+"""Drive a blocking client as if it were async, so that each scenario is written once.
 
-``ready(client.method(...))`` is awaited in the test; on the blocking shell the result is there
-already, on the async one it is awaited. So every scenario is written once.
+Tests await ``ready(client.method(...))``, which returns a blocking client's result directly and
+awaits an async client's result.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Raises an exception before a chosen line of the client, as a signal handler may.
+"""Raise an exception before a chosen line of the client, as a signal handler may.
 
-Real signals come between any two steps, but rarely at the worst. Here each line has its turn.
+Real signals rarely arrive at the worst moment, so tests try every line in turn.
 """
 
 from __future__ import annotations

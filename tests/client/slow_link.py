@@ -1,4 +1,4 @@
-"""A link to a broker on which everything takes its time, each way."""
+"""A link to a broker that adds latency in both directions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A wrong argument is refused at once, says what to write, and ends nothing but its own call."""
+"""An invalid argument fails only its own call, immediately and with a suggested fix."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Waits between attempts."""
+"""Retry backoff."""
 
 from __future__ import annotations
 

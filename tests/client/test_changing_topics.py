@@ -1,4 +1,4 @@
-"""Topics that are deleted, made again, missing or paused while clients use them and others."""
+"""Topics that are deleted, recreated, missing or paused while clients are running."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Brokers that keep failing, names with silent addresses, and what a client says of its waits."""
+"""Circuit breakers for failing brokers, unresponsive addresses, and logging of long waits."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A client that waits says so: in the log after a second, and in ``health``."""
+"""A waiting client reports the wait in ``health``, and in the log after one second."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The blocking and the async front door are one: names, arguments, defaults, documentation."""
+"""The blocking and async APIs have the same names, arguments, defaults and documentation."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A source that speaks Kafka's protocol, a target, and the command that moves one to the other."""
+"""A Kafka-protocol source, a target, and the command that migrates between them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A source that speaks as a Kafka, and a target."""
+"""Fixtures for a Kafka-protocol source and a target."""
 
 from __future__ import annotations
 

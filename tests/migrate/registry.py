@@ -1,4 +1,4 @@
-"""Plays a schema registry, as far as Confluent's REST API is used here."""
+"""A fake schema registry with the parts of Confluent's REST API that the migration uses."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Kafka's access rules become grants, and nobody may do more than before."""
+"""Kafka ACLs become grants without widening any permission."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Topics move from one cluster to another; the source is a StreamBus that speaks as a Kafka."""
+"""Copying topics between clusters; the source is a StreamBus broker's Kafka port."""
 
 from __future__ import annotations
 

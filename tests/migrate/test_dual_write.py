@@ -103,7 +103,7 @@ def test_an_idempotent_producer_keeps_its_id_over_a_cutover(
         assert [each[3] for each in read(source.address, 3)] == [b"1", b"2", b"3"]
 
 
-def test_non_produce_clients_are_told_which_address_to_use(
+def test_unsupported_requests_get_explanatory_errors(
     source: EmbeddedBroker, target: EmbeddedBroker, planned: Move
 ) -> None:
     with (

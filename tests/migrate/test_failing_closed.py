@@ -1,4 +1,4 @@
-"""No step of a migration skips or repeats a record in silence."""
+"""No migration step silently skips or duplicates a record."""
 
 from __future__ import annotations
 
@@ -200,7 +200,7 @@ def test_a_copy_without_its_first_records_does_not_verify(
     assert "the copy lacks offsets 0 to 0" in copied.run("verify", code=8)
 
 
-def test_planned_group_migrates_automatically(
+def test_group_can_cut_over_alone_once_planned(
     source: EmbeddedBroker, target: EmbeddedBroker, copied: Move
 ) -> None:
     write(source, b"2", b"3")

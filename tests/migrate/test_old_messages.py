@@ -1,4 +1,4 @@
-"""Messages of magic 1 become batches that a consumer cannot tell from them."""
+"""Magic 1 messages are converted to batches that look the same to a consumer."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Kafka does not always keep, or take, the records of a rollback as the target has them."""
+"""Rollbacks in which Kafka rejects records or stores them differently from the target."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""After its cutover a topic keeps and takes the records that Kafka kept and took."""
+"""After cutover, a topic retains and accepts the same records as it did in Kafka."""
 
 from __future__ import annotations
 

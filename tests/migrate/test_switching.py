@@ -1,4 +1,4 @@
-"""Producers and groups change over, and back."""
+"""Cutover and rollback of producers and groups."""
 
 from __future__ import annotations
 

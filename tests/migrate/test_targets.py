@@ -1,4 +1,4 @@
-"""The tables hold what the broker and the client really take: names, ranges, defaults."""
+"""The conversion tables match the broker's and client's setting names, ranges and defaults."""
 
 from __future__ import annotations
 

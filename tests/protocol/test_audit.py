@@ -1,4 +1,4 @@
-"""The chain of the audit log: nobody takes an entry out, changes, moves or cuts one unnoticed."""
+"""The audit log's hash chain detects removed, changed, reordered and truncated entries."""
 
 from __future__ import annotations
 

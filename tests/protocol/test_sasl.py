@@ -1,4 +1,4 @@
-"""SASL's mechanisms: the vectors of the RFCs, both halves against each other, and every guard."""
+"""SASL mechanisms: RFC test vectors, client against server, and every security check."""
 
 from __future__ import annotations
 

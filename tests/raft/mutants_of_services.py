@@ -1,4 +1,4 @@
-"""Seeded bugs in reads, membership, snapshots, handover and identity."""
+"""Seeded bugs in reads, membership, snapshots, leadership transfer and storage identity."""
 
 from __future__ import annotations
 

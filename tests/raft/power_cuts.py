@@ -1,8 +1,8 @@
-"""Whole servers on disks that lose power at any call: acknowledged commands survive, once.
+"""Servers on disks that lose power at any call: acknowledged commands apply exactly once.
 
-Everything but the disks is the real thing: server, session, forwarding, file storage, snapshots.
-``hatch run simulate raft --servers`` plays it under virtual time, seed after seed; there a sync
-takes a while, and is heard of a while later.
+The disks are simulated; server, session, forwarding, file storage and snapshots are real. ``hatch
+run simulate raft --servers`` runs many seeds under virtual time, delaying both each sync and its
+completion notice.
 """
 
 from __future__ import annotations

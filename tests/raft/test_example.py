@@ -1,4 +1,4 @@
-"""What the documents show works: the example with its processes, and the code of the guides."""
+"""The multi-process example and the code in the guides work."""
 
 from __future__ import annotations
 

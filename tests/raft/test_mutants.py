@@ -1,4 +1,4 @@
-"""Every seeded bug still finds its place; whether it is noticed is ``hatch run mutants raft``."""
+"""Every seeded bug still applies; ``hatch run mutants raft`` checks that each is detected."""
 
 from __future__ import annotations
 

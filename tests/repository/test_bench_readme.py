@@ -1,4 +1,4 @@
-"""The figures that are written down are those that were measured."""
+"""The documented benchmark figures match the measured results."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Every line of the guide to the command line does what it says, in the order of reading."""
+"""The commands in the command-line guide work when run in order."""
 
 from __future__ import annotations
 

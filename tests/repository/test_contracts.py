@@ -1,4 +1,4 @@
-"""The import contracts hold, and each of them notices a breach."""
+"""The import contracts hold, and each contract detects a violation."""
 
 from __future__ import annotations
 

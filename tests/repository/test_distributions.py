@@ -1,4 +1,4 @@
-"""Each distribution builds, says the truth about itself, and each leaf works alone."""
+"""Each distribution builds with correct metadata, and each standalone library works alone."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Every error crosses from one process to another: out of a pool, a task queue, a worker."""
+"""Every error can be sent between processes, as pools and task queues require."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The tables of failures that other systems had: each names tests that there are."""
+"""The tables of other systems' failures refer only to existing tests."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The manifests are valid, and the Helm chart gives the same."""
+"""The Kubernetes manifests are valid, and the Helm chart renders the same manifests."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The formats of an earlier release are frozen: every later addition names its level."""
+"""Released formats are frozen: every later addition declares its cluster version."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Dashboards and alert rules are those of the table, and the table speaks of what there is."""
+"""Dashboards and alert rules match their source table, which uses only existing metrics."""
 
 from __future__ import annotations
 

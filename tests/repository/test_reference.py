@@ -1,4 +1,4 @@
-"""The API reference has every public name, and building it warns of nothing."""
+"""The API reference covers every public name and builds without warnings."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Every public name is typed: what a checker sees is what a reader is promised."""
+"""Every public name has type annotations that a type checker can see."""
 
 from __future__ import annotations
 

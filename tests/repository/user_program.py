@@ -1,6 +1,6 @@
-"""A program as a user writes it; ``lint:check`` holds its types, a test runs it.
+"""A typical user program, type-checked by ``lint:check`` and run by a test.
 
-Every name of the front door stands here with the type that a checker gives to it.
+Every name of the public API appears here with its inferred type.
 """
 
 from __future__ import annotations

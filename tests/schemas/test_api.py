@@ -1,4 +1,4 @@
-"""The REST API: answers, codes and media types as clients of Confluent's registry know them."""
+"""The REST API's responses, error codes and media types match Confluent's registry."""
 
 from __future__ import annotations
 

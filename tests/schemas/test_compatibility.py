@@ -1,4 +1,4 @@
-"""Who reads whom: a table for each format. Every row says both directions."""
+"""Schema compatibility: one table per format, with both directions in each row."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Records that serializers do write, and that are awkward as JSON."""
+"""Valid records that are hard to represent as JSON."""
 
 from __future__ import annotations
 

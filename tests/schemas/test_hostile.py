@@ -1,4 +1,4 @@
-"""Schemas that were made to hurt cost their sender an error, and nobody else anything."""
+"""Malicious schemas return an error to the sender and affect no other client."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A JSON Schema is judged by the meta-schema of its draft."""
+"""A JSON Schema is validated against the meta-schema of its draft."""
 
 from __future__ import annotations
 

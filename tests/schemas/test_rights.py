@@ -1,4 +1,4 @@
-"""A right on a topic covers its schemas, over HTTPS and over StreamBus's own protocol."""
+"""A permission on a topic covers its schemas, over HTTPS and the native protocol."""
 
 from __future__ import annotations
 

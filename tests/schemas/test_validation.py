@@ -1,4 +1,4 @@
-"""A topic that takes only records with its schemas, on both ports."""
+"""Broker-side schema validation of records, on the native and Kafka ports."""
 
 from __future__ import annotations
 

@@ -199,7 +199,7 @@ MUTANTS = (
            "in (*FREE, '/metrics')",
            "metrics need no login", "test_http_shows_untrusted_clients_only_liveness"),
     Mutant("44-any-body", "http.schemas", "SchemaPaths._serve", "len(body) > BODY_BYTES_MAX",
-           "False", "a body fills the memory", "test_a_request_without_end_is_cut_off"),
+           "False", "a body fills the memory", "test_endless_request_is_aborted"),
     Mutant("45-evaluated", "http.console.query", "_scalar", "return text", "return eval(text)",
            "a search runs as Python", "test_search_is_not_executed_as_code"),
     Mutant("46-unescaped", "http.console.context", "Console.__init__", "autoescape=True",

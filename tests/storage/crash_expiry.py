@@ -1,7 +1,7 @@
-"""The kill loop's writer of entries with a time to live, and the verdict on them.
+"""The crash test's writer and verifier of entries with a TTL.
 
-The writing child process advances its clock by a second for each operation. So the parent process
-can compute which entries have expired.
+The child process advances its clock by one second per operation, so the parent can compute which
+entries have expired.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Random walks that RocksDB (rocksdict) and diskcache have answered, and that a tree must repeat.
+"""Random operation sequences on which a tree must match RocksDB (rocksdict) and diskcache.
 
-RocksDB answers for named trees, batches over several of them, range deletes, limits, counts and a
-reader that follows the writer. diskcache answers for the time to live.
-``python -m tests.storage.peer_walks`` records their answers; it needs both packages.
+RocksDB is the reference for named trees, batches across them, range deletes, limits, counts and
+secondary instances. diskcache is the reference for TTL. ``python -m tests.storage.peer_walks``
+records their results; it needs both packages.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Stored bytes with right checksums and wrong shapes: each is refused with a typed error."""
+"""Malformed data with valid checksums is rejected with a typed error."""
 
 from __future__ import annotations
 

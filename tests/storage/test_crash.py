@@ -1,4 +1,4 @@
-"""A slice of ``hatch run crash-storage``, and proof that it would notice a loss."""
+"""A short run of ``hatch run crash-storage``, and proof that it detects data loss."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Our answers to calls that other stores have answered; see `peers` and `peer_walks`."""
+"""Results match those recorded from other stores; see `peers` and `peer_walks`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The module with plyvel's API answers as plyvel does; `plyvel_walks` has asked it."""
+"""The plyvel-compatible API matches the results that `plyvel_walks` recorded from plyvel."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A sound value in the log was called damaged, if other readers evicted its file as it was opened.
+"""Regression: an intact value was reported corrupt if its file was evicted while being opened.
 
 The reader got no file for the segment, and read the same offset of the table instead.
 """

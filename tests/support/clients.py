@@ -1,4 +1,4 @@
-"""Clients of simulated brokers: they write and read without end, and take notes in a `History`."""
+"""Clients of simulated brokers that write and read continuously and record a `History`."""
 
 from __future__ import annotations
 

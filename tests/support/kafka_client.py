@@ -1,4 +1,4 @@
-"""A client of Kafka's protocol that does nothing by itself, so that it can err on purpose."""
+"""A low-level Kafka client with no automatic behaviour, so tests can send invalid requests."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Ports for servers whose address is settled before they start, and theirs when they die."""
+"""Ports that are reserved before a server starts and stay reserved after it dies."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The checker finds what it is there to find: known good histories pass, known bad ones do not."""
+"""The history checker accepts known good histories and rejects known bad ones."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A deletion that is asked again says which topic it means. No sockets."""
+"""A retried deletion identifies the original topic. No sockets."""
 
 from __future__ import annotations
 

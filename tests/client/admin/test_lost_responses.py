@@ -1,4 +1,4 @@
-"""Admin requests whose answer is lost: a retry is recognised as the same request."""
+"""Admin requests whose response is lost: a retry is recognised as the same request."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Comparing replicas ends and finds the batch, whatever the sizes. No sockets."""
+"""Replica comparison terminates and finds the differing batch for any batch sizes. No sockets."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Async clients where there is no `async with`: other tasks, hooks, fixtures, short waits."""
+"""Async clients without `async with`: other tasks, hooks, fixtures and short timeouts."""
 
 from __future__ import annotations
 

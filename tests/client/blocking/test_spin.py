@@ -1,4 +1,4 @@
-"""A spin sees a prompt answer, ends in time, and backs off after a miss."""
+"""Busy polling receives a prompt response, ends in time, and backs off after a miss."""
 
 from __future__ import annotations
 

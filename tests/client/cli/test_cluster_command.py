@@ -1,4 +1,4 @@
-"""``streambus cluster`` where something is wrong, or takes long."""
+"""``streambus cluster`` against an unhealthy or slow cluster."""
 
 from __future__ import annotations
 

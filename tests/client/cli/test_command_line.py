@@ -246,7 +246,7 @@ def test_exit_codes_without_a_broker(arguments: list[str], code: int) -> None:
         assert done.stderr or not arguments
 
 
-def test_absent_broker_exits_as_not_found() -> None:
+def test_unknown_broker_exits_as_not_found() -> None:
     assert exit_code_for(error_for(ErrorCode.UNKNOWN_BROKER)) is ExitCode.NOT_FOUND
     assert exit_code_for(error_for(ErrorCode.INVALID_REQUEST)) is ExitCode.FAILED
 

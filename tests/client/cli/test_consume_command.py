@@ -1,4 +1,4 @@
-"""``streambus consume``: where it begins, where it stops, what it writes."""
+"""``streambus consume``: start position, stop position and output."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``streambus group``: what operators see of consumer groups, and how they send them elsewhere."""
+"""``streambus group``: describing, resetting and deleting consumer groups."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What commands print for people."""
+"""Formatting of command output."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Where to begin and to stop, as people write it."""
+"""Parsing of start and stop positions."""
 
 from __future__ import annotations
 

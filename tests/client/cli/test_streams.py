@@ -1,4 +1,4 @@
-"""Standard streams that are full, closed, or were never there: one line, and an exit code."""
+"""A full, closed or missing standard stream causes a one-line error and an exit code."""
 
 from __future__ import annotations
 

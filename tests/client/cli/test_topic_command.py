@@ -1,4 +1,4 @@
-"""``streambus topic``: what empties and deletes."""
+"""``streambus topic``: purge and delete."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``streambus transaction``, and what metrics say of transactions."""
+"""``streambus transaction`` and transaction metrics."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a consumer reads next, and the short way of a lone partition. No sockets."""
+"""Fetch scheduling and the single-partition fast path. No sockets."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A ``for`` loop over a consumer: what its body does to the consumer holds from the next record."""
+"""Calls to a consumer inside its ``for`` loop take effect from the next record."""
 
 from __future__ import annotations
 

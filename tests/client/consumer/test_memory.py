@@ -1,4 +1,4 @@
-"""A consumer that runs for months keeps nothing of what it has handed out."""
+"""A long-running consumer does not retain delivered records."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An async handler sought back to its own record. It counted as done, and never came again."""
+"""Regression: an async handler's seek to its own record skipped that record as done."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""An async ``run`` had more records than its workers had room for.
+"""Regression: an async ``run`` with a backlog starved its workers.
 
-It looked for room in a loop that never awaited. Each ``await`` in the program took 20 ms or more,
-and under virtual time the loop never ended.
+It polled for worker capacity in a loop that never awaited. Each ``await`` in the program took 20 ms
+or more, and under virtual time the loop never ended.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""With ``commit="manual"``, a partition went back with unfinished records.
+"""Regression: with ``commit="manual"``, a partition was revoked with unfinished records.
 
 The next ``commit`` reported success, although those records were not committed.
 """

@@ -1,6 +1,6 @@
-"""A handler failed for good while its partition was asked back.
+"""Regression: a handler failed permanently while its partition was being revoked.
 
-Its record was committed as done, but was not stored as a dead letter.
+The record was committed as done, but was not stored as a dead letter.
 """
 
 from __future__ import annotations

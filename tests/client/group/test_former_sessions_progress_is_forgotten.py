@@ -1,9 +1,8 @@
-"""What a follower had on a disk that is gone counted for its successor, which was taken in with it.
+"""Regression: a follower with a new disk joined the ISR based on its old disk's progress.
 
-Found by reading. A follower whose machine lost its power left a connection behind of which its
-leader did not know that it was dead. Its progress on that connection still counted after it had
-registered again with another disk. The leader added it to the in-sync set, so it could have been
-elected with an empty log (KIP-903).
+After the follower lost power, the leader did not know that the connection was dead. Progress on
+that connection still counted after the follower had registered with another disk, so it could have
+been elected with an empty log (KIP-903, fencing stale replicas).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Groups as programs see them, on a real broker; each scenario on every shell."""
+"""Consumer groups on a real broker, with blocking and async clients."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""A member took the pause of a program for its own, which waits for a seek.
+"""Regression: a member confused a user's pause with its internal pause that awaits a seek.
 
-So a seek resumed a paused partition, and the "latest" offset of a paused one was not committed.
+A seek resumed a paused partition, and a paused partition's "latest" offset was not committed.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""More partitions were asked back while ``on_revoked`` ran. They went without a call of it."""
+"""Regression: partitions revoked while ``on_revoked`` ran were never passed to that callback."""
 
 from __future__ import annotations
 

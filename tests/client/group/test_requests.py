@@ -1,4 +1,4 @@
-"""What a member asks of its coordinator, step by step."""
+"""A member's requests to its coordinator, step by step."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""A program sought back after a commit that was stored, but not answered yet.
+"""Regression: a backward seek followed a commit that was stored but not yet acknowledged.
 
-The member did not know that it went behind the stored offset. So that offset stayed.
+The member did not know that it had moved before the stored offset, so it never rewound that offset.
 """
 
 from __future__ import annotations

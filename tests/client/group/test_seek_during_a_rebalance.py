@@ -1,6 +1,6 @@
-"""A program sought back to repeat a record while the partition was asked back.
+"""Regression: a backward seek was ignored while the partition was being revoked.
 
-The seek was ignored. The next poll finished the records in hand, and the next owner skipped them.
+The next poll marked the delivered records as done, and the next owner skipped them.
 """
 
 from __future__ import annotations

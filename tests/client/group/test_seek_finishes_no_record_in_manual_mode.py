@@ -1,4 +1,4 @@
-"""With ``commit="manual"``, a seek committed earlier records that nobody had called done."""
+"""Regression: with ``commit="manual"``, a seek committed earlier records not marked as done."""
 
 from __future__ import annotations
 

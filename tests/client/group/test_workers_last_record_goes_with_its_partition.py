@@ -1,4 +1,4 @@
-"""A partition went back after a worker had let go of its record, and before the record was done.
+"""Regression: a partition was revoked between a worker releasing a record and marking it done.
 
 The next owner handled the record again.
 """

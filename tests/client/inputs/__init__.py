@@ -1,1 +1,1 @@
-"""The readers of what users supply."""
+"""Parsers of user input."""

@@ -1,4 +1,4 @@
-"""Arguments and variables as whole commands receive them."""
+"""Command-line arguments and environment variables, tested through whole commands."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Points in time."""
+"""Parsing of timestamps."""
 
 import datetime as dt
 import time

@@ -1,4 +1,4 @@
-"""How long a large answer is waited for."""
+"""Timeouts for large responses."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""A blocking producer sent on a connection that the broker had closed for idleness.
+"""Regression: a blocking producer sent on an idle connection that the broker had closed.
 
-With ``acks=0`` the record was lost without a word. Without retries the send failed. An idempotent
-producer that the partition had forgotten took the attempt for uncertain, and gave the record up.
+With ``acks=0`` the record was silently lost. Without retries the send failed. An idempotent
+producer whose state the partition had dropped treated the outcome as unknown and failed the record.
 """
 
 from __future__ import annotations

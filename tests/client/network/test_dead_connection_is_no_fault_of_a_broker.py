@@ -1,6 +1,6 @@
-"""An admin blamed a sound broker for a connection that had died before the request.
+"""Regression: an admin blamed a healthy broker for a connection that died before the request.
 
-It reported a difference between replicas, called the broker not live, or left its partitions out.
+It reported a replica mismatch, reported the broker as not live, or omitted its partitions.
 """
 
 from __future__ import annotations

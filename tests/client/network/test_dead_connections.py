@@ -1,6 +1,6 @@
-"""A connection that is dead and does not say so costs one short attempt, whatever it is used for.
+"""A silently dropped connection costs any kind of request only one short attempt.
 
-As behind NAT or a firewall: writes succeed, and nothing comes back. New connections work.
+As behind NAT or a firewall, writes succeed but nothing is received. New connections work.
 """
 
 from __future__ import annotations

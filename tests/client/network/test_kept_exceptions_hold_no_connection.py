@@ -1,4 +1,4 @@
-"""A blocking producer stopped for good after four exceptions that the program kept.
+"""Regression: a blocking producer hung once the program had retained four exceptions.
 
 Each traceback held a connection that was neither returned nor closed. A pool has four per broker.
 """

@@ -1,4 +1,4 @@
-"""Clients refused the answers about all groups or topics of a large cluster."""
+"""Regression: clients rejected responses that listed all groups or topics of a large cluster."""
 
 from __future__ import annotations
 

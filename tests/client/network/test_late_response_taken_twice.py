@@ -1,7 +1,7 @@
-"""A consumer met an answer at the moment when it became late, and ended with a KeyError.
+"""Regression: a consumer raised KeyError if a response arrived just as it became overdue.
 
-The answer counted as late and as arrived. It was taken in twice, and the second time nothing was
-left to take. Found by an hour of chaos with a busy machine.
+The response counted as both late and received, so it was processed twice. Found by an hour of chaos
+testing under CPU load.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""While a leader owes an answer: when a client looks for another one, and what it finds."""
+"""Leader discovery while a response is overdue."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Batches: by size, by time, in order, within the bound, each ending once."""
+"""Batching: size and time limits, ordering, the buffer bound, and completing each batch once."""
 
 from __future__ import annotations
 

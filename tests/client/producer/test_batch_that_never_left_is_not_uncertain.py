@@ -1,6 +1,6 @@
-"""A producer that its partition had forgotten gave up a batch that had only waited for a leader.
+"""Regression: a producer unknown to its partition failed a batch that had never been sent.
 
-The failed search for the leader counted as an attempt that may have been written.
+The failed leader lookup counted as an attempt that might have been written.
 """
 
 from __future__ import annotations

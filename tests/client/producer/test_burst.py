@@ -1,4 +1,4 @@
-"""Records submitted close behind each other take a short way: it gives what the long one does."""
+"""The fast path for bursts of submitted records matches the general path."""
 
 from __future__ import annotations
 

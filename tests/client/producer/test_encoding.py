@@ -1,4 +1,4 @@
-"""The short way of a single send puts the same bytes together as the general one."""
+"""The fast path for a single send encodes the same bytes as the general path."""
 
 from __future__ import annotations
 

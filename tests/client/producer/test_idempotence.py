@@ -1,7 +1,7 @@
-"""Numbered batches: whatever is lost on the way, a record is written once and in order.
+"""Idempotent producers write each record once and in order despite message loss.
 
-The sender is driven through a network that loses requests and answers, against a broker's producer
-state. The shells send through a proxy that swallows the answers of a real broker.
+The sender runs against a broker's producer state, over a network that loses requests and responses.
+The blocking and async clients send through a proxy that drops a real broker's responses.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""A partition that was just added was said not to exist, one time in eight on three brokers.
+"""Regression: a new partition was reported as unknown, one time in eight on three brokers.
 
-Brokers learn of a change a moment after the controller has acknowledged it.
+Brokers learn of a change shortly after the controller has acknowledged it.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""A blocking producer never noticed that a topic had gained partitions.
+"""Regression: a blocking producer never noticed that a topic had gained partitions.
 
-Only ``send`` asked for metadata again, and only about one of its topics. So a key went to two
-partitions for good, if another producer had started later.
+Only ``send`` refreshed metadata, and only for one topic. If another producer started later, the two
+kept sending the same key to different partitions.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""``partition_count`` gave its first answer for ever, unless the producer wrote to the topic."""
+"""Regression: ``partition_count`` was never refreshed unless the producer wrote to the topic."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""With ``acks=0`` a producer wrote to a former leader for five minutes, which dropped everything.
+"""Regression: with ``acks=0``, a producer lost records to a former leader for five minutes.
 
-No answer tells such a producer that the leader has changed. Each rolling restart does that.
+Such a producer gets no response that reports a leader change. Every rolling restart moves leaders.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""The producer's background decisions: when and where to send, and how to handle answers.
-
-No sockets.
-"""
+"""The background sender: when and where to send, and how to handle responses. No sockets."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A slow line to a server on this machine: 100 ms for a round trip, and about 1 MB/s."""
+"""A slow link to a local server: 100 ms round-trip time and about 1 MB/s."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Programs on confluent-kafka. They share no code with the migration, so they can judge it."""
+"""Programs that verify a migration through confluent-kafka, sharing no code with the migration."""
 
 from __future__ import annotations
 

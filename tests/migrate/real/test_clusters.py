@@ -1,4 +1,4 @@
-"""Whole clusters move: one under load, a secured one far away, one with a thousand topics."""
+"""Migration of whole clusters: under load, remote and secured, and with a thousand topics."""
 
 from __future__ import annotations
 

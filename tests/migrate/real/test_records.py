@@ -1,4 +1,4 @@
-"""Every kind of record that a real Kafka holds arrives, as confluent-kafka reads both sides."""
+"""Every kind of Kafka record is copied, as verified by confluent-kafka on both clusters."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Other codecs of Kafka's protocol, each asked what it makes of our bytes.
+"""Reference codecs of the Kafka protocol, used to check our encoding.
 
-A referee decodes a body and encodes it again. Kafka's own classes and kafka-python also tell the
-fields by name. So two fields in the wrong order are noticed even where both are numbers.
+A referee decodes a body and encodes it again. Kafka's own classes and kafka-python also report the
+fields by name, so swapped fields are detected even if both are numbers.
 """
 
 from __future__ import annotations

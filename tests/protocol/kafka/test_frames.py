@@ -1,4 +1,4 @@
-"""Frames come out whole, whatever the stream's division; other protocols are refused."""
+"""Frames are reassembled for any chunking of the stream; other protocols are rejected."""
 
 from __future__ import annotations
 

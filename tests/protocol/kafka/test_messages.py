@@ -1,4 +1,4 @@
-"""Messages of every API and version are Kafka's, and wrong bytes never become one."""
+"""Messages match Kafka's encoding in every API and version; malformed input is rejected."""
 
 from __future__ import annotations
 

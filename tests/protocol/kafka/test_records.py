@@ -1,4 +1,4 @@
-"""Record batches keep every record; damaged, hostile and ancient ones are told apart."""
+"""Record batches round-trip; corrupt, malicious and legacy batches are recognised."""
 
 from __future__ import annotations
 

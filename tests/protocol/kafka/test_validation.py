@@ -1,4 +1,4 @@
-"""The quick walk over a producer's records judges as the careful decoder does."""
+"""Fast validation of produced records agrees with the full decoder."""
 
 from __future__ import annotations
 

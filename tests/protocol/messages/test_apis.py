@@ -1,4 +1,4 @@
-"""Two sides of different age agree on a version, or say that they cannot."""
+"""Version negotiation finds a common version or reports that none exists."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The answers that are packed in one step equal the general answers, in every version."""
+"""Fast-path responses match the general encoding in every version."""
 
 from __future__ import annotations
 

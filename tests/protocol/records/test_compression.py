@@ -1,4 +1,4 @@
-"""Compression keeps every byte; decompression never takes more memory than was agreed."""
+"""Compression round-trips; decompression stays within its memory limit."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Batches without some of their records."""
+"""Filtering records out of batches."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The batch of one record is read the short way, or left to the general decoder."""
+"""Single-record batches use the fast path or fall back to the general decoder."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""A message with lists of lists spoilt the decoder of one with lists of optional values.
+"""Regression: decoders for nested lists and for lists of optional values collided.
 
-Which of the two a process had met first decided whether the other could be read. A broker that had
-shown its audit log created no topic with settings any more.
+Whichever type a process decoded first could make the other unreadable. After serving its audit log,
+a broker could no longer create topics with settings.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Frames survive any division of the stream; an invalid frame is refused before buffering."""
+"""Frames survive any chunking of the stream; an invalid frame is rejected before buffering."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`pack_value` gives msgpack's bytes, whatever runs while it packs."""
+"""`pack_value` matches msgpack and is reentrant."""
 
 from __future__ import annotations
 

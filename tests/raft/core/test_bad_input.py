@@ -1,4 +1,4 @@
-"""Messages that nobody should have sent, and settings that nobody should have made."""
+"""Invalid messages and settings."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Scenarios 3, 14, 15, 16, 17: changing who takes part. Number 13 is with the elections."""
+"""Scenarios 3, 14, 15, 16, 17: membership changes. Scenario 13 is in `test_election`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Ticks that do nothing but count, and a leader's patience with a late quorum."""
+"""Idle ticks, and how long a leader waits for a late quorum."""
 
 from __future__ import annotations
 

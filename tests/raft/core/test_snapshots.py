@@ -1,4 +1,4 @@
-"""Scenarios 17, 18, 19: snapshots that carry, resume, arrive late or are cut off."""
+"""Scenarios 17, 18, 19: snapshot contents, and resumed, late or interrupted transfers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Conversations between nodes, compared word by word with ``scenarios/*.txt``."""
+"""Message traces between nodes, compared exactly with ``scenarios/*.txt``."""
 
 from __future__ import annotations
 

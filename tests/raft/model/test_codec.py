@@ -1,4 +1,4 @@
-"""Messages on the wire: what goes out comes in, and nothing else does."""
+"""Wire messages round-trip; malformed messages are rejected."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A node whose storage has no room stands still, others lead, and it goes on by itself."""
+"""A node with full storage pauses while other nodes lead, then resumes automatically."""
 
 from __future__ import annotations
 

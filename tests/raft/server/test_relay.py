@@ -1,4 +1,4 @@
-"""Proposals on their way to a leader elsewhere: what their callers are told when it goes wrong."""
+"""The errors that callers get when a proposal forwarded to the leader fails."""
 
 from __future__ import annotations
 

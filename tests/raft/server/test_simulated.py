@@ -1,4 +1,4 @@
-"""The whole server under virtual time: nothing in it reaches for a real clock, thread or rng."""
+"""The whole server under virtual time, with no real clock, thread or RNG."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A mistake in ``snapshot`` counted as a failed disk: every node condemned its log for good."""
+"""Regression: an error in ``snapshot`` counted as a permanent disk failure on every node."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""A server released its directory while a thread still wrote a snapshot into it.
+"""Regression: a server released its directory while a thread was still writing a snapshot.
 
-The next opening removed the unfinished bytes, and the thread then wrote their facts. From then on
-the log was refused as damaged.
+The next open removed the unfinished data, and the thread then wrote the snapshot's metadata. From
+then on the log was rejected as corrupt.
 """
 
 from __future__ import annotations

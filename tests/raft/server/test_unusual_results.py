@@ -1,4 +1,4 @@
-"""An empty iterator in a query, or a retry of an answer with tuples as keys, stopped the node."""
+"""Regression: StopIteration in a query, or retrying a result with tuple keys, stopped the node."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The file log on a real disk: opening, refusing, reading back, giving space back."""
+"""The file log on a real disk: opening, validation, reading and reclaiming space."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The simulator's front door finds each kind of mistake in a state machine, and finds it again."""
+"""The simulator's public API reproducibly detects each kind of state machine bug."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Anybody could use up a node's file descriptors by connections that never began with TLS."""
+"""Regression: connections that never began a TLS handshake could exhaust file descriptors."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Faults at the edges of the storage library: errors met twice, event loops, odd arguments."""
+"""Edge cases of the storage library: repeated errors, event loops and unusual arguments."""
 
 from __future__ import annotations
 

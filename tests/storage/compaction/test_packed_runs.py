@@ -1,4 +1,4 @@
-"""A flush by packed runs writes what a flush of a memtable writes."""
+"""Flushing packed runs writes the same table as flushing a memtable."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How writers are slowed down: a pure measure, and a tree whose compaction is far behind."""
+"""Write throttling: the rate calculation, and a tree with a large compaction backlog."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Flush and compaction at work: what a user's callbacks, faults and range deletes do to them."""
+"""Flush and compaction with user callbacks, faults and concurrent range deletes."""
 
 from __future__ import annotations
 

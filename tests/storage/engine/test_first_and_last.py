@@ -1,4 +1,4 @@
-"""The first and the last entry without a view: the same as a scan's."""
+"""The fast path for the first and last entry matches a scan."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A full disk: puts are refused, range deletes go through, their space comes back, writes go on."""
+"""On a full disk, puts fail but range deletes succeed and free space, so writes can resume."""
 
 from __future__ import annotations
 

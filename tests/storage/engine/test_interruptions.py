@@ -1,7 +1,7 @@
-"""Exceptions out of signals' handlers at every place where Python lets them out.
+"""Exceptions from signal handlers at every point where Python can raise them.
 
-Python runs handlers when a function begins and when a call returns. A profiler sees the same
-moments, so that it can raise at the n-th of them: no signal has to hit by luck.
+Python runs handlers when a function begins and when a call returns. A profiler hook sees the same
+events and raises at the n-th event, so the tests do not depend on signal timing.
 """
 
 from __future__ import annotations

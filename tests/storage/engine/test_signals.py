@@ -1,4 +1,4 @@
-"""Signals whose handlers raise in the middle of a write: Ctrl-C, and the program goes on."""
+"""A tree stays usable after a signal handler raises during a write, as on Ctrl-C."""
 
 from __future__ import annotations
 

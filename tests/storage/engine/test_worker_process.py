@@ -1,4 +1,4 @@
-"""Flush and compaction by helper processes: the same tables, and a worker that takes over."""
+"""Flush and compaction in worker processes: identical tables, and fallback to a thread."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The storage's helper process imported ``signal.py`` from the working directory."""
+"""Regression: the worker process imported ``signal.py`` from the working directory."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Repairing damaged trees, and destroying any: on a simulated disk, cut at each call."""
+"""Repairing and destroying trees on a simulated disk, with a power cut at each call."""
 
 from __future__ import annotations
 

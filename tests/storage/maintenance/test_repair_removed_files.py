@@ -1,4 +1,4 @@
-"""A repair removed sound files that it was not allowed to read, and damaged ones without a copy."""
+"""Regression: repair deleted intact files it could not open, and corrupt files without a backup."""
 
 from __future__ import annotations
 

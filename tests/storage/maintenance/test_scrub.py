@@ -1,4 +1,4 @@
-"""Scrubbing finds damage in unread data; rewriting the values in one batch repairs it."""
+"""Scrubbing finds corruption in unread data; rewriting the values in one batch repairs it."""
 
 from __future__ import annotations
 

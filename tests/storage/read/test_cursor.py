@@ -1,4 +1,4 @@
-"""Keys alone, limits, counts and cursors, beside a sorted dict that does the same."""
+"""Key-only scans, limits, counts and cursors, compared with a sorted dict."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Scenarios 7, 8, 11 and 19: calls that fail, a disk that lies or is full, bytes that rot."""
+"""Scenarios 7, 8, 11 and 19: I/O errors, unreliable syncs, full disks and bit rot."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Scenarios 2 to 5: a torn tail of the write-ahead log is dropped, damage is an error."""
+"""Scenarios 2 to 5: a torn tail of the write-ahead log is dropped; corruption is an error."""
 
 from __future__ import annotations
 

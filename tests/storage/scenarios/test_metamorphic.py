@@ -1,4 +1,4 @@
-"""Scenario 25: other options, the same answers; one opener; no stale lock; no unknown format."""
+"""Scenario 25: results independent of options, exclusive open, stale locks and unknown formats."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Scenarios 1, 6, 9 and 21: the power goes at any call, and the tree is what it was.
+"""Scenarios 1, 6, 9 and 21: the tree recovers from a power cut at any call.
 
-The long run of the same is ``hatch run simulate storage``.
+``hatch run simulate storage`` runs the long version.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Scenarios 10 and 12 to 15: flushes out of order, versions, deletes and ranges that stay right."""
+"""Scenarios 10 and 12 to 15: out-of-order flushes, key versions, deletes and range deletes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which blocks a full cache takes from gets and short scans."""
+"""Admission of blocks to a full cache by gets and short scans."""
 
 from __future__ import annotations
 

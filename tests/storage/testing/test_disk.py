@@ -1,4 +1,4 @@
-"""The simulated disk: equal to the real one while nothing fails, and as bad as promised after."""
+"""The simulated disk matches a real disk without faults, and injects faults as documented."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The simulated scheduler, clock and randomness: deterministic, and honest about deadlock."""
+"""The simulated scheduler, clock and RNG are deterministic, and deadlocks are reported."""
 
 from __future__ import annotations
 
