@@ -326,7 +326,7 @@ class Broker(BrokerAliases):
         )
         quorum.use_node(node)
         server.admission.peers = quorum.transport.reached_at
-        quorum.machine.broken = self._fail
+        quorum.machine.broken = self._metadata_failed
         quorum.transport.superseded = lambda error: self._fail(self._directory.superseded(error))
         self.control = control = Control(node, quorum)
         self.registration = Registration(node, quorum, control, identity.storage_id)
@@ -497,8 +497,10 @@ class Broker(BrokerAliases):
 
     async def _watch_group(self) -> None:
         """Stop the broker if its metadata log fails."""
-        error = await self.quorum.server.wait_failed()
-        # A command met damage as it was carried out, or the log lost acknowledged entries.
+        self._metadata_failed(await self.quorum.server.wait_failed())
+
+    def _metadata_failed(self, error: Exception) -> None:
+        # Applying a command found corrupt data, or the log lost acknowledged entries.
         damage = error.__cause__ if isinstance(error.__cause__, CorruptionError) else error
         if isinstance(damage, CorruptionError | QuarantinedError):
             self._damaged(damage)
