@@ -47,14 +47,15 @@ class KafkaPrograms:
         with Producer(broker.address) as producer:
             for value in NEW:
                 producer.send("t", value)
-        assert self.read_to(NEW[-1])[-len(NEW) :] == NEW
+        # The member may fetch from its old position first; it rewinds when it has rejoined.
+        assert self.read_to(*NEW)[-len(NEW) :] == NEW
 
-    def read_to(self, last):
+    def read_to(self, *last):
         values = []
 
         def has_come():
             values.extend(one.value() for one in self.consumer.consume(100, 0.1) if not one.error())
-            return last in values
+            return tuple(values[-len(last) :]) == last
 
         wait_until(has_come, "the last record", WAIT_S_MAX)
         return values
