@@ -21,7 +21,7 @@ def test_seek_is_rejected_in_handler_but_allowed_in_callback(shell: str) -> None
             return consumer.seek("t", 0, record.offset)
 
         members.append(consumer)
-        with pytest.raises(InvalidArgumentError, match="run is under way"):
+        with pytest.raises(InvalidArgumentError, match="run is already in progress"):
             await ready(consumer.run(handle, order="partition"))
 
     with Stage() as stage:
