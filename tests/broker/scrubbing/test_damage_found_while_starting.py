@@ -8,12 +8,15 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 from tests.cluster.calm import CalmCluster
 from tests.cluster.losses import restore_tree
 from tests.support.clients import Writing
 
 
-def test_broker_that_finds_corruption_at_startup_is_rebuilt() -> None:
+@pytest.mark.parametrize("has_snapshot", [False, True])
+def test_broker_that_finds_corruption_at_startup_is_rebuilt(has_snapshot) -> None:
     cluster = CalmCluster(1)
 
     async def script() -> None:
@@ -23,6 +26,8 @@ def test_broker_that_finds_corruption_at_startup_is_rebuilt() -> None:
         await asyncio.sleep(3.0)
         host = cluster.hosts.hosts[2]
         assert host.node is not None
+        if has_snapshot:
+            await host.process.start(host.broker.quorum.server.take_snapshot)
         host.node.store.tree.flush()
         cluster.hosts.kill(host, power_loss=False)
         tables = [path for path in host.disk.files() if path.endswith(".sst") and "data" in path]

@@ -102,7 +102,9 @@ class TopicsApi:
 
     async def create_coordination(self) -> None:
         """Create the coordination log's topic, unless it already exists."""
-        await self._outcome(self._quorum.propose(creation(self._node)))
+        # Its partition ids depend on the cluster id and level. Until then, clients retry.
+        if self._node.state.cluster.cluster_id:
+            await self._outcome(self._quorum.propose(creation(self._node)))
 
     async def create_missing(self, names: Iterable[str]) -> None:
         """Create missing topics with the default settings, ignoring failures."""
