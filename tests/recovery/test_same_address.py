@@ -31,6 +31,7 @@ class KafkaPrograms:
         common = {"bootstrap.servers": broker.kafka_address, "log_level": 0}
         common |= {"reconnect.backoff.max.ms": 100, "topic.metadata.refresh.interval.ms": 500}
         self.producer = kafka.Producer(common | {"enable.idempotence": True})
+        common["auto.offset.reset"] = "earliest"  # "latest" asks to skip after an invalid offset
         self.consumer = kafka.Consumer(common | {"group.id": "g", "heartbeat.interval.ms": 200})
         self.consumer.subscribe(["t"])
 
