@@ -7,6 +7,7 @@ The Hypothesis profile is bounded so that the whole suite stays within minutes o
 import gc
 import os
 import signal
+from pathlib import Path
 
 from hypothesis import HealthCheck, settings
 
@@ -19,6 +20,27 @@ settings.register_profile(
 )
 settings.register_profile("deep", parent=settings.get_profile("default"), max_examples=4000)
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "default"))
+
+
+TESTS = Path(__file__).parent
+SLOW = {TESTS / name for name in (TESTS / "slow.txt").read_text(encoding="utf-8").split()}
+assert all(path.exists() for path in SLOW), "tests/slow.txt lists a missing file"
+
+
+def pytest_addoption(parser):
+    parser.addoption("--tier", choices=("fast", "slow"), help="slow: the files in tests/slow.txt")
+
+
+def pytest_ignore_collect(collection_path, config):
+    """Leave out the other tier's files. A file named on the command line always runs."""
+    tier = config.getoption("--tier")
+    if (
+        tier
+        and collection_path.match("test_*.py")
+        and (collection_path in SLOW) != (tier == "slow")
+    ):
+        return True
+    return None
 
 
 def pytest_configure() -> None:

@@ -46,10 +46,10 @@ CONTRACTS = [
     "Distributions depend downwards only",
     "The client and migrate know neither engine nor consensus",
     *(
-        f"Nobody reaches past the front door of streambus_{name}"
+        f"Other packages use only the public API of streambus_{name}"
         for name in ("storage", "raft", "protocol", "client")
     ),
-    "Decisions have no I/O, clock, thread or rng of their own",
+    "Decisions have no I/O, clock, thread or randomness",
 ]
 SOURCES = sorted((ROOT / "packages").glob("*/src"))
 
