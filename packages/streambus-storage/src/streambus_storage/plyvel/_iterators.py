@@ -30,13 +30,13 @@ class Iterator(NotAContainer):
 
     def __init__(
         self,
-        snapshot: Snapshot,
+        moment: Snapshot,
         bounds: dict[str, Any],
         reverse: bool,
         include_key: bool,
         include_value: bool,
     ) -> None:
-        self._snapshot = snapshot
+        self._snapshot = moment
         self._bounds = bounds
         self._reverse = reverse
         self._shape = include_key, include_value
@@ -44,9 +44,9 @@ class Iterator(NotAContainer):
         self._cursor: Cursor | None = None
         self._scan: Scan[Any] | None
         if include_value:
-            self._scan = snapshot.scan(reverse=reverse, **bounds)
+            self._scan = moment.scan(reverse=reverse, **bounds)
         else:
-            self._scan = snapshot.keys(reverse=reverse, **bounds)
+            self._scan = moment.keys(reverse=reverse, **bounds)
 
     def __iter__(self) -> Iterator:
         return self
@@ -138,9 +138,9 @@ class Iterator(NotAContainer):
 class RawIterator:
     """A LevelDB-style iterator that is moved explicitly. See `DB.raw_iterator`."""
 
-    def __init__(self, snapshot: Snapshot) -> None:
-        self._snapshot = snapshot
-        self._cursor = snapshot.cursor()
+    def __init__(self, moment: Snapshot) -> None:
+        self._snapshot = moment
+        self._cursor = moment.cursor()
 
     def __enter__(self) -> RawIterator:
         return self
