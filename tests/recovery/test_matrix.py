@@ -99,6 +99,7 @@ async def workload(seen, stack):
             await transaction.send(CREDITS, b"late credit")
         seen.is_committed = True
     assert after is not None
+    await asyncio.sleep(1)  # a quick second commit would reserve an empty, open transaction
     async with (writer if after is site else after.producer).transaction() as transaction:
         await transaction.send(CREDITS, b"new credit")
 

@@ -47,7 +47,7 @@ def test_records_without_a_schema_of_the_topic_are_refused(
         with pytest.raises(BrokerError, match="key"):
             producer.send("orders", named(number), key=b"plain")
         rest.call("DELETE", "/subjects/orders-value")
-        with pytest.raises(BrokerError, match="no version of orders-value"):
+        with pytest.raises(BrokerError, match="not a version of orders-value"):
             producer.send("orders", named(number))
         admin.alter_topic("orders", config={"schema_validation": None})
         assert producer.send("orders", b"plain text").offset == 3

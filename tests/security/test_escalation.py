@@ -289,7 +289,7 @@ def test_a_group_names_no_topic_that_the_caller_may_not_see(target: Target) -> N
 
         def has_both() -> bool:
             member.poll(timeout=0.05)
-            return len(target.admin.describe_group("both").partitions) == 2
+            return member.assignment() and len(target.admin.describe_group("both").partitions) == 2
 
         wait_until(has_both)
         target.grant("read group:both", "read mine")

@@ -26,8 +26,8 @@ CASES = {
     "ended": (CertificateRefusedError, "it has expired; .* `streambus security renew`"),
     "other-authority": (CertificateRefusedError, "a different CA signed it"),
     "other-cluster": (CertificateRefusedError, "the client's ca.crt is outdated"),
-    "revoked": (NotAllowedError, "of user lost was revoked; `streambus security issue`"),
-    "none": (NotAllowedError, "log in with a user's password, or show a certificate"),
+    "revoked": (NotAllowedError, "of user lost was revoked; run `streambus security issue`"),
+    "none": (NotAllowedError, "log in with a user's password, or present a certificate"),
 }
 
 

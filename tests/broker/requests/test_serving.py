@@ -99,7 +99,7 @@ def test_a_deletion_that_comes_late_leaves_another_topic_of_that_name_alone(
     client.produce("t", b"kept")
     late = client.call(deletion, 1).topics[0]
     assert late.error == ErrorCode.UNKNOWN_TOPIC
-    assert "another one" in late.detail
+    assert "a different id" in late.detail
     assert values_of(client.fetch("t", 0).batches) == [b"kept"]
     assert client.call(deletion._replace(topic_ids=(topic_id(),)), 1).topics[0].error == 0
     two = client.call(deletion._replace(topic_ids=(b"x" * 16, b"y" * 16)), 1)

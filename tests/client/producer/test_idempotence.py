@@ -101,7 +101,7 @@ def test_errors_are_classified_by_implied_log_state(
 
 @pytest.mark.parametrize("acks", [0, 1])
 def test_idempotence_requires_acks_all(acks: int) -> None:
-    with pytest.raises(InvalidArgumentError, match='only acks="all"'):
+    with pytest.raises(InvalidArgumentError, match='requires acks="all"'):
         Producer("127.0.0.1:1", acks=acks, idempotent=True)  # type: ignore[arg-type]  # an int, not its literal
 
 
