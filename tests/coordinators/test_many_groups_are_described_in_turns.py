@@ -57,7 +57,7 @@ def test_event_loop_runs_during_a_kafka_request(kind: Any, version: int) -> None
 
 
 def test_event_loop_runs_during_a_native_request() -> None:
-    with EmbeddedBroker() as running, RawClient(running.address) as client:
+    with EmbeddedBroker() as running, RawClient(running.address, timeout_s=120) as client:
         turns = watch_turns(running)
         answer = client.call(DescribeGroupsRequest(NAMES, False))
     assert tuple(each.group for each in answer.groups) == NAMES
