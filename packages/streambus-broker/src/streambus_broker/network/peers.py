@@ -296,7 +296,7 @@ def _check_versions(answer: HandshakeResponse, versions: dict[int, int]) -> None
     if missing:
         raise PeerError(
             f"it runs StreamBus {answer.broker_version}, this broker is {__version__}: they share"
-            f" no version of {', '.join(missing)}; upgrade the older one",
+            f" no version of {', '.join(missing)}; upgrade the older broker",
             ErrorCode.UNSUPPORTED_VERSION,
         )
 
