@@ -41,13 +41,13 @@ from streambus_client.errors import ClientError
 from tests.chaos import disk, network, pinned, tools
 from tests.chaos.brokers import SETTINGS_FILE, Brokers, out_of_sync
 from tests.chaos.copiers import COPIES, Copiers
-from tests.chaos.crew import Crew
 from tests.chaos.disk import SmallDisk
 from tests.chaos.faults import ALL_FAULTS, FILE_FAULTS, NETWORK_FAULTS, Faults
 from tests.chaos.features import Features
 from tests.chaos.health import HealthWatch, unhealthy
 from tests.chaos.load import TOPIC, Load
 from tests.chaos.security import PLAIN, PROFILE, Credentials, tls_context
+from tests.chaos.worker_group import Crew
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

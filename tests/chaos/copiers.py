@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING
 
 from streambus_client import Admin, Consumer, Security
 from streambus_client.errors import ClientError
-from tests.chaos.crew import LOOK_S, Crew
 from tests.chaos.load import TOPIC
+from tests.chaos.worker_group import LOOK_S, Crew
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

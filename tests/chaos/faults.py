@@ -36,9 +36,9 @@ if TYPE_CHECKING:
     from random import Random
 
     from tests.chaos.brokers import Brokers
-    from tests.chaos.crew import Crew
     from tests.chaos.disk import SmallDisk
     from tests.chaos.network import Network
+    from tests.chaos.worker_group import Crew
 
     Damage = Callable[[Path, Random], str]
 

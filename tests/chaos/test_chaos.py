@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.chaos import crew, disk, health, ledger, logs, network, tools
+from tests.chaos import disk, health, ledger, logs, network, tools, worker_group
 from tests.chaos.load import UNKNOWN, Sender, judge, number_of
 
 ROOT = Path(__file__).parents[2]
@@ -156,13 +156,13 @@ def test_system_calls_of_a_process_fail_while_asked_for(tmp_path: Path) -> None:
 
 def test_unhandled_records_are_reported() -> None:
     sender = Sender(1, 1.0, array("q", [0, 1, UNKNOWN, 3, 4]))
-    times = crew.count(["1 0 2", "0 0 9", "1 1 4"])[1]
+    times = worker_group.count(["1 0 2", "0 0 9", "1 1 4"])[1]
     assert list(times) == [1, 2, 1, 1]
-    (problem,) = crew.judge(sender, times)
+    (problem,) = worker_group.judge(sender, times)
     assert problem.startswith(
         "1 acknowledged records of partition 1 were handled by no worker: [4]"
     )
-    assert not crew.judge(sender, crew.count(["1 0 5"])[1])
+    assert not worker_group.judge(sender, worker_group.count(["1 0 5"])[1])
 
 
 @pytest.mark.parametrize(

@@ -24,9 +24,9 @@ from tests.cluster.backup.test_backup import URL, planned
 from tests.cluster.calm import calm
 from tests.cluster.combined_nemesis import CombinedNemesis
 from tests.cluster.hosts import Hosts
+from tests.cluster.invariants_health import check_healed, check_outage
 from tests.cluster.scenario import CLIENTS, SETTLE_S, Scenario, report
 from tests.cluster.shape import combined
-from tests.cluster.watch_health import check_healed, check_outage
 from tests.cluster.workloads import ORDER_PARTITIONS, ORDERS, TABLE, Table, Transactions, check_copy
 from tests.links.sites import COMPACTED, LINK, committed_records
 from tests.support.clients import TOPIC, until_done

@@ -102,7 +102,7 @@ LEASES = [
         "self.lease.shortened(node.steady_s(), self._control.leadership.own_lease_s)",
         "pass",
         "a new controller keeps the longer lease that its predecessor granted",
-        "tests/cluster/controller/test_late_grant_does_not_outlast_the_office.py",
+        "tests/cluster/controller/test_late_lease_grant.py",
     ),
 ]
 
@@ -141,6 +141,6 @@ MOVES = [
         "if self.knows_latest:\n        self._remove_records([partition_id])",
         "self._remove_records([partition_id])",
         "a broker that starts deletes what left it once, though it has come back since",
-        "tests/cluster/test_past.py",
+        "tests/cluster/test_metadata_replay.py",
     ),
 ]

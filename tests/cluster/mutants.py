@@ -22,9 +22,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from tests.cluster import mutants_combined
+from tests.cluster.mutant_injection import failure_with, source_of
 from tests.cluster.mutant_list import MUTANTS
-from tests.cluster.mutant_planting import failure_with, source_of
-from tests.cluster.mutant_tries import Record, Tried, attempt
+from tests.cluster.mutant_trials import Record, Tried, attempt
 
 if TYPE_CHECKING:
     from tests.support.seeded_bugs import Mutant

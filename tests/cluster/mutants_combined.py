@@ -4,7 +4,7 @@ import re
 
 from streambus_broker.testing import SimulationError
 from tests.cluster.combined import CombinedScenario
-from tests.cluster.mutant_planting import planted
+from tests.cluster.mutant_injection import planted
 from tests.support.history import CheckFailedError
 from tests.support.seeded_bugs import Mutant
 

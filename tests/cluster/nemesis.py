@@ -11,17 +11,17 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.controller.brokers import NOBODY
 from tests.cluster import losses
-from tests.cluster.aimed import AimedTroubles
 from tests.cluster.hosts import checked_replicas
 from tests.cluster.operators import Operators
+from tests.cluster.targeted_faults import AimedTroubles
 
 if TYPE_CHECKING:
     from typing import Literal
 
     from streambus_broker.testing import SimulatedProcess, Simulation
     from tests.cluster.hosts import Host, Hosts
+    from tests.cluster.invariants import Watch
     from tests.cluster.shape import Shape
-    from tests.cluster.watch import Watch
     from tests.support.clients import Clients
     from tests.support.history import Sent
 

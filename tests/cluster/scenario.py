@@ -1,7 +1,7 @@
 """Simulates and checks a cluster of brokers and its clients under every kind of fault.
 
 Each broker has a simulated disk and host of its own. `shape` draws a run from its seed, and
-`nemesis` injects the faults. `watch` checks the brokers' invariants, and `tests.support.history`
+`nemesis` injects the faults. `invariants` checks the brokers, and `tests.support.history`
 the clients' guarantees. At the end everything is healed. Then every broker must come to have a
 session, every replica must be in sync, all of them equal. The whole log is read.
 """
@@ -17,9 +17,9 @@ from streambus_broker.controller.commands import SetVote
 from streambus_broker.testing import Simulation
 from streambus_storage import StorageError
 from tests.cluster.hosts import Host, Hosts
+from tests.cluster.invariants import Watch
 from tests.cluster.nemesis import Nemesis
 from tests.cluster.shape import Shape, draw
-from tests.cluster.watch import Watch
 from tests.support.clients import Clients
 from tests.support.history import CheckFailedError, History
 

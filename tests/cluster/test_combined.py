@@ -4,9 +4,9 @@ from collections import Counter
 
 import pytest
 
-from tests.cluster import combined, watch_health
+from tests.cluster import combined, invariants_health
 from tests.cluster.combined import CombinedScenario
-from tests.cluster.mutant_planting import changed_functions
+from tests.cluster.mutant_injection import changed_functions
 from tests.cluster.mutants_combined import FREQUENT, RARE, first_failure
 
 
@@ -23,7 +23,7 @@ def test_a_seed_repeats_exactly():
 
 @pytest.mark.parametrize("message", FREQUENT, ids=lambda message: FREQUENT[message].name)
 def test_a_seeded_bug_fails_its_check(message, monkeypatch):
-    monkeypatch.setattr(watch_health, "LONG_S", 5.0)
+    monkeypatch.setattr(invariants_health, "LONG_S", 5.0)
     monkeypatch.setattr(combined, "SETTLE_S", 4.0)
     first = 3 if message == "health says" else 0  # these seeds hold their faults
     assert first_failure(FREQUENT[message], message, range(first, 400, 8)) is not None

@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from tests.cluster.mutant_injection import changed_functions
 from tests.cluster.mutant_list import MUTANTS
-from tests.cluster.mutant_planting import changed_functions
-from tests.cluster.mutant_tries import Record, Try, attempt
+from tests.cluster.mutant_trials import Record, Try, attempt
 from tests.cluster.mutants import misses_max
 from tests.repository.conftest import ROOT
 from tests.support.seeded_bugs import Mutant

@@ -13,7 +13,7 @@ from streambus_broker import EmbeddedBroker
 from streambus_broker.demo.cluster import ClusterProcesses, local_addresses
 from streambus_client import Admin
 from tests.client.cli.test_command_line import streambus
-from tests.cluster.loading import TOPIC, Loads
+from tests.cluster.background_load import TOPIC, Loads
 from tests.repository.conftest import ROOT
 
 if TYPE_CHECKING:

@@ -180,7 +180,7 @@ class GroupScenario:
     ) -> None:
         self.seed = seed
         self.pace = SHORT if short else LONG
-        self.branch: Callable[[range], int] = min  # see `families`
+        self.branch: Callable[[range], int] = min  # see `forked_runs`
         self.simulation = Simulation(seed // self.pace.family, keep_trace=keep_trace)
         random = self.simulation.random
         self.duration_s = duration_s or random.choice(self.pace.durations_s)

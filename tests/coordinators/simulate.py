@@ -10,7 +10,7 @@ from __future__ import annotations
 from functools import partial
 
 from streambus_broker.coordinators import shard
-from tests.coordinators.families import Families
+from tests.coordinators.forked_runs import Families
 from tests.coordinators.scenario import GroupScenario
 from tests.support.seeds import simulate
 

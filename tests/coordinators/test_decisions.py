@@ -19,7 +19,7 @@ from streambus_protocol import (
 )
 from tests.broker.conftest import config_for
 from tests.broker.raw import RawClient
-from tests.cluster.mutant_planting import planted
+from tests.cluster.mutant_injection import planted
 from tests.coordinators.test_claims import beat
 from tests.coordinators.world import GROUP
 from tests.support.seeded_bugs import Mutant

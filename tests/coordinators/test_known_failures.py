@@ -18,7 +18,7 @@ from streambus_broker.testing import SimulatedCluster
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer, TopicPartition
 from streambus_client.errors import ClientError
 from streambus_protocol import ErrorCode, GroupHeartbeatResponse, encode_batch, stamp_batch
-from tests.coordinators import test_playback
+from tests.coordinators import test_replay
 from tests.coordinators.test_claims import at, beat, commit, group_of, joined
 from tests.coordinators.test_groups import joined as joined_world
 from tests.coordinators.test_groups import random_run
@@ -27,7 +27,7 @@ from tests.coordinators.world import state_of
 if TYPE_CHECKING:
     from streambus_broker.partitions.replica_log import ReplicaLog
 
-replica = test_playback.replica
+replica = test_replay.replica
 
 
 def test_a_commit_counts_though_the_group_has_changed_meanwhile() -> None:
@@ -88,13 +88,13 @@ def test_reading_the_log_ends_at_a_large_batch_and_in_a_gap(replica: ReplicaLog)
     keys, values = zip(*entries, strict=True)
     batch = encode_batch(list(values), list(keys), base_timestamp_ms=1)
     replica.follow(stamp_batch(batch, 0, 1))
-    test_playback.follow(replica, "last")
+    test_replay.follow(replica, "last")
     replica.follow(stamp_batch(encode_batch([None], [keys[0]], base_timestamp_ms=1), 2_000, 1))
     replica.log.advance_high_watermark(1_500)
     playback = Replay(replica.store, replica.log)
-    assert test_playback.played(playback) == [*names, "last"]
+    assert test_replay.played(playback) == [*names, "last"]
     replica.log.advance_high_watermark(2_001)
-    assert test_playback.played(playback) == [*names[1:], "last"]
+    assert test_replay.played(playback) == [*names[1:], "last"]
 
 
 @pytest.mark.parametrize("seed", range(5))

@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 
 from streambus_broker.errors import RefusedError
-from tests.cluster.mutant_planting import planted
-from tests.coordinators.lives import Lives
+from tests.cluster.mutant_injection import planted
 from tests.coordinators.test_claims import (
     test_offsets_expire_by_the_time_without_members,
     test_the_loss_of_one_partition_spoils_no_other_commit,
 )
 from tests.coordinators.test_groups import random_run
+from tests.coordinators.worker_restarts import Lives
 from tests.support.seeded_bugs import Mutant
 
 RUNS_MAX = 150

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from streambus_broker.coordinators import shard
-from tests.cluster.mutant_planting import planted
+from tests.cluster.mutant_injection import planted
 from tests.coordinators.scenario import GroupScenario
 from tests.support.seeded_bugs import Mutant
 
@@ -75,7 +75,7 @@ def test_a_short_run_is_the_same_in_its_family_and_alone() -> None:
     """In a process of its own: the families fork, and this one has threads."""
     program = (
         "from functools import partial\n"
-        "from tests.coordinators.families import Families\n"
+        "from tests.coordinators.forked_runs import Families\n"
         "from tests.transactions.scenario import CopyScenario\n"
         "families = Families(partial(CopyScenario, short=True))\n"
         "together = [families.run(seed, None) for seed in (8, 9)]\n"

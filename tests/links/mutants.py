@@ -7,7 +7,7 @@ import argparse
 import pytest
 
 from streambus_client import ClientError
-from tests.cluster.mutant_planting import planted
+from tests.cluster.mutant_injection import planted
 from tests.links import test_following, test_switching
 from tests.support.seeded_bugs import Mutant
 

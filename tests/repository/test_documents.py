@@ -9,7 +9,7 @@ import pytest
 
 from tests.cluster import mutants
 from tests.cluster.mutant_list import MUTANTS
-from tests.cluster.mutant_tries import Record
+from tests.cluster.mutant_trials import Record
 from tests.repository.conftest import ROOT
 from tools import errors_document, kafka_document, settings_document, versions_document
 

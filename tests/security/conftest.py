@@ -13,7 +13,7 @@ from streambus_broker.embedded import EmbeddedBroker
 from streambus_client import Security
 from tests.broker.conftest import config_for
 from tests.broker.console.conftest import Site
-from tests.broker.requests.test_detours import Tried
+from tests.broker.requests.test_authorization_bypass import Tried
 from tests.broker.secured import Certificates
 
 if TYPE_CHECKING:

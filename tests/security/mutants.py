@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.cluster.mutant_planting import PYTEST_OPTIONS, failure_with
+from tests.cluster.mutant_injection import PYTEST_OPTIONS, failure_with
 from tests.repository.conftest import ROOT
 from tests.security.mutant_list import MUTANTS
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.cluster.mutant_planting import changed_functions
+from tests.cluster.mutant_injection import changed_functions
 from tests.security.mutant_list import MUTANTS
 from tests.security.mutants import node_id_of, row_of
 

@@ -38,7 +38,7 @@ from streambus_protocol.kafka.messages.find_coordinator import FindCoordinatorRe
 from streambus_protocol.kafka.messages.init_producer_id import InitProducerIdRequest
 from tests.broker.kafka.test_kafka_logins import upsertion
 from tests.broker.raw import RawClient
-from tests.broker.requests.test_detours import commit
+from tests.broker.requests.test_authorization_bypass import commit
 from tests.broker.security.test_logins import keys_of
 from tests.support.kafka_client import KafkaClient
 from tests.support.waiting import wait_until

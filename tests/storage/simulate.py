@@ -11,7 +11,7 @@ import argparse
 import sys
 import time
 
-from tests.storage.cuts import BrokenPromiseError, Run
+from tests.storage.power_cuts import BrokenPromiseError, Run
 
 TARGET_CUTS_PER_CPU_HOUR = 100_000
 

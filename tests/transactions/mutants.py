@@ -11,13 +11,13 @@ import logging
 import signal
 
 from streambus_broker.coordinators import shard
-from tests.cluster.mutant_planting import planted
+from tests.cluster.mutant_injection import planted
 from tests.coordinators import test_mutants as of_groups
 from tests.coordinators import test_simulated as of_coordinators
 from tests.coordinators.pace import SHORT
 from tests.transactions import test_decisions as of_decisions
 from tests.transactions import test_mutants as of_transactions
-from tests.transactions import test_reserving as of_reserving
+from tests.transactions import test_reservation as of_reserving
 from tests.transactions import test_simulated as of_fetches
 from tests.transactions.scenario import CopyScenario
 

@@ -12,7 +12,7 @@ from streambus_broker.log.transactions import is_marker
 from streambus_client import AsyncAdmin, AsyncProducer
 from streambus_protocol import COORDINATION_TOPIC, iterate_batches, transaction_coordinator
 from tests.cluster.calm import CalmCluster
-from tests.cluster.mutant_planting import planted
+from tests.cluster.mutant_injection import planted
 from tests.support.seeded_bugs import Mutant
 from tests.transactions import test_offsets, test_serving
 

@@ -17,7 +17,7 @@ from streambus_broker.coordinators.entries import (
 from streambus_broker.coordinators.txn import state as transactions
 from streambus_broker.errors import RefusedError
 from streambus_protocol import COORDINATION_TOPIC
-from tests.transactions.test_old_metadata_leaves_no_transaction_hanging import (
+from tests.transactions.test_stale_metadata import (
     FULL,
     MOVED,
     node_of,

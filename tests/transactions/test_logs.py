@@ -19,7 +19,7 @@ from streambus_broker.partitions.replica_log import ReplicaLog
 from streambus_protocol import ProducerStamp, encode_batch, iterate_batches, read_batch_header
 from streambus_storage import LSMTree, Options
 from streambus_storage.testing import SimulatedClock, SimulatedFileSystem, SimulatedScheduler
-from tests.cluster.mutant_planting import planted
+from tests.cluster.mutant_injection import planted
 from tests.support.seeded_bugs import Mutant
 
 STEPS = 120

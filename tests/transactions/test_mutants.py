@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cluster.mutant_planting import planted
+from tests.cluster.mutant_injection import planted
 from tests.support.seeded_bugs import Mutant
-from tests.transactions.test_orders import random_run
+from tests.transactions.test_interleavings import random_run
 
 RUNS_MAX = 400
 MUTANTS = [

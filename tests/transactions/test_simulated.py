@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from streambus_broker.coordinators import shard
-from tests.cluster.mutant_planting import planted
+from tests.cluster.mutant_injection import planted
 from tests.support.history import CheckFailedError
 from tests.support.seeded_bugs import Mutant
 from tests.transactions.scenario import CopyScenario

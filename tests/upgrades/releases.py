@@ -16,7 +16,7 @@ import msgpack
 
 from streambus_broker.controller.commands import LEVEL_MAX, LEVEL_MIN, brought_by, decode_command
 from streambus_broker.testing.loop import current_process
-from tests.cluster.mutant_planting import planted
+from tests.cluster.mutant_injection import planted
 from tests.support.seeded_bugs import Mutant
 
 if TYPE_CHECKING:

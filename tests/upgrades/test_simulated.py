@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cluster.mutant_planting import planted
+from tests.cluster.mutant_injection import planted
 from tests.support.seeded_bugs import Mutant
 from tests.upgrades.releases import EARLIER_LEVELS
 from tests.upgrades.scenario import UpgradeScenario

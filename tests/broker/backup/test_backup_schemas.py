@@ -10,7 +10,7 @@ from streambus_broker.controller import state_machine
 from streambus_broker.controller.commands import ChangeSchemas, Restore
 from streambus_broker.controller.schemas import SchemaRecord
 from streambus_broker.errors import RefusedError
-from tests.cluster.controller.test_levels import cluster_of
+from tests.cluster.controller.test_cluster_version import cluster_of
 
 if TYPE_CHECKING:
     from streambus_broker.controller.state import ClusterState

@@ -8,7 +8,7 @@ from streambus_broker.log.producers import SequenceError
 from tests.broker.log.test_compaction import (
     test_replicas_that_clean_at_different_times_end_up_equal,
 )
-from tests.cluster.mutant_planting import planted
+from tests.cluster.mutant_injection import planted
 from tests.support.seeded_bugs import Mutant
 
 SEEDS_MAX = 300

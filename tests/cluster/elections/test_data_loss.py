@@ -9,7 +9,7 @@ from streambus_broker.testing import SimulatedCluster
 from streambus_client import AsyncAdmin, AsyncProducer
 from streambus_storage import LSMTree, Options
 from streambus_storage.testing import SimulatedScheduler
-from tests.cluster.elections.test_log_that_lost_its_end_does_not_lead import (
+from tests.cluster.elections.test_truncated_log import (
     LAST,
     fill,
     lose_last_record,

@@ -11,7 +11,7 @@ import pytest
 
 from streambus_client import AsyncAdmin, AsyncProducer
 from tests.cluster.calm import CalmCluster, calm
-from tests.cluster.watch import SENT_WHAT_DOES_NOT_FIT
+from tests.cluster.invariants import SENT_WHAT_DOES_NOT_FIT
 from tests.support.clients import TOPIC
 
 if TYPE_CHECKING:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_client import Admin, Security
-from tests.cluster.loading import TOPIC, Loads
+from tests.cluster.background_load import TOPIC, Loads
 from tests.deploy.kubernetes.control_plane import CORE, ControlPlane, eventually
 from tests.support.guides import commands
 

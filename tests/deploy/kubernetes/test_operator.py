@@ -14,7 +14,7 @@ from streambus_client import Admin, Producer, Security, TopicPartition
 from streambus_client.errors import ClientError, NotAllowedError
 from streambus_operator.access import files_of, secret_of
 from streambus_operator.resources import CLUSTER, GRANT, GROUP, TOPIC, USER, VERSION, plural
-from tests.cluster import loading
+from tests.cluster import background_load
 from tests.deploy.kubernetes.control_plane import CORE, NAMESPACE, ControlPlane, eventually
 from tests.deploy.kubernetes.nodes import CLAIMS, MISSING_IMAGE, VOLUMES, Nodes
 from tests.support.guides import commands
@@ -106,13 +106,13 @@ def admin(site: Site) -> Iterator[Admin]:
     """An administrator, and a producer whose sends must all succeed and be read back."""
     security = site.profile("owner")
     with Admin(SERVICE, security=security) as admin:
-        admin.create_topic(loading.TOPIC, partitions=2)
-        with loading.Loads(SERVICE, 2, security, pause_s=0.2) as loads:
+        admin.create_topic(background_load.TOPIC, partitions=2)
+        with background_load.Loads(SERVICE, 2, security, pause_s=0.2) as loads:
             yield admin
             for _ in range(10):
                 loads.move_on()
         loads.check()
-        admin.delete_topic(loading.TOPIC)
+        admin.delete_topic(background_load.TOPIC)
 
 
 def replicas(admin: Admin) -> dict[int, int]:
@@ -144,7 +144,7 @@ def test_a_topic_is_deleted_only_by_its_policy(site: Site, admin: Admin) -> None
     for name, state in (("kept", "Ready"), ("gone", "Ready"), ("rival", "Blocked")):
         site.reaches(state, TOPIC, name)
         site.delete(TOPIC, name)
-    assert {each.name for each in admin.list_topics()} == {"kept", "orders", loading.TOPIC}
+    assert {each.name for each in admin.list_topics()} == {"kept", "orders", background_load.TOPIC}
 
 
 def test_a_user_follows_its_secret_and_its_grants(site: Site, admin: Admin) -> None:

@@ -16,7 +16,6 @@ from streambus_protocol.kafka.messages.alter_client_quotas import (
     RequestEntryData,
 )
 from tests.migrate.cluster import Move
-from tests.migrate.real.distance import distant
 from tests.migrate.real.programs import (
     WAIT_S_MAX,
     administer,
@@ -26,6 +25,7 @@ from tests.migrate.real.programs import (
     producer_of,
 )
 from tests.migrate.real.rehearsal import rehearse
+from tests.migrate.real.slow_link import distant
 from tests.support.kafka import KafkaBroker
 from tests.support.kafka_client import KafkaClient
 from tests.support.ports import free_ports

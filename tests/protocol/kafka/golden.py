@@ -13,7 +13,7 @@ from pathlib import Path
 
 from streambus_protocol import kafka
 from tests.protocol.kafka.random_messages import kinds, random_message
-from tests.protocol.kafka.referees import (
+from tests.protocol.kafka.reference_codecs import (
     Sample,
     ask_java,
     ask_kafka_python,

@@ -9,7 +9,7 @@ import pytest
 
 from streambus_storage import LSMTree
 from streambus_storage.testing import CUT_MODES, SimulatedFileSystem, random_source
-from tests.storage.cuts import Run
+from tests.storage.power_cuts import Run
 from tests.storage.scenarios.disk import (
     PATH,
     SMALL,

@@ -14,7 +14,7 @@ from streambus_broker.commands.certificates import rotate
 from streambus_broker.security.authority import write_files
 from streambus_broker.security.credentials import COMMITTED_FILE
 from tests.broker.secured import Certificates
-from tests.security.test_kill_amid_a_renewal_left_the_old_key import KILLED
+from tests.security.test_interrupted_renewal import KILLED
 
 SERVICE = (990, 991)
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")

@@ -33,8 +33,8 @@ from streambus_storage import LSMTree, NotATreeError, Options, StorageError
 from streambus_storage.testing import SimulatedScheduler, random_source
 from tests.cluster.follower_reads import FollowerReads
 from tests.cluster.hosts import checked_replicas
-from tests.cluster.watch_logs import look_at_followers, look_at_sessions
-from tests.cluster.watch_metadata import MetadataWatch
+from tests.cluster.invariants_logs import look_at_followers, look_at_sessions
+from tests.cluster.invariants_metadata import MetadataWatch
 from tests.support.clients import TOPIC
 from tests.support.history import CheckFailedError
 

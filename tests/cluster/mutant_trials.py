@@ -22,7 +22,7 @@ import traceback
 from dataclasses import asdict, dataclass, field
 from typing import TYPE_CHECKING, NoReturn
 
-from tests.cluster.mutant_planting import apply
+from tests.cluster.mutant_injection import apply
 from tests.cluster.scenario import Scenario
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ import pytest
 
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer
 from tests.cluster.calm import CalmCluster
-from tests.cluster.watch import Watch
+from tests.cluster.invariants import Watch
 from tests.support.history import CheckFailedError, Reader
 
 TOPIC = "t"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.coordinators.lives import Lives
+from tests.coordinators.worker_restarts import Lives
 
 
 @pytest.mark.parametrize("seed", range(3))

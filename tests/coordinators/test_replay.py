@@ -14,7 +14,7 @@ from streambus_broker.log.store import LogStore
 from streambus_broker.partitions.replica_log import ReplicaLog
 from streambus_protocol import encode_batch, stamp_batch
 from streambus_storage import LSMTree
-from tests.cluster.mutant_planting import planted
+from tests.cluster.mutant_injection import planted
 from tests.support.seeded_bugs import Mutant
 
 if TYPE_CHECKING:

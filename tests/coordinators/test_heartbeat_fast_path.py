@@ -13,7 +13,7 @@ from streambus_client import Admin
 from streambus_protocol import ErrorCode, GroupHeartbeatRequest
 from tests.broker.raw import RawClient
 from tests.broker.requests.test_pipeline import Stage
-from tests.cluster.mutant_planting import planted
+from tests.cluster.mutant_injection import planted
 from tests.coordinators.scenario import GroupScenario
 from tests.support.seeded_bugs import Mutant
 from tests.support.waiting import wait_until

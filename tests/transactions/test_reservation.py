@@ -11,9 +11,9 @@ from streambus_broker.coordinators.entries import State
 from streambus_broker.coordinators.txn.reservation import next_transaction
 from streambus_client import AsyncAdmin, AsyncProducer
 from tests.cluster.calm import CalmCluster
-from tests.cluster.mutant_planting import planted
+from tests.cluster.mutant_injection import planted
 from tests.support.seeded_bugs import Mutant
-from tests.transactions.test_orders import orders
+from tests.transactions.test_interleavings import orders
 from tests.transactions.world import Message, World
 
 MUTANTS = [

@@ -14,7 +14,7 @@ from streambus_storage._wal.reader import scan_segment
 from streambus_storage._wal.writer import SegmentWriter
 from streambus_storage.testing import SimulatedFileSystem
 from streambus_storage.testing._disk import SimulatedAppendFile
-from tests.storage.cuts import BrokenPromiseError, Run
+from tests.storage.power_cuts import BrokenPromiseError, Run
 from tests.storage.simulate import main
 
 if TYPE_CHECKING:

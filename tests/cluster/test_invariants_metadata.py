@@ -8,7 +8,7 @@ import pytest
 
 from streambus_broker.controller.brokers import BrokerRecord
 from streambus_broker.controller.records import PartitionRecord
-from tests.cluster.watch_metadata import judge
+from tests.cluster.invariants_metadata import judge
 
 BROKERS = {each: BrokerRecord(each, each, b"i", b"disk", "h", 1, None) for each in range(1, 5)}
 RECORD = PartitionRecord(1, (1, 2, 3), 1, 4, (1, 2, 3), 7)

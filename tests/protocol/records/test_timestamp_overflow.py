@@ -9,7 +9,7 @@ import pytest
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_protocol.kafka import KafkaErrorCode as Code
 from tests.broker.conftest import config_for
-from tests.broker.kafka.test_compaction_of_odd_kafka_records import batch_of
+from tests.broker.kafka.test_kafka_compaction import batch_of
 from tests.support.kafka_client import KafkaClient
 
 if TYPE_CHECKING:
