@@ -12,6 +12,7 @@ from streambus_broker.controller.state import ClusterState
 from streambus_broker.controller.topic_defaults import BUILT_IN, NO_DEFAULTS, Report
 from streambus_client import AsyncAdmin, TopicPartition
 from tests.cluster.calm import CalmCluster, calm
+from tests.cluster.test_health import by_code
 
 WEEK_MS = 7 * DAY_MS
 
@@ -147,5 +148,30 @@ def test_a_lone_broker_applies_changed_flags_from_its_start():
                 for name in ("t", "later")
             ]
         assert minimums == ["-1", "2"]
+
+    cluster.run(script)
+
+
+def test_conflicting_cleanup_policies_delete_nothing_until_one_is_chosen():
+    cluster = CalmCluster(1, calm())
+    hosts = cluster.hosts
+    hosts.hosts[1].flags = {"default_cleanup_policy": "compact"}
+
+    def cleanup(topic):
+        settings = [host.node.logs[topic, 0].settings for host in hosts.all]
+        return {(each.cleanup_policy, each.retention_ms) for each in settings}
+
+    async def script():
+        await cluster.ready()
+        async with AsyncAdmin(hosts.bootstrap, random=Random(1)) as admin:
+            await admin.create_topic("t", partitions=1)
+            await admin.create_topic("own", partitions=1, config={"cleanup_policy": "delete"})
+            await asyncio.sleep(2)
+            assert cleanup("t") == {("delete", -1)}
+            assert cleanup("own") == {("delete", WEEK_MS)}
+            assert "defaults_conflict" in by_code(await admin.cluster_health())
+            await admin.alter_cluster({"default_cleanup_policy": "delete"})
+            await cluster.until(lambda: cleanup("t") == {("delete", WEEK_MS)}, "retention")
+            assert "defaults_conflict" not in by_code(await admin.cluster_health())
 
     cluster.run(script)

@@ -6,8 +6,9 @@ Every broker reports its flags. The rules:
   first defaults. A broker that joins later, or returns with a new disk, changes nothing.
 - When a broker restarts with a changed flag, that default is decided again from all brokers' flags.
 - If the flags differ, the value that keeps and accepts most records wins. So a shorter retention
-  applies once every broker has it. Settings without such an order change only by agreement; while
-  the brokers have never agreed, each broker uses its own flag.
+  applies once every broker has it. Settings without such an order change only by agreement.
+- A setting on which the brokers have never agreed is in conflict, and has its built-in value. Each
+  cleanup policy deletes records that another keeps, so a conflict there also suspends retention.
 - A cluster setting of the same name overrides all flags.
 """
 
@@ -138,6 +139,26 @@ def in_force(settings: Mapping[str, Value], defaults: TopicDefaults) -> dict[str
     """The cluster's topic defaults; a setting that it has not decided is left out."""
     chosen = {key: settings[name] for key, name in SETTING_NAMES.items() if name in settings}
     return {**defaults.decided, **chosen}
+
+
+def conflicts(settings: Mapping[str, Value], defaults: TopicDefaults) -> dict[str, Value]:
+    """The settings that are reported but undecided, with the built-in values that apply."""
+    decided = in_force(settings, defaults)
+    return {
+        key: value
+        for key, value in _ALL_BUILT_IN.items()
+        if key not in decided and any(key in each.flags for each in defaults.reports.values())
+    }
+
+
+def effective_settings(
+    defaults: TopicSettings, conflicting: Collection[str], overrides: Mapping[str, object]
+) -> TopicSettings:
+    """Combine the cluster's defaults with the settings of one topic."""
+    values = {AT_CREATION: -1, **overrides}
+    if "cleanup_policy" in conflicting and "cleanup_policy" not in overrides:
+        values |= {"retention_ms": -1, "retention_bytes": -1}
+    return defaults.overridden(values)
 
 
 def of_topics(values: Mapping[str, Value]) -> dict[str, Value]:

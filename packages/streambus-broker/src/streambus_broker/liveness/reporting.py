@@ -56,7 +56,7 @@ class DefaultsReporter:
         for key, value in differing.items() - self._logged.items():
             name = SETTING_NAMES[key]
             fact = (
-                "other brokers have other values, and each uses its own"
+                "other brokers have other values, so the flags are ignored"
                 if value is None
                 else f"the cluster's value, {value}, applies"
             )

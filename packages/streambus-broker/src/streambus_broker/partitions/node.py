@@ -89,6 +89,7 @@ class Node:
         flags: This broker's own defaults for topic settings.
         defaults: The values that the cluster has decided for the keys of ``flags``.
         topic_defaults: The topic settings among ``defaults``.
+        conflicting_defaults: The ``defaults`` on which the brokers have never agreed.
         incarnation: Random bytes that identify this process.
         replicas: This broker's replicas, by partition id.
         logs: The same partitions' logs, by topic and number.
@@ -184,6 +185,7 @@ class Node:
         self.flags = {key: getattr(own, key) for key in topic_defaults.BUILT_IN}
         self.flags |= {key: getattr(config, key) for key in topic_defaults.BROKER_SETTINGS}
         self.defaults: dict[str, topic_defaults.Value] = self.flags
+        self.conflicting_defaults: dict[str, topic_defaults.Value] = {}
         self._adopted: dict[str, TopicRecord] = {}
         self._stored: set[int] | None = None  # partitions that may have data on disk
 
@@ -268,7 +270,9 @@ class Node:
 
     def topic_settings(self, topic: TopicRecord) -> TopicSettings:
         """The settings in effect for a topic."""
-        return self.topic_defaults.overridden({topic_defaults.AT_CREATION: -1, **topic.overrides})
+        return topic_defaults.effective_settings(
+            self.topic_defaults, self.conflicting_defaults, topic.overrides
+        )
 
     def creation_settings(self) -> dict[str, int | bool | str]:
         """The defaults that a new topic stores as its own settings."""
@@ -319,10 +323,11 @@ class Node:
         if mine in state.brokers:
             report = topic_defaults.Report(state.brokers[mine].storage_id, self.flags)
             defaults = defaults.with_report(mine, report, state.brokers)
-        before = self.topic_defaults
-        self.defaults = self.flags | topic_defaults.in_force(state.settings, defaults)
+        before, conflicts_before = self.topic_defaults, self.conflicting_defaults
+        self.conflicting_defaults = conflicts = topic_defaults.conflicts(state.settings, defaults)
+        self.defaults = self.flags | conflicts | topic_defaults.in_force(state.settings, defaults)
         self.topic_defaults = before.overridden(topic_defaults.of_topics(self.defaults))
-        return self.topic_defaults != before
+        return self.topic_defaults != before or conflicts != conflicts_before
 
     def _use_settings(self) -> None:
         """Apply the cluster-wide settings."""

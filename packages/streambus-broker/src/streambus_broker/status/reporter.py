@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_broker._version import __version__
 from streambus_broker.controller.election import min_in_sync_of
+from streambus_broker.controller.topic_defaults import SETTING_NAMES
 from streambus_broker.quorum.describe import describe_cluster
 from streambus_protocol import (
     BrokerCondition,
@@ -90,6 +91,8 @@ class StatusReporter:
             yield "slow_disk", self._quorum.slow_sync
         if credentials is not None and (expiry := credentials.problem(node.clock_ms())):
             yield "certificate_expiring", expiry
+        for key in node.conflicting_defaults:
+            yield "defaults_conflict", SETTING_NAMES[key]
 
     def _of_peers(self) -> Iterator[BrokerCondition]:
         transport = self._quorum.transport

@@ -157,6 +157,12 @@ KINDS = {
         "Take other load off the disk, or move to a faster one.",
         is_warning=True,
     ),
+    "defaults_conflict": Kind(
+        "{brokers} ignores its {detail}, because the brokers were started with different values",
+        "Choose a value with `streambus cluster settings -c {detail}=VALUE`. Without a cleanup"
+        " policy, a topic is neither compacted nor deleted by retention.",
+        is_warning=True,
+    ),
     "transaction_open": Kind(
         "readers of {partitions} wait for a long transaction",
         "It is aborted at its timeout; `streambus transaction list` shows its client.",
