@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import re
+import runpy
 import shutil
 from dataclasses import replace
 from pathlib import Path
@@ -104,3 +105,36 @@ def test_two_secured_clusters(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
     files = [each for each in Path("west").rglob("*") if each.is_file()]
     assert [each.name for each in files if password in each.read_bytes()] == ["password"]
     assert password.decode() not in f"{status} {audit}"
+
+
+def test_the_script_copies_grants_roles_and_revocations(tmp_path):
+    there, here = Certificates(tmp_path / "there"), Certificates(tmp_path / "here")
+    blocks = re.findall(r"^```python\n(.*?)^```$", GUIDE, re.MULTILINE | re.DOTALL)
+    [script] = [each for each in blocks if "alter_grants" in each]
+    with (
+        EmbeddedBroker(replace(EAST, security=there.broker(1))) as east,
+        EmbeddedBroker(replace(WEST, security=here.broker(1))) as west,
+        Admin(east.address, security=there.user("admin")) as source,
+        Admin(west.address, security=here.user("admin")) as target,
+        Admin(west.address, security=here.user("ann")) as ann,
+    ):
+        for name, broker, certificates in (("east", east, there), ("west", west, here)):
+            shutil.copytree(certificates.path / "user-admin", f"{name}-admin")
+            script = script.replace(f"{name}.example.com:9092", broker.address)
+        Path("copy_grants.py").write_text(script, encoding="utf-8")
+        source.alter_grants("role:shop", add=["manage orders*"])
+        source.alter_grants("ann", add=["read group:billing", "role:shop"])
+        shared = source.alter_grants("bob", add=["monitor"])
+        source.alter_grants("west", add=["read orders*"])
+        local = target.alter_grants("east", add=["read orders*"])
+        with pytest.raises(NotAllowedError):
+            ann.create_topic("orders")
+
+        runpy.run_path("copy_grants.py")
+        assert target.alter_grants() == shared | local
+        ann.create_topic("orders")
+
+        source.alter_grants("role:shop", remove=["manage orders*"])
+        source.remove_user("bob")
+        runpy.run_path("copy_grants.py")
+        assert target.alter_grants() == {"ann": ("read group:billing",)} | local

@@ -66,7 +66,9 @@ def test_schemas_keep_their_ids_and_the_command_names_what_is_not_copied():
     ):
         east.create_topic(TOPIC, partitions=1)
         copied = register(east, "orders-value", "Order")
-        west.create_link(LINK, one.address)
+        done = streambus("link", "create", LINK, "--from", one.address, address=two.address)
+        assert done.returncode == 0
+        assert b"grants" in done.stderr
         wait_until(lambda: listed(west))
         done = streambus("link", "promote", LINK, "--now", "--yes", address=two.address)
         assert done.returncode == 0

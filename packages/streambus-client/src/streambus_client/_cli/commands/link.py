@@ -28,6 +28,9 @@ app = typer.Typer(
 )
 
 _REQUEST_S = 30.0
+_NOT_COPIED = (
+    "users, grants, ACLs, quotas, schema_validation and min_insync_replicas are not copied"
+)
 _FROM = typer.Option("--from", metavar="HOST:PORT,...", help="Brokers of the other cluster.")
 Name = Annotated[str, typer.Argument(metavar="LINK", help="The link's name.")]
 Source = Annotated[str, _FROM]
@@ -74,6 +77,7 @@ def create(
             profile=profile or "",
         )
     say(f"link {name!r} copies from {source}; `streambus link status {name}` shows its progress")
+    say(f"{_NOT_COPIED}: set them up in this cluster before a failover")
 
 
 @app.command(name="list")
@@ -169,10 +173,7 @@ def promote(
             return
         before = admin.link_status(name)
         _show(before)
-        say(
-            "users, grants, ACLs, quotas, schema_validation and min_insync_replicas are not copied:"
-            " this cluster's own apply"
-        )
+        say(f"{_NOT_COPIED}: this cluster's own apply")
         if now:
             say(
                 "a transaction within the lag may have reached only some partitions;"
