@@ -7,3 +7,26 @@ theme:
   highlightjs: false
 hooks:
   - tools/site_hooks.py
+  - tools/reference.py
+plugins:
+  - search:
+      separator: '[\s\-.]+'
+  - mkdocstrings:
+      handlers:
+        python:
+          paths: [packages/*/src]
+          options:
+            preload_modules: [streambus_protocol]  # the client re-exports from it
+            filters: public
+            heading_level: 1
+            inherited_members: true  # private base classes have no page
+            merge_init_into_class: true
+            docstring_section_style: list
+            docstring_options:
+              warn_missing_types: false
+              returns_multiple_items: false
+              returns_named_value: false
+            show_if_no_docstring: true
+            show_root_heading: true
+            show_signature_annotations: true
+            show_source: false

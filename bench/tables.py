@@ -1,15 +1,16 @@
-"""Put the figures of ``bench/results`` into the documents: ``python -m bench.tables``.
+"""Copy the figures of ``bench/results`` into the docs: ``python -m bench.tables [SUITE ...]``.
 
-Words are written by hand. Tables stand between two marks and are made from the JSON of the last
-run. So are single figures within a sentence: ``<!--= SUITE | WHAT | BASELINE | FIELD -->``. An
-empty BASELINE takes any row and FIELD is ``figure``, ``baseline`` or ``ratio``. (A line that began
-with such a mark would be HTML, and no part of its paragraph.) No figure is ever typed. Within a
-table the mark has ``¦``, because ``|`` would end the cell. The charts of the first page are drawn,
-too.
+With suite names, print their complete results instead.
+
+``<!-- table SUITE -->`` marks a table; ``<!-- table SUITE targets -->`` limits it to measurements
+that have a target. ``<!--= SUITE | WHAT | BASELINE | FIELD -->`` marks one figure. An empty
+BASELINE matches any row, and FIELD is ``figure``, ``baseline`` or ``ratio``. That mark must not
+begin a line, which Markdown would treat as HTML.
 """
 
 from __future__ import annotations
 
+import argparse
 import json
 import re
 from typing import TYPE_CHECKING, Any
@@ -27,22 +28,24 @@ PAGES = (
     BENCH.parent / "README.md",
     BENCH.parent / "docs" / "faq.md",
     BENCH.parent / "docs/operations/capacity.md",
-    BENCH.parent / "docs/libraries/coming-from-plyvel-lmdb-or-shelve.md",
 )
 CHARTS = {
     PLOTS / "throughput.svg": ("client", throughput),
     PLOTS / "beside-kafka.svg": ("programs", beside_kafka),
 }
 _INLINE = re.compile(
-    r"(<!--= (\w+) [|¦] ([^|¦]+) [|¦] ([^|¦]*?) ?[|¦] (figure|baseline|ratio) -->).*?(<!--/-->)"
+    r"(<!--= (\w+) \| ([^|]+) \| ([^|]*?) ?\| (figure|baseline|ratio) -->).*?(<!--/-->)"
 )
-_MARKED = re.compile(r"(<!-- table (\w+) -->\n).*?(<!-- end -->)", re.DOTALL)
+_MARKED = re.compile(r"(<!-- table (\w+)( targets)? -->\n).*?(<!-- end -->)", re.DOTALL)
 _CAPACITY = re.compile(r"(\$ hatch run capacity ([^\n]*)\n).*?(?=```)", re.DOTALL)
 
 
 def filled(text: str) -> str:
     """Fill every table and figure of a page from the results; a suite without results says so."""
-    text = _MARKED.sub(lambda match: f"{match[1]}{_table(match[2])}\n{match[3]}", text)
+    text = _MARKED.sub(
+        lambda match: f"{match[1]}{_summary(match[2], targets_only=bool(match[3]))}\n{match[4]}",
+        text,
+    )
     text = _CAPACITY.sub(lambda match: match[1] + answer(match[2].split()), text)
     return _INLINE.sub(lambda match: f"{match[1]}{_single(*match.groups()[1:5])}{match[6]}", text)
 
@@ -66,41 +69,77 @@ def chart(path: Path) -> str:
     return draw(json.loads((RESULTS / f"{suite}.json").read_text(encoding="utf-8")))
 
 
-def _table(suite: str) -> str:
+def details(suite: str) -> str:
+    """Return every result of a suite, with the date, machine and options of each part."""
+    content = json.loads((RESULTS / f"{suite}.json").read_text(encoding="utf-8"))
+    runs = [
+        f"- {part}: {_run(run)}" for part, run in content.get("parts", {suite: content}).items()
+    ]
+    return "\n".join([*runs, "", _table(content["rows"], targets_only=False)])
+
+
+def _summary(suite: str, *, targets_only: bool) -> str:
     path = RESULTS / f"{suite}.json"
     if not path.exists():
         return "Not measured yet."
     content = json.loads(path.read_text(encoding="utf-8"))
-    runs: dict[str, list[str]] = {}  # the parts, by the description of their run
-    for part, run in content.get("parts", {"": content}).items():
-        runs.setdefault(_run(run), []).append(part)
-    lines = [
-        *(f"- {', '.join(parts)}: {run}" if parts[0] else run for run, parts in runs.items()),
-        "",
-        "| what | figure | baseline | ratio | target | |",
-        "|---|---:|---:|---:|---:|---|",
-        *map(_row, content["rows"]),
+    loads: dict[str, set[float]] = {}
+    for run in content.get("parts", {"": content}).values():
+        loads.setdefault(_machine(run["machine"]), set()).add(run["machine"]["load_average_1_min"])
+    machines = [
+        f"{machine}, load {' to '.join(map(str, sorted({min(each), max(each)})))}."
+        for machine, each in loads.items()
     ]
-    return "\n".join(lines)
+    return "\n".join([*machines, "", _table(content["rows"], targets_only=targets_only)])
+
+
+def _table(rows: list[dict[str, Any]], *, targets_only: bool) -> str:
+    """Return one line per measurement, with all its baselines and targets."""
+    measurements: dict[tuple[str, float], list[dict[str, Any]]] = {}
+    for row in rows:
+        measurements.setdefault((row["what"], row["figure"]), []).append(row)
+    lines = [
+        _line(group)
+        for group in measurements.values()
+        if not targets_only or any(row["target"] for row in group)
+    ]
+    return "\n".join(["| Measurement | Result | Baselines and targets |", "|---|---:|---|", *lines])
+
+
+def _machine(machine: dict[str, Any]) -> str:
+    return "{cpu}, {cores} cores, {implementation} {python}".format_map(machine)
 
 
 def _run(run: dict[str, Any]) -> str:
     """When, where and how a run, or a part of one, was measured."""
     machine = run["machine"]
     options = ", ".join(f"{name} {value}" for name, value in run["options"].items())
-    where = f"{machine['cpu']}, {machine['cores']} cores, {machine['implementation']}"
     load = machine.get("load_average_1_min", "?")
     day = run["measured_at"][:10]
-    return f"Measured {day} on {where} {machine['python']}, load {load} at the start; {options}."
+    return f"Measured {day} on {_machine(machine)}, load {load} at the start; {options}."
 
 
-def _row(row: dict[str, Any]) -> str:
-    what = f"{row['what']} ({row['note']})" if row["note"] else row["what"]
-    baseline = f"{row['baseline_name']} {number(row['baseline'])}" if row["baseline_name"] else ""
-    ratio = "" if row["ratio"] is None else f"{number(row['ratio'])} ×"
-    verdict = {True: "met", False: "**missed**", None: ""}[row["met"]]
-    cells = (what, f"{number(row['figure'])} {row['unit']}", baseline, ratio, row["target"] or "")
-    return "| " + " | ".join(cell.replace("|", "\\|") for cell in (*cells, verdict)) + " |"
+def _line(rows: list[dict[str, Any]]) -> str:
+    first = rows[0]
+    notes = "; ".join(dict.fromkeys(row["note"] for row in rows if row["note"]))
+    cells = (
+        f"{first['what']} ({notes})" if notes else first["what"],
+        f"{number(first['figure'])} {first['unit']}",
+        "; ".join(filter(None, map(_comparison, rows))),
+    )
+    return "| " + " | ".join(cell.replace("|", "\\|") for cell in cells) + " |"
+
+
+def _comparison(row: dict[str, Any]) -> str:
+    words = []
+    if row["baseline_name"]:
+        words.append(f"{row['baseline_name']} {number(row['baseline'])}")
+    if row["ratio"] is not None:
+        words.append(f"({number(row['ratio'])}×)")
+    if row["target"]:
+        verdict = {True: "meets", False: "**misses**", None: "target"}[row["met"]]
+        words.append(f"{verdict} {row['target'].replace(' ×', '×')}")
+    return " ".join(words)
 
 
 def write() -> None:
@@ -111,5 +150,18 @@ def write() -> None:
         path.write_text(chart(path), encoding="utf-8")
 
 
+def main() -> None:
+    """Print the named suites, or update the docs if none is named."""
+    parser = argparse.ArgumentParser(description="Print recorded results, or update the docs.")
+    parser.add_argument("suites", nargs="*", metavar="SUITE")
+    suites = parser.parse_args().suites
+    for suite in suites:
+        if not (RESULTS / f"{suite}.json").exists():
+            parser.error(f"no results are recorded for {suite!r}")
+        print(details(suite))
+    if not suites:
+        write()
+
+
 if __name__ == "__main__":
-    write()
+    main()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from streambus_protocol import APIS, ErrorCode, ErrorResponse
+from streambus_protocol import APIS, ErrorResponse
 from streambus_protocol._wire.shape import (
     IntShape,
     ListShape,
@@ -52,10 +52,7 @@ def render() -> str:
         done.update(todo)
         lines += [_message(nested[name], nested) for name in todo]
     lines += ["## Errors\n", _message(ErrorResponse, nested)]
-    lines += ["| code | name | retriable | meaning |", "|---|---|---|---|"]
-    for code in ErrorCode:
-        retriable = "yes" if code.retriable else ""
-        lines.append(f"| {code.value} | {code.name} | {retriable} | {code.advice} |")
+    lines.append("See the [error codes](../reference/errors.md).")
     return "\n".join(lines) + "\n"
 
 

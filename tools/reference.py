@@ -1,23 +1,10 @@
-"""The API reference, built from the docstrings: ``hatch run reference [FOLDER]``.
+"""MkDocs hook that adds the Python API reference: one mkdocstrings page per public module."""
 
-Every public module has a page: the root of each library, and beside it ``errors`` and what else has
-no underscore. A warning of pdoc (a name that does not resolve, a type that cannot be read) ends the
-command with 1.
-"""
+from typing import Any
 
-from __future__ import annotations
+from mkdocs.structure.files import File, Files
 
-import importlib
-import sys
-import warnings
-from pathlib import Path
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-ROOT = Path(__file__).resolve().parents[1]
-FOLDER = ROOT / "build" / "reference"
+FOLDER = "reference/python"
 MODULES = (
     "streambus_client",
     "streambus_client.errors",
@@ -42,65 +29,20 @@ MODULES = (
     "streambus_protocol.errors",
     "streambus_protocol.kafka",
     "streambus_protocol.sasl",
+    "streambus_migrate.errors",
 )
 
 
-def build(folder: Path, *, search: bool = True) -> list[str]:
-    """Write the reference into a folder; returns the warnings.
-
-    Args:
-        folder: made if it is not there.
-        search: whether the pages can be searched, which takes half of the time to build.
-    """
-    import pdoc
-
+def on_files(files: Files, *, config: Any) -> Files:
+    """Add the generated pages to the site."""
     for name in MODULES:
-        _prepare(name)
-    pdoc.render.configure(
-        docformat="google", show_source=False, search=search, footer_text="StreamBus"
-    )
-    with warnings.catch_warnings(record=True) as caught:
-        warnings.simplefilter("always")
-        pdoc.pdoc(*MODULES, output_directory=folder)
-    return [str(each.message) for each in caught]
+        content = f"---\ntitle: {name}\n---\n::: {name}\n"
+        files.append(File.generated(config, f"{FOLDER}/{name}.md", content=content))
+    return files
 
 
-def _prepare(name: str) -> None:
-    """Make pdoc see a module as its users do.
-
-    Lazy names are loaded. Named tuples tell where the names of their types are known. Methods that
-    a class has from a private base are its own: the base has no page.
-    """
-    module = importlib.import_module(name)
-    for public in getattr(module, "__all__", ()):
-        value = getattr(module, public)
-        setattr(module, public, value)
-        if not isinstance(value, type):
-            continue
-        if hasattr(value, "_fields"):
-            value.__new__.__module__ = value.__module__
-        if hasattr(value, "__orig_bases__"):  # pdoc would take members to be theirs
-            value.__orig_bases__ = ()
-        for base in value.__mro__[1:]:
-            if base.__module__.startswith("streambus_") and "._" in base.__module__:
-                for each, member in vars(base).items():
-                    if not each.startswith("_") and each not in vars(value):
-                        setattr(value, each, member)
-
-
-def main(arguments: Sequence[str]) -> int:
-    """Build the reference; returns the exit code.
-
-    Args:
-        arguments: the folder, or nothing for ``build/reference``; ``--no-search`` behind it.
-    """
-    folder = Path(arguments[0]) if arguments else FOLDER
-    problems = build(folder, search="--no-search" not in arguments)
-    for problem in problems:
-        print(f"warning: {problem}", file=sys.stderr)
-    print(folder / "index.html")
-    return 1 if problems else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))
+def on_page_markdown(markdown: str, *, page: Any, **_: Any) -> str:
+    """List the generated pages in the reference's index."""
+    if page.file.src_uri != f"{FOLDER}/README.md":
+        return markdown
+    return "\n".join([markdown, *(f"- [`{name}`]({name}.md)" for name in MODULES)])

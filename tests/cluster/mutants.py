@@ -9,9 +9,8 @@ to fail with it.
 With ``--tries K`` there are K independent tries of each, including recorded tries. A mutant is
 given up as soon as it cannot come to 95 % any more. Each try goes into the record,
 ``docs/testing/cluster-mutants.json``, at once. After an interruption the same command goes on.
-Several may work at the same time, each at its ``--part``. ``--table`` makes the table in
-``docs/testing/cluster-mutants.md`` of it. Without ``--tries``, each is tried once and nothing is
-written.
+Several may work at the same time, each at its ``--part``. ``--table`` prints the record.
+Without ``--tries``, each is tried once and nothing is written.
 """
 
 from __future__ import annotations
@@ -31,9 +30,7 @@ if TYPE_CHECKING:
 
 CPU_SECONDS_MAX = 60
 SHARE_MIN = 0.95
-_DOCS = Path(__file__).resolve().parents[2] / "docs" / "testing"
-RECORD, TABLE = _DOCS / "cluster-mutants.json", _DOCS / "cluster-mutants.md"
-_BEGIN, _END = "<!-- tries -->\n", "<!-- end of tries -->\n"
+RECORD = Path(__file__).resolve().parents[2] / "docs/testing/cluster-mutants.json"
 
 
 def misses_max(tries: int) -> int:
@@ -69,14 +66,6 @@ def is_good(tried: Tried) -> bool:
     return len(tried.tries) >= 20 and tried.share >= SHARE_MIN
 
 
-def write_table(record: Record) -> None:
-    """Bring the document's table up to date; the words around it are somebody's."""
-    text = TABLE.read_text(encoding="utf-8")
-    before, _, rest = text.partition(_BEGIN)
-    after = rest.partition(_END)[2]
-    TABLE.write_text(f"{before}{_BEGIN}{table(record)}{_END}{after}", encoding="utf-8")
-
-
 def main(arguments: list[str]) -> int:
     """Try them all, or those named; 0 if each was found as often as it must be, 8 if not."""
     parser = argparse.ArgumentParser(prog="mutants cluster", description=__doc__)
@@ -84,7 +73,7 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--tries", type=int, help="so many of each, recorded")
     parser.add_argument("--record", type=Path, default=RECORD, help="where")
     parser.add_argument("--again", action="store_true", help="drop what is recorded of them")
-    parser.add_argument("--table", action="store_true", help="write the table, try nothing")
+    parser.add_argument("--table", action="store_true", help="print the record, try nothing")
     parser.add_argument("--first", type=int, default=1, help="number of the first try")
     parser.add_argument("--part", default="1/1", help="2/3: every third from the second on")
     parser.add_argument("--cpu", type=float, default=CPU_SECONDS_MAX, help="CPU s of a try")
@@ -94,7 +83,7 @@ def main(arguments: list[str]) -> int:
         return mutants_combined.main()
     record = Record(options.record, MUTANTS)
     if options.table:
-        write_table(record)
+        print(table(record), end="")
         return 0
     by_name = {mutant.name: mutant for mutant in MUTANTS}
     missed = []

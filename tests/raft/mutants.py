@@ -1,9 +1,8 @@
-"""``hatch run mutants raft [NAME ...] [--table FILE]``: is every seeded bug found?
+"""``hatch run mutants raft [NAME ...]``: is every seeded bug found?
 
 Each mutant is the core with one change, made to a module's source while it is imported, in a
 process of its own. The simulator has to notice it within 60 CPU seconds, or, where it cannot get
-there, the named test. The list is in ``mutant_list``, the table in
-``docs/testing/raft-mutants.md``.
+there, the named test. The list is in ``mutant_list``.
 """
 
 from __future__ import annotations
@@ -24,12 +23,11 @@ from tests.raft.mutant_list import MUTANTS, Mutant
 from tests.support.seeded_bugs import patched
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Sequence
     from types import ModuleType
 
 CPU_SECONDS_MAX = 60
 PACKAGE = "streambus_raft"
-TABLE = Path(__file__).resolve().parents[2] / "docs/testing/raft-mutants.md"
 
 
 class _PatchingLoader(importlib.machinery.SourceFileLoader):
@@ -111,43 +109,11 @@ def run(mutant: Mutant) -> Outcome:
     )
 
 
-def table(outcomes: Iterable[Outcome], earlier: str) -> str:
-    """The record as a document; rows of mutants that were not hunted now are kept as they were."""
-    rows = {name: line for line in earlier.splitlines() if (name := _row_name(line))}
-    for outcome in outcomes:
-        mutant = outcome.mutant
-        how = outcome.how.replace("|", "\\|")
-        rows[mutant.name] = (
-            f"| {mutant.name} (`{mutant.module}`) | {mutant.effect} |"
-            f" {'yes' if outcome.found else '**no**'} | {outcome.cpu_seconds:.1f} | {how} |"
-        )
-    lines = [rows[mutant.name] for mutant in MUTANTS if mutant.name in rows]
-    found = sum(1 for line in lines if "| yes |" in line)
-    head = [
-        "# Seeded bugs of the Raft core",
-        "",
-        "Made by `hatch run mutants raft --table`. Each row is the core with one change to its",
-        "source; the simulator, running seed after seed from 0, or the named test has to notice it",
-        f"within {CPU_SECONDS_MAX} CPU seconds. Found: {found} of {len(lines)}.",
-        "",
-        "| change | what it breaks | found | CPU s | by |",
-        "|---|---|---|---|---|",
-    ]
-    return "\n".join([*head, *lines]) + "\n"
-
-
-def _row_name(line: str) -> str | None:
-    """Which mutant a line of the table is about."""
-    name = line.removeprefix("| ").partition(" (`")[0]
-    return name if line.startswith("| ") and any(name == each.name for each in MUTANTS) else None
-
-
 def main(arguments: list[str]) -> int:
     """Hunt them all, or those named; 0 if every one is found, else 1."""
     parser = argparse.ArgumentParser(prog="mutants raft", description=__doc__)
     parser.add_argument("names", nargs="*", help="only these")
     parser.add_argument("--hunt", help=argparse.SUPPRESS)
-    parser.add_argument("--table", action="store_true", help=f"write them into {TABLE.name}")
     options = parser.parse_args(arguments)
     by_name = {mutant.name: mutant for mutant in MUTANTS}
     if options.hunt:
@@ -158,9 +124,6 @@ def main(arguments: list[str]) -> int:
         outcomes.append(outcome)
         verdict = "found " if outcome.found else "MISSED"
         print(f"{verdict} {outcome.cpu_seconds:6.1f} s  {name}: {outcome.how}", flush=True)
-        if options.table:
-            earlier = TABLE.read_text(encoding="utf-8") if TABLE.exists() else ""
-            TABLE.write_text(table([outcome], earlier), encoding="utf-8")
     found = sum(1 for outcome in outcomes if outcome.found)
     print(f"{found} of {len(outcomes)} found")
     return 0 if found == len(outcomes) else 1

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import json
 import re
 from typing import TYPE_CHECKING
 from xml.etree import ElementTree as ET
 
 import pytest
 
-from bench.tables import CHARTS, PAGES, RESULT_PAGES, chart, filled
+from bench.report import RESULTS
+from bench.tables import CHARTS, PAGES, RESULT_PAGES, chart, details, filled
 from tests.repository.conftest import ROOT
 
 if TYPE_CHECKING:
@@ -19,6 +21,14 @@ def test_benchmark_tables_match_results() -> None:
     text = "".join(page.read_text(encoding="utf-8") for page in RESULT_PAGES)
     assert "<!-- table " in text
     assert filled(text) == text, "run python -m bench.tables after a benchmark"
+
+
+def test_short_table_keeps_every_missed_target_and_details_keep_every_row() -> None:
+    rows = json.loads((RESULTS / "storage.json").read_text(encoding="utf-8"))["rows"]
+    short, full = filled("<!-- table storage targets -->\n<!-- end -->"), details("storage")
+    assert short.count("**misses**") == sum(row["met"] is False for row in rows)
+    assert short.count("\n|") < full.count("\n|")
+    assert all(row["what"] in full for row in rows)
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))

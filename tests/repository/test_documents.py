@@ -7,9 +7,6 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.cluster import mutants
-from tests.cluster.mutant_list import MUTANTS
-from tests.cluster.mutant_trials import Record
 from tests.repository.conftest import ROOT
 from tools import errors_document, kafka_document, settings_document, versions_document
 
@@ -105,11 +102,3 @@ def test_kafka_compatibility_page_is_current() -> None:
     written = kafka_document.DOCUMENT.read_text(encoding="utf-8")
     remedy = "run: hatch run python -m tools.kafka_document"
     assert written == kafka_document.render(), remedy
-
-
-def test_mutant_table_is_current() -> None:
-    table = mutants.table(Record(mutants.RECORD, MUTANTS))
-    rows = [line for line in table.splitlines() if line.startswith("|")]
-    text = mutants.TABLE.read_text("utf-8").partition("<!-- end of tries -->")[0]
-    shown = [line for line in text.splitlines() if line.startswith("|")]
-    assert shown == rows, "run `hatch run mutants cluster NAME --tries 20`, then with `--table`"

@@ -4,36 +4,31 @@ from __future__ import annotations
 
 import importlib
 import inspect
-import re
+import json
 import subprocess
 import sys
 from enum import Enum
-from typing import TYPE_CHECKING
 
 import pytest
 
 from tests.repository.conftest import ROOT
-from tools.reference import MODULES
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-pytest.importorskip("pdoc", reason="hatch's environments have it; `pip install pdoc` elsewhere")
+from tools.reference import FOLDER, MODULES
 
 
 @pytest.fixture(scope="module")
-def pages(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The reference, built once."""
+def indexed(tmp_path_factory: pytest.TempPathFactory) -> set[str]:
+    """The locations in the site's search index."""
     folder = tmp_path_factory.mktemp("reference")
     done = subprocess.run(
-        [sys.executable, "-m", "tools.reference", str(folder), "--no-search"],
+        [sys.executable, "-m", "mkdocs", "build", "--site-dir", str(folder)],
         cwd=ROOT,
         capture_output=True,
         text=True,
         check=False,
     )
-    assert (done.returncode, done.stderr) == (0, "")
-    return folder
+    assert done.returncode == 0, done.stderr  # strict: a warning fails the build
+    index = json.loads((folder / "search/search_index.json").read_text(encoding="utf-8"))
+    return {entry["location"] for entry in index["docs"]}
 
 
 def members(value: object) -> set[str]:
@@ -50,7 +45,7 @@ def members(value: object) -> set[str]:
 
 
 @pytest.mark.parametrize("name", MODULES)
-def test_every_public_name_is_documented(name: str, pages: Path) -> None:
+def test_every_public_name_is_documented(name: str, indexed: set[str]) -> None:
     module = importlib.import_module(name)
     public = getattr(module, "__all__", None) or [
         each
@@ -58,8 +53,8 @@ def test_every_public_name_is_documented(name: str, pages: Path) -> None:
         if getattr(value, "__module__", None) == name and not each.startswith("_")
     ]
     assert public
-    page = (pages / f"{name.replace('.', '/')}.html").read_text(encoding="utf-8")
-    listed = set(re.findall(r'id="([\w.]+)"', page))
+    prefix = f"{FOLDER}/{name}.html#{name}."
+    listed = {each.removeprefix(prefix) for each in indexed if each.startswith(prefix)}
     assert set(public) - {"__version__"} - listed == set()
     for each in public:
         assert members(getattr(module, each)) - listed == set()

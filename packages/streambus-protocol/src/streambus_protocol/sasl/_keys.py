@@ -10,7 +10,8 @@ import hmac
 
 from streambus_protocol._tuples import NamedTuple
 
-SCRAM_SHA_256, SCRAM_SHA_512 = "SCRAM-SHA-256", "SCRAM-SHA-512"
+SCRAM_SHA_256 = "SCRAM-SHA-256"
+SCRAM_SHA_512 = "SCRAM-SHA-512"
 PLUS = "-PLUS"
 """The suffix of mechanisms that use TLS channel binding."""
 
