@@ -26,7 +26,6 @@ RESULT_PAGES = sorted((BENCH.parent / "docs/benchmarks").glob("*.md"))
 PAGES = (
     *RESULT_PAGES,
     BENCH.parent / "README.md",
-    BENCH.parent / "docs" / "faq.md",
     BENCH.parent / "docs/operations/capacity.md",
 )
 CHARTS = {
