@@ -9,10 +9,10 @@ imagePullPolicy: "IfNotPresent"
 # Credentials for the image's registry: [{name: SECRET}].
 imagePullSecrets: []
 
-# Number of brokers, at least `voters`. To lower it, remove some first.
+# Number of brokers, at least `voters`. Remove brokers before lowering.
 replicas: 3
 
-# Number of brokers that found the cluster. Never change it afterwards.
+# Number of initial voters. Never change it after the cluster has formed.
 voters: 3
 
 # Settings of the brokers, as lines of TOML.
@@ -36,7 +36,7 @@ storage: "20Gi"
 # Storage class of the volumes; null for the default class.
 storageClass: null
 
-# Processor time and memory of each broker.
+# CPU and memory of each broker.
 resources: {"requests": {"cpu": "1", "memory": "1Gi"}, "limits": {"memory": "2Gi"}}
 
 # Nodes that brokers may run on.
@@ -57,5 +57,5 @@ clients: []
 # NetworkPolicy peers that may read metrics; [] for everybody.
 monitors: []
 
-# Have the Prometheus operator scrape them. Needs its custom resources.
+# Have the Prometheus operator scrape metrics. Needs its CRDs.
 serviceMonitor: false

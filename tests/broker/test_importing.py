@@ -102,10 +102,10 @@ def test_a_repeated_import_changes_nothing(broker: EmbeddedBroker, importer: Imp
     ("batches", "start", "end", "said"),
     [
         (batch(9, b"x"), 9, 10, "import what is missing between them first"),
-        (batch(0, b"other"), 0, 1, "holds other records"),
-        (batch(4, b"x", b"y"), 4, 6, "holds other records"),
-        (batch(6, b"x"), 0, 7, "holds other records"),
-        (b"", 0, 5, "holds other records"),
+        (batch(0, b"other"), 0, 1, "differ from this import"),
+        (batch(4, b"x", b"y"), 4, 6, "differ from this import"),
+        (batch(6, b"x"), 0, 7, "differ from this import"),
+        (b"", 0, 5, "differ from this import"),
     ],
     ids=["leaves a hole", "other records", "overlaps", "skips records", "denies records"],
 )

@@ -287,7 +287,7 @@ def test_topics_have_the_clusters_defaults(cluster: Cluster) -> None:
         admin.create_topic("two")
         assert [len(each.replicas) for each in cluster.topic("two").partitions] == [2] * 5
         admin.alter_cluster({"default_replication_factor": 4})
-        with pytest.raises(ClientError, match="factor 4, and 3 brokers may take replicas"):
+        with pytest.raises(ClientError, match="factor 4, but 3 brokers may take replicas"):
             admin.create_topic("four")
         with pytest.raises(ClientError, match="is not a known setting"):
             admin.alter_cluster({"default_factor": 4})

@@ -104,7 +104,7 @@ HALTS = {
     "after an accepted loss": (seen(replicas=(2,), in_sync=()), "elect-unclean t 0"),
     "nothing to do": (seen(), "all replicas are in sync"),
     "an unmarked claim stays": (seen(claims={4: Claim()}), "all replicas are in sync"),
-    "no shrinking blindly": (seen(4, wanted=3, claims={4: DRAINING}, silent=True), "not answer"),
+    "no shrinking blindly": (seen(4, wanted=3, claims={4: DRAINING}, silent=True), "not respond"),
     "too many replicas": (seen(4, wanted=3, replicas=(1, 2, 3, 4)), "t[0] has 4 replicas"),
     "ready is not in sync": (
         seen(pods=ALL_OLD, in_sync=(1, 2)),
@@ -114,8 +114,8 @@ HALTS = {
     "a bad image spreads no further": (seen(pods={1: OLD_DOWN, 2: DOWN, 3: OLD}), "not ready"),
     "the last copy": (seen(claims={2: LOST}, replicas=(2,), pods={2: OLD}), "no other broker has"),
     "the last in sync": (seen(claims={2: LOST}, members={2: FENCED}, in_sync=(2,)), "no other"),
-    "a second volume": (seen(claims={2: LOST}, pods={1: DOWN}), "no majority"),
-    "no discarding blindly": (seen(claims={2: LOST}, silent=True), "not answer"),
+    "a second volume": (seen(claims={2: LOST}, pods={1: DOWN}), "not form a majority"),
+    "no discarding blindly": (seen(claims={2: LOST}, silent=True), "not respond"),
 }
 
 

@@ -60,7 +60,7 @@ spec:
                 voters:
                   type: "integer"
                   minimum: 1
-                  description: "Number of brokers that found the cluster. Never change it afterwards."
+                  description: "Number of initial voters. Never change it after the cluster has formed."
                   default: 3
                   enum:
                     - 1
@@ -95,7 +95,7 @@ spec:
                 resources:
                   type: "object"
                   x-kubernetes-preserve-unknown-fields: true
-                  description: "Processor time and memory of each broker."
+                  description: "CPU and memory of each broker."
                 nodeSelector:
                   type: "object"
                   x-kubernetes-preserve-unknown-fields: true
@@ -128,20 +128,20 @@ spec:
                   description: "NetworkPolicy peers that may read metrics; [] for everybody."
                 serviceMonitor:
                   type: "boolean"
-                  description: "Have the Prometheus operator scrape them. Needs its custom resources."
+                  description: "Have the Prometheus operator scrape metrics. Needs its CRDs."
                 insecure:
                   type: "boolean"
                   description: "Run without encryption and logins."
                   default: false
                 paused:
                   type: "boolean"
-                  description: "Change neither pods nor topics, users and grants."
+                  description: "Suspend all changes to pods, topics, users and grants."
                   default: false
                 clusterSettings:
                   type: "object"
                   additionalProperties:
                     x-kubernetes-int-or-string: true
-                  description: "As `streambus cluster settings`."
+                  description: "Cluster-wide settings, as in `streambus cluster settings`."
               required:
                 - "image"
               x-kubernetes-validations:

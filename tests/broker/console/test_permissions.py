@@ -104,7 +104,7 @@ def test_a_groups_page_names_no_topic_that_the_caller_may_not_see(town: Town) ->
     assert "orders[0]" in page.text
     assert "payments" not in page.source
     assert "no lag" not in page.text, "the hidden topic may have records"
-    assert "No record is known to wait" in page.text
+    assert "No backlog is known" in page.text
 
 
 def test_write_only_user_sees_partitions_but_no_records(town: Town) -> None:

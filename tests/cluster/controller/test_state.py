@@ -216,7 +216,7 @@ def test_unclean_election_is_refused_if_the_fullest_replica_was_fenced_meanwhile
     fence(state, first)
     fence(state, second, third)
     apply(state, register(first))
-    with pytest.raises(RefusedError, match=f"broker {second} has the fullest log"):
+    with pytest.raises(RefusedError, match=f"broker {second} has the most complete log"):
         apply(state, c.ElectLeaders(None, unclean=True, fullest=(("t", 0, second),)))
 
 

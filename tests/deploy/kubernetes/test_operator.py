@@ -173,7 +173,7 @@ def test_a_user_follows_its_secret_and_its_grants(site: Site, admin: Admin) -> N
 def test_a_password_that_is_no_text_blocks_its_user(site: Site) -> None:
     site.plane.call("POST", f"{CORE}/secrets", secret_of("raw-streambus", {"password": b"\xff"}))
     site.create(USER, "raw")
-    site.reaches("Blocked: the password in secret raw-streambus is no text", USER, "raw")
+    site.reaches("Blocked: the password in secret raw-streambus is not valid text", USER, "raw")
     site.delete(USER, "raw")
 
 
@@ -270,9 +270,9 @@ def test_no_topic_is_created_after_the_loss_of_all_volumes(site: Site) -> None:
         return False
 
     site.follow("Restore a lost cluster")
-    site.reaches("Blocked: the brokers have founded a new, empty cluster")
+    site.reaches("Blocked: the brokers have bootstrapped a new, empty cluster")
     site.change(TOPIC, "orders", config={"retention_ms": "31d"})
-    site.reaches("Blocked: the brokers have founded a new, empty cluster", TOPIC, "orders")
+    site.reaches("Blocked: the brokers have bootstrapped a new, empty cluster", TOPIC, "orders")
     # A restore brings back the password of its moment, which the secret may have replaced since.
     add = "echo former | streambus user add owner --password-file -"
     assert site.container("bus-0").execute(["sh", "-c", add]).wait() == 0

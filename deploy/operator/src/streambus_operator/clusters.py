@@ -62,7 +62,8 @@ def reconcile(api: Kubernetes, cluster: Document) -> Outcome:
                 check_identity(cluster, seen.cluster.cluster_id)
                 facts = {"clusterId": seen.cluster.cluster_id, "level": seen.cluster.level}
                 api.report(cluster, facts)
-                # Before the step: a throttle must hold for the moves that were ordered with it.
+                # Apply settings first, so that a new throttle covers the reassignments of this
+                # step.
                 _apply_settings(api, admin, cluster)
     return Outcome(step.reason, step.message)
 

@@ -60,8 +60,11 @@ def _cluster() -> Document:
         "replicas": _field(int, "Number of brokers. The operator moves the data.", default=3),
         "securitySecret": _field(str, "Secret with your own ca.crt and ca.key.", minLength=1),
         "insecure": _field(bool, "Run without encryption and logins.", default=False),
-        "paused": _field(bool, "Change neither pods nor topics, users and grants.", default=False),
-        "clusterSettings": _SETTINGS | {"description": "As `streambus cluster settings`."},
+        "paused": _field(
+            bool, "Suspend all changes to pods, topics, users and grants.", default=False
+        ),
+        "clusterSettings": _SETTINGS
+        | {"description": "Cluster-wide settings, as in `streambus cluster settings`."},
     }
     rules = [
         *_immutable("voters", "insecure", "securitySecret", "storageClass"),

@@ -20,4 +20,4 @@ class KubernetesError(OperatorError):
 
     def __init__(self, code: int, message: str) -> None:
         self.code = code
-        super().__init__(f"Kubernetes answered {code}: {message}")
+        super().__init__(f"Kubernetes returned {code}: {message}")

@@ -96,7 +96,7 @@ class Handlers:
 def main() -> None:
     """Run the operator in its own namespace, until SIGTERM."""
     kopf.configure(log_prefix=True)
-    # Each tick and each request would be a line of the log.
+    # Otherwise every timer tick and every request would be logged.
     logging.getLogger("kopf.objects").addFilter(lambda line: "succeeded" not in str(line.msg))
     logging.getLogger("httpx2").setLevel(logging.WARNING)
     settings = kopf.OperatorSettings()

@@ -184,13 +184,13 @@ def _replace_volume(seen: Observed) -> Step | None:
 
 def _risk_of_discarding(seen: Observed, number: int) -> str | None:
     if seen.cluster is None or seen.partitions is None:
-        return f"the cluster does not answer ({seen.silence})"
+        return f"the cluster does not respond ({seen.silence})"
     # The controller notices a stopped broker late, and a discarded broker serves until it stops.
     others = {each for each, pod in seen.pods.items() if pod.ready} & seen.serving
     others -= {each for each, claim in seen.claims.items() if claim.lost}
     voters = [each for each in seen.members.values() if each.role == "voter"]
     if 2 * sum(each.node_id in others and not each.pending for each in voters) <= len(voters):
-        return "the other voters are no majority"
+        return "the other voters do not form a majority"
     if not seen.claims[number].loss_accepted:
         for name, partition in seen.partitions.items():
             if number in partition.replicas and others.isdisjoint(partition.in_sync):
@@ -238,7 +238,7 @@ def _finish_drain(seen: Observed) -> Step | None:
             return Step("Shrinking", message, Action.DISCARD_VOLUME, number)
         if claim.draining and member is not None and number <= seen.wanted:
             action = Action.CANCEL_DRAIN if member.replaced_by >= 0 else Action.UNMARK_CLAIM
-            return Step("Resizing", f"broker {number} stays after all", action, number)
+            return Step("Resizing", f"the removal of broker {number} is cancelled", action, number)
     return None
 
 
@@ -248,7 +248,7 @@ def _drain(seen: Observed) -> Step | None:
     leaving = seen.members[max(seen.surplus)]
     message = f"moving {leaving.replicas} replicas off broker {leaving.node_id}"
     if leaving.replaced_by >= 0:
-        # A person has begun the replacement, or the volume is new: the claim needs its mark.
+        # An administrator began the replacement, or the volume is new: annotate the claim.
         claim = seen.claims.get(leaving.node_id)
         action = Action.DRAIN if claim is not None and not claim.draining else Action.NONE
         return Step("Shrinking", message, action, leaving.node_id, leaving.replaced_by)
@@ -259,7 +259,7 @@ def _drain(seen: Observed) -> Step | None:
     if seen.cluster is None or seen.partitions is None or not staying:
         return Step("Waiting", f"no broker can take over from broker {leaving.node_id}")
     if any(each.adding or each.removing for each in seen.cluster.troubles):
-        return Step("Waiting", "earlier moves of replicas have to end first")
+        return Step("Waiting", "earlier reassignments must finish first")
     for name, partition in seen.partitions.items():
         if len(partition.replicas) > seen.wanted:
             problem = f"{name} has {len(partition.replicas)} replicas"
@@ -297,7 +297,7 @@ def _unrest(seen: Observed) -> str | None:
         if seen.cluster and number not in seen.members:
             return f"broker {number} has not joined"
     if seen.cluster is None:
-        return f"the cluster does not answer ({seen.silence})"
+        return f"the cluster does not respond ({seen.silence})"
     for number, member in seen.members.items():
         if member.state not in _SERVING:
             return f"broker {number} is {member.state}"

@@ -88,8 +88,8 @@ def check_identity(cluster: Document, cluster_id: str) -> None:
     known = cluster.get("status", {}).get("clusterId", cluster_id)
     if cluster_id not in (known, cluster["metadata"].get("annotations", {}).get(CLUSTER_ID)):
         raise BlockedError(
-            "the brokers have founded a new, empty cluster: restore the backup, then annotate the"
-            f" {CLUSTER} with {CLUSTER_ID}={cluster_id}"
+            "the brokers have bootstrapped a new, empty cluster: restore the backup, then "
+            f"annotate the {CLUSTER} with {CLUSTER_ID}={cluster_id}"
         )
 
 

@@ -39,7 +39,8 @@ def reconcile(admin: Admin, resource: Document) -> Outcome:
     factor = spec.get("replicationFactor")
     if factor is None or all(len(each.replicas) == factor for each in topic.partitions):
         return Outcome()
-    # A moving partition lists its old and its new replicas. A second order would redirect the move.
+    # A partition under reassignment lists both old and new replicas. A second request would
+    # redirect the reassignment.
     troubles = admin.describe_cluster().troubles
     if not any(each.adding or each.removing for each in troubles):
         admin.set_replication_factor(name, factor)

@@ -44,13 +44,13 @@ def reconcile(api: Kubernetes, admin: Admin, cluster: Document, resource: Docume
     if secret is None:
         profile["metadata"]["ownerReferences"] = [reference_to(resource)]
         secret = api.create(profile)
-    else:  # the version makes the patch fail if a person has just changed the password
+    else:  # the version makes the patch fail if someone has just changed the password
         profile["metadata"]["resourceVersion"] = secret["metadata"]["resourceVersion"]
         secret = api.patch("Secret", name, profile)
     try:
         text = password.decode().rstrip("\r\n")  # as clients read the file
     except UnicodeDecodeError:
-        raise BlockedError(f"the password in secret {name} is no text: use UTF-8") from None
+        raise BlockedError(f"the password in secret {name} is not valid text: use UTF-8") from None
     version = secret["metadata"]["resourceVersion"]
     cluster_id = cluster["status"]["clusterId"]
     is_restored = resource.get("status", {}).get("clusterId", cluster_id) != cluster_id

@@ -136,7 +136,7 @@ class Broker(BrokerAliases):
             writable (on entering).
         AddressInUseError: A port cannot be bound (on entering).
         CredentialsError: The broker has certificates that cannot be used (on entering).
-        JoinError: The cluster to join does not answer, or refuses the token (on entering).
+        JoinError: The cluster to join does not respond, or refuses the token (on entering).
         NoClusterError: A new broker has no cluster configured (on entering).
     """
 
@@ -196,7 +196,7 @@ class Broker(BrokerAliases):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> bool | None:
-        if kind is GeneratorExit:  # its event loop has ended without it
+        if kind is GeneratorExit:  # the event loop closed first
             return None
         with anyio.CancelScope(shield=True):
             await self._hand_over()
@@ -249,7 +249,7 @@ class Broker(BrokerAliases):
             self._begin_work()
         if self.quorum.is_alone:  # no other broker is needed, so wait until ready
             await self.jobs.until(self._is_settled)
-            if isinstance(self.failure, DataDirectoryError):  # the replay has met damage
+            if isinstance(self.failure, DataDirectoryError):  # replay found corruption
                 raise self.failure
         self._logger.info(
             "start",
@@ -425,7 +425,7 @@ class Broker(BrokerAliases):
             await self._hand_over_control()
         if len(self.node.state.living) > 1:
             await self.registration.leave()
-            # Clients hear of the new leaders from this broker as long as it answers.
+            # Clients learn the new leaders from this broker while it still responds.
             await asyncio.sleep(_FAREWELL_S)
         self.node.fetch_sessions.close()
         await self.node.fetchers.stop()
@@ -484,7 +484,7 @@ class Broker(BrokerAliases):
             yield
         except StorageFullError as exc:
             remedy = "make room on its disk, or choose another directory"
-            raise DataDirectoryError(path, f"cannot be begun: {exc}", remedy) from exc
+            raise DataDirectoryError(path, f"cannot be initialized: {exc}", remedy) from exc
         except LogGapError as exc:
             remedy = (
                 "if other brokers hold its partitions, start this one with an empty directory;"

@@ -29,8 +29,9 @@ if TYPE_CHECKING:
     from streambus_broker.telemetry.logs import Logger
 
 DAMAGE_REMEDY = (
-    "where other brokers hold the same partitions, empty it, and they are copied back; else restore"
-    " it from a checkpoint, or examine it with `streambus storage verify`"
+    "if other brokers hold the same partitions, empty the directory, and they are "
+    "copied back; otherwise restore it from a checkpoint, or examine it with "
+    "`streambus storage verify`"
 )
 _QUARANTINE_REMEDY = (
     "keep a copy of it: if another broker was started from an older directory, this one may hold"

@@ -62,7 +62,7 @@ class EmbeddedBroker:
         **settings: Any,
     ) -> None:
         if config is not None and (kafka or settings):
-            raise TypeError("a configuration says everything: set it there, or give settings alone")
+            raise TypeError("pass either a configuration or individual settings, not both")
         self.address = ""
         self.kafka_address: str | None = None
         self.http_address: str | None = None

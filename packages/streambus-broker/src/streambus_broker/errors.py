@@ -133,13 +133,13 @@ class AddressInUseError(BrokerError):
         self.setting = setting
         self.problem = problem
         super().__init__(
-            f"cannot listen on {address}: {problem}; stop the program that uses the address,"
-            f" or choose another with --{setting} HOST:PORT (port 0 takes a free one)"
+            f"cannot listen on {address}: {problem}; stop the program that uses the address, "
+            f"or choose another with --{setting} HOST:PORT (port 0 picks a free port)"
         )
 
 
 class BrokerFailedError(BrokerError):
-    """A broker that served cannot continue; it has stopped.
+    """A running broker has stopped because of a fatal error.
 
     Attributes:
         reason: The error that stopped it.

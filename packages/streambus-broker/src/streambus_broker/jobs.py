@@ -108,7 +108,7 @@ class Jobs:
             await set_or_later(self._stirred, _PAUSE_S_MIN)
 
     def begin(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Run work once, beside the jobs; the caller may cancel its task."""
+        """Run a one-off background task; the caller may cancel its task."""
         task = asyncio.get_running_loop().create_task(work)
         self._running.add(task)
         task.add_done_callback(self._ended)

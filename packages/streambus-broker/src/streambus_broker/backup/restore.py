@@ -211,7 +211,7 @@ async def _import(
     whole: bool,
     on_progress: Callable[[int], None],
 ) -> None:
-    """Import what the target's logs lack, and sync them."""
+    """Import the records missing from the target's logs, and sync the logs."""
     groups = GroupEnds(plan.parts, plan.time_ms)
     transactions = OpenTransactions(plan.parts, plan.time_ms)
     await _for_each(partitions.values(), PartitionRestore.begin)

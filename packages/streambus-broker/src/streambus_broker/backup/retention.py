@@ -113,7 +113,7 @@ async def let_go(repository: Repository, before_ms: int, swept: int = 0) -> Rete
     kept = [manifest for manifest, _ in await repository.read_volume(horizon)]
     first_ms = next((moment.time_ms for each in kept for moment in each.moments), -1)
     standing = kept[0].standing
-    assert standing is not None, "a volume begins with a standing"
+    assert standing is not None, "a volume begins with the partition's state"
     behind = [each for each in volumes if each.number < horizon.number]
     chosen = [each for each in behind if each.number > swept][:_SWEPT] or behind[:_SWEPT]
     for volume in chosen:

@@ -83,7 +83,7 @@ class Uploader:
         self._open_repository = open_place
         self._place: Repository | None = None
         self._token = 0
-        self._is_behind = False  # the last object had no room for all that was asked for
+        self._is_behind = False  # the last object could not fit all requested ranges
         self._told: dict[int, _Reported] = {}
 
     # --- where partitions end ------------------------------------------------------------------

@@ -21,7 +21,7 @@ def demo(
         int, typer.Option(help="1, or 3 to 9 for a cluster whose leader is killed.")
     ] = 1,
 ) -> None:
-    """Stream files through a real broker, kill it with SIGKILL on the way, and lose nothing.
+    """Stream files through a real broker, kill it with SIGKILL midway, and lose nothing.
 
     With --brokers 3 the demo runs a cluster, and kills the broker that leads the most partitions.
 

@@ -79,7 +79,9 @@ def restore(
     if target and not topic:
         raise typer.BadParameter("needs --topic", param_hint="--as")
     if keep_revocations and topic:
-        raise typer.BadParameter("--topic restores no access", param_hint="--keep-revocations")
+        raise typer.BadParameter(
+            "--topic does not restore permissions", param_hint="--keep-revocations"
+        )
     at_ms = _time_of(at)
     repository = open_backup(url, key, brokers, timeout_s)
     with reading(repository):

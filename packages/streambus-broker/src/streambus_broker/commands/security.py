@@ -119,8 +119,8 @@ def init(
     (folder / _OWN_PROFILE).unlink()
     for node_id in others:
         typer.echo(
-            f"broker {node_id}: move {folder}/broker-{node_id} to its machine, and name it"
-            " there with --security"
+            f"broker {node_id}: move {folder}/broker-{node_id} to its machine, and pass it "
+            "there with --security"
         )
     typer.echo(f"broker {first}: `streambus serve --data-dir {data_dir}` uses TLS from now on")
     typer.echo(f"client profile {profile!r}: {home}; `streambus` uses it")

@@ -148,9 +148,9 @@ def _parser() -> FlagParser:
     """Build a parser with a flag for every setting."""
     parser = FlagParser(
         "streambus serve",
-        "Run a broker until SIGTERM or SIGINT; a second signal stops it at once."
-        " Settings come from the file, then from STREAMBUS_<SETTING> in the environment, then"
-        " from flags; the later wins. JSON log lines go to stderr.",
+        "Run a broker until SIGTERM or SIGINT; a second signal stops it at once. "
+        "Settings come from the file, then from STREAMBUS_<SETTING> in the environment, "
+        "then from flags; later sources take precedence. JSON log lines go to stderr.",
     )
     parser.options.add_argument("--config", metavar="FILE", help="TOML file with settings")
     settings = settings_of(BrokerConfig)

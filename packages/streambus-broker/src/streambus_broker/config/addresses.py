@@ -21,7 +21,7 @@ def split_address(text: str) -> tuple[str, int]:
     elif ":" in host:
         raise ValueError("is an IPv6 address without brackets")
     if not port_text.isascii() or not port_text.isdigit() or int(port_text) > 65535:
-        raise ValueError("has a port that is not within 0 to 65535")
+        raise ValueError("has a port outside the range 0 to 65535")
     return host, int(port_text)
 
 
@@ -77,7 +77,9 @@ def parse_voters(text: str) -> dict[int, tuple[str, int]]:
             raise ValueError(f"names node {int(number)} twice")
         place = split_address(address)
         if not place[1]:
-            raise ValueError(f"has port 0 for node {int(number)}; the others could not find it")
+            raise ValueError(
+                f"has port 0 for node {int(number)}; the other brokers need a fixed port"
+            )
         if place in voters.values():
             raise ValueError(f"names the address {address} twice")
         voters[int(number)] = place

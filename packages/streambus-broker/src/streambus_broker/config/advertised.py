@@ -26,8 +26,9 @@ def check_advertised(config: BrokerConfig) -> None:
         SettingError(
             key,
             address,
-            "is no address that clients can connect to",
-            f"set it to HOST:PORT (--{key.replace('_', '-')}) by which they reach this broker",
+            "is not an address that clients can connect to",
+            f"set it (--{key.replace('_', '-')}) to the HOST:PORT at which clients reach this "
+            "broker",
         )
         for key, address in told.items()
         if address != OFF and is_every_address(split_address(address)[0])

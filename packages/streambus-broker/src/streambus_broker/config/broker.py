@@ -105,23 +105,23 @@ class BrokerConfig(ConfigAliases):
     )
     listen: str = setting(
         LeftOpen("127.0.0.1:9092"),
-        "HOST:PORT for clients; port 0 takes a free one",
+        "HOST:PORT for clients; port 0 picks a free port",
         check=check_address,
     )
     advertise: str = setting(
         "",
-        "HOST:PORT that clients are told to use; empty means the listening address, unless that is"
-        " every address of the machine",
+        "HOST:PORT advertised to clients; empty means the listen address, unless that is "
+        "a wildcard address",
         check=check_optional_address,
     )
     kafka_listen: str = setting(
         OFF,
-        "HOST:PORT for Kafka's clients, or 'off'; port 0 takes a free one",
+        "HOST:PORT for Kafka clients, or 'off'; port 0 picks a free port",
         check=check_optional_address,
     )
     kafka_advertise: str = setting(
         "",
-        "HOST:PORT that Kafka's clients are told to use; empty means kafka_listen as bound",
+        "HOST:PORT advertised to Kafka clients; empty means the bound kafka_listen address",
         check=check_optional_address,
     )
     kafka_check_records: bool = setting(
@@ -129,76 +129,77 @@ class BrokerConfig(ConfigAliases):
     )
     http: str = setting(
         LeftOpen("127.0.0.1:9192"),
-        "HOST:PORT for health and metrics, or 'off'; port 0 takes a free one",
+        "HOST:PORT for health and metrics, or 'off'; port 0 picks a free port",
         check=check_optional_address,
     )
     console_name: str = setting(
         "",
-        "name of the cluster in the console's band, which is red where the name holds 'prod'; empty"
-        " means the cluster's id",
+        "cluster name in the console's banner, which is red if the name contains 'prod'; "
+        "empty means the cluster id",
     )
     console_writes: bool = setting(
         False, "allow changes through the console, subject to the user's permissions"
     )
     security: str = setting(
         "",
-        "folder with this broker's certificates, as `streambus security init` makes it; empty means"
-        " 'security' in data_dir, if it is there",
+        "folder with this broker's certificates, created by `streambus security init`; "
+        "empty means 'security' in data_dir, if that exists",
         check=_check_path,
     )
     security_optional: bool = setting(
         False,
-        "with certificates: serve clients and brokers without them, too, and let those do"
-        " everything; for the time in which a running cluster changes over",
+        "also accept clients and brokers without certificates, and give them full "
+        "access; use only while migrating a running cluster to TLS",
     )
     session_ms_max: int = setting(
         HOUR_MS,
-        "time in ms after which a client that has logged in has to do so again; clients do it by"
-        " themselves",
+        "time in ms after which a client must re-authenticate; clients do so " "automatically",
         minimum=SECOND_MS, maximum=INT64_MAX, unlimited=True,
     )  # fmt: skip
-    oauth_issuer: str = setting(
-        "", "who signs the tokens that clients may log in with, as their claim 'iss' says it"
-    )
-    oauth_audience: str = setting("", "whom these tokens have to be for, as 'aud' says it")
+    oauth_issuer: str = setting("", "expected issuer of OAuth tokens (the 'iss' claim)")
+    oauth_audience: str = setting("", "expected audience of OAuth tokens (the 'aud' claim)")
     oauth_keys: str = setting(
         "",
-        "where the issuer's public keys are (JWKS): an https URL, or a file",
+        "location of the issuer's public keys (JWKS): an https URL or a file",
         check=_check_keys,
     )
-    oauth_claim: str = setting("sub", "the claim of a token that names the user")
+    oauth_claim: str = setting("sub", "token claim that contains the user name")
     insecure: bool = setting(
         False, "allow a non-loopback address although there are no certificates"
     )
     audit_bytes_max: int = setting(
         256 * MIB,
-        "room in bytes for the audit log, which a broker with certificates keeps; the oldest"
-        " entries go first",
+        "maximum size in bytes of the audit log, which only a broker with certificates "
+        "writes; the oldest entries are deleted first",
         minimum=MIB,
         maximum=INT64_MAX,
     )
-    node_id: int = setting(1, "number of this broker in its cluster", minimum=1, maximum=2**31 - 1)
+    node_id: int = setting(
+        1, "unique id of this broker in its cluster", minimum=1, maximum=2**31 - 1
+    )
 
     voters: str = setting(
         "",
-        "first voters of a cluster that begins with several brokers, the same on each:"
-        " 1@HOST:PORT,2@HOST:PORT,3@HOST:PORT; counts for an empty data_dir only",
+        "initial voters of a multi-broker cluster, identical on each broker: "
+        "1@HOST:PORT,2@HOST:PORT,3@HOST:PORT; used only if data_dir is empty",
         check=check_voters,
     )
     join: str = setting(
         "",
-        "HOST:PORT of a broker of the cluster to join; without it and 'voters' an empty data_dir"
-        " begins a cluster",
+        "HOST:PORT of a broker of the cluster to join; if neither this nor 'voters' is "
+        "set, an empty data_dir bootstraps a new cluster",
         check=check_optional_address,
     )
     token: str = setting(
         "",
-        "file with a token of `streambus security token`: a new broker gets its certificate for it"
-        " from the cluster that it joins",
+        "file with a join token from `streambus security token`, which a new broker "
+        "exchanges for its certificate",
         check=_check_path,
     )
     rack: str = setting(
-        "", "where this broker stands; replicas are spread over racks, consumers there read here"
+        "",
+        "rack of this broker; replicas are spread across racks, and consumers fetch from "
+        "a replica in their own rack",
     )
     broker_timeout_ms: int = setting(
         1800,
@@ -214,14 +215,14 @@ class BrokerConfig(ConfigAliases):
     )
     leader_balance_ms: int = setting(
         30 * SECOND_MS,
-        "time in ms between two rounds that give leadership back to preferred replicas",
+        "interval in ms between preferred leader elections",
         minimum=100,
         maximum=24 * HOUR_MS,
     )
     finalize_upgrade_after_ms: int = setting(
         DAY_MS,
-        "time in ms after which the controller ends an upgrade that every broker has had; no way"
-        " back after that",
+        "time in ms after all brokers are upgraded until the controller finalizes the "
+        "upgrade; no downgrade is possible afterwards",
         minimum=0,
         maximum=365 * DAY_MS,
         unlimited=True,
@@ -233,13 +234,13 @@ class BrokerConfig(ConfigAliases):
 
     backup_key: str = setting(
         "",
-        "file with the key of encrypted backups, as `streambus backup key` makes it, the same on"
-        " each broker; empty leaves them plain",
+        "file with the backup encryption key from `streambus backup key`, identical on "
+        "each broker; empty disables encryption",
         check=_check_path,
     )
     backup_rehearsal_ms: int = setting(
         HOUR_MS,
-        "time in ms between two restores by which the controller tests the backup",
+        "interval in ms between the controller's restore tests of the backup",
         minimum=1_000,
         maximum=365 * DAY_MS,
         unlimited=True,
@@ -249,7 +250,7 @@ class BrokerConfig(ConfigAliases):
     )
     backup_compaction_lag_ms: int = setting(
         600_000,
-        "time in ms for which compaction leaves new records alone, so that a backup can save them",
+        "time in ms for which new records are not compacted, so that a backup can save them",
         minimum=1_000,
         maximum=INT64_MAX,
     )
@@ -260,14 +261,12 @@ class BrokerConfig(ConfigAliases):
         check=_check_path,
     )
 
-    log_file: str = setting(
-        "", "file that log lines go to; empty for standard error", check=_check_path
-    )
+    log_file: str = setting("", "path of the log file; empty means stderr", check=_check_path)
     log_file_bytes_max: int = setting(
         64 * MIB, "bytes after which the log file is rotated", minimum=KIB, maximum=INT64_MAX
     )
     log_files_max: int = setting(
-        5, "older log files that are kept, as FILE.1 and so on", minimum=1, maximum=1000
+        5, "number of rotated log files to keep, named FILE.1 and so on", minimum=1, maximum=1000
     )
     log_level: str = setting("info", "least severe level that is logged", choices=LEVELS)
     log_levels: str = setting(
@@ -275,7 +274,7 @@ class BrokerConfig(ConfigAliases):
     )
     tracing: str = setting(
         "off",
-        "OpenTelemetry traces: 'otlp' sends them as the OTEL_* environment says",
+        "OpenTelemetry traces: 'otlp' exports them as configured by the OTEL_* variables",
         choices=("off", "otlp"),
     )
 
@@ -287,7 +286,7 @@ class BrokerConfig(ConfigAliases):
     )
     connections_max: int = setting(10_000, "maximum connections", minimum=1, maximum=1_000_000)
     connections_per_address_max: int = setting(
-        256, "connections from one address", minimum=1, maximum=1_000_000
+        256, "maximum connections from one address", minimum=1, maximum=1_000_000
     )
     connections_new_per_address_per_s_max: int = setting(
         50,
@@ -331,15 +330,15 @@ class BrokerConfig(ConfigAliases):
     auto_create_topics: bool = setting(False, "create a topic on the first produce to it")
     producers_per_partition_max: int = setting(
         2_000,
-        "idempotent producers that a partition remembers; the longest silent are forgotten",
+        "maximum idempotent producers tracked per partition; the longest idle are evicted",
         minimum=10, maximum=1_000_000,
     )  # fmt: skip
     producers_max: int = setting(
-        100_000, "idempotent producers that the whole broker remembers; about 1 KB of memory each",
+        100_000, "maximum idempotent producers tracked per broker; about 1 KB of memory each",
         minimum=10, maximum=100_000_000,
     )  # fmt: skip
     producer_idle_ms_max: int = setting(
-        DAY_MS, "time in ms after which a partition forgets a producer that wrote nothing",
+        DAY_MS, "time in ms after which a partition expires the state of an idle producer",
         minimum=SECOND_MS, maximum=INT64_MAX,
     )  # fmt: skip
     group_retention_ms: int = setting(
@@ -351,7 +350,7 @@ class BrokerConfig(ConfigAliases):
         minimum=SECOND_MS, maximum=DAY_MS,
     )  # fmt: skip
     transaction_outcomes_max: int = setting(
-        20_000, "transactional producers that a coordinator keeps for one user or address",
+        20_000, "maximum transactional producers per user or address at one coordinator",
         minimum=10, maximum=10_000_000,
     )  # fmt: skip
     default_partitions: int = setting(
@@ -359,14 +358,14 @@ class BrokerConfig(ConfigAliases):
     )
     default_replication_factor: int = setting(
         -1,
-        "replicas of a topic that does not say how many; -1 means 3, or as many as the cluster has"
-        " brokers where those are fewer",
+        "default replication factor of new topics; -1 means 3, or the number of brokers "
+        "if that is lower",
         minimum=1,
         maximum=32_767,
         unlimited=True,
     )
     partitions_max: int = setting(
-        20_000, "partitions of all topics together", minimum=1, maximum=1_000_000
+        20_000, "maximum number of partitions across all topics", minimum=1, maximum=1_000_000
     )
     default_retention_ms: int = setting(
         _TOPIC_DEFAULTS["retention_ms"], "retention_ms of topics that do not set it", minimum=0,
@@ -413,14 +412,14 @@ class BrokerConfig(ConfigAliases):
     )  # fmt: skip
     retention_check_ms: int = setting(
         MINUTE_MS,
-        "time in ms between two rounds of retention and compaction",
+        "interval in ms between retention and compaction runs",
         minimum=10,
         maximum=24 * HOUR_MS,
     )
 
     scrub_interval_ms: int = setting(
         7 * DAY_MS,
-        "time in ms from the end of one round of reading everything to the beginning of the next",
+        "time in ms between the end of one scrub of all stored data and the start of the next",
         minimum=100,
         maximum=365 * DAY_MS,
         unlimited=True,
@@ -436,14 +435,14 @@ class BrokerConfig(ConfigAliases):
         minimum=0, maximum=INT64_MAX, unlimited=True,
     )  # fmt: skip
     memtable_bytes: int = setting(
-        16 * MIB, "bytes held in memory before they go to a table file", minimum=64 * KIB,
+        16 * MIB, "bytes buffered in the memtable before it is flushed to a table file", minimum=64 * KIB,
         maximum=4 * GIB,
     )  # fmt: skip
     block_cache_bytes: int = setting(
         16 * MIB, "bytes of table blocks kept in memory", minimum=0, maximum=256 * GIB
     )
     tail_cache_bytes: int = setting(
-        16 * MIB, "bytes of the newest batches kept in memory for consumers at the end",
+        16 * MIB, "bytes of the newest batches cached in memory for caught-up consumers",
         minimum=0, maximum=256 * GIB,
     )  # fmt: skip
 
@@ -457,8 +456,8 @@ class BrokerConfig(ConfigAliases):
                 key,
                 value,
                 "is reachable from other machines, and this broker has no certificates",
-                "make them with `streambus security init`, listen on 127.0.0.1, or accept the risk"
-                " with insecure = true (--insecure)",
+                "create them with `streambus security init`, listen on 127.0.0.1, or accept the "
+                "risk with insecure = true (--insecure)",
             )
             for key, value in (
                 ("listen", self.listen),
@@ -472,9 +471,11 @@ class BrokerConfig(ConfigAliases):
         oauth = {"oauth_issuer": self.oauth_issuer, "oauth_audience": self.oauth_audience}
         oauth["oauth_keys"] = self.oauth_keys
         if any(oauth.values()):
-            remedy = "without it a broker would take the tokens of others, too"
+            remedy = "without it the broker would accept tokens meant for other services"
             problems += [
-                SettingError(key, value, "is missing beside the other oauth settings", remedy)
+                SettingError(
+                    key, value, "is missing, although other oauth settings are set", remedy
+                )
                 for key, value in oauth.items()
                 if not value
             ]
@@ -482,10 +483,10 @@ class BrokerConfig(ConfigAliases):
             remedy = "name a broker of the cluster with join = HOST:PORT (--join)"
             problems.append(SettingError("token", self.token, "is set without join", remedy))
         if self.voters and self.join:
-            remedy = "a first broker names the voters, a later one the broker to join"
+            remedy = "set voters on initial brokers, and join on later ones"
             problems.append(SettingError("join", self.join, "is set together with voters", remedy))
         if self.voters and self.node_id not in parse_voters(self.voters):
-            remedy = "give node_id the number that stands before this broker's address in voters"
+            remedy = "set node_id to the id listed with this broker's address in voters"
             problems.append(
                 SettingError("node_id", self.node_id, "is not among the voters", remedy)
             )
@@ -494,7 +495,7 @@ class BrokerConfig(ConfigAliases):
         for number, address in voters.items():
             if number != self.node_id and address in here:
                 remedy = f"is this broker {number}? Then node_id = {number} (--node-id {number})"
-                problem = f"is not the number that voters gives to the address {self.listen}"
+                problem = f"is not the id that voters lists for the address {self.listen}"
                 problems.append(SettingError("node_id", self.node_id, problem, remedy))
         if problems:
             raise ConfigError(problems)

@@ -101,7 +101,7 @@ def parse_setting(table: type, key: str, value: object, source: str = "") -> int
     elif isinstance(value, str):
         parsed = _as_choice(value, facts.choices)
     else:
-        raise SettingError(key, value, "is not a text", "write it as a text in quotes", source)
+        raise SettingError(key, value, "is not a string", "write it as a quoted string", source)
     check_value(key, parsed, kind, facts, source)
     return parsed
 
@@ -125,7 +125,7 @@ def check_value(key: str, value: object, kind: type, facts: Facts, source: str =
         if not isinstance(value, bool):
             raise SettingError(key, value, "is neither true nor false", "use true or false", source)
     elif not isinstance(value, str):
-        raise SettingError(key, value, "is not a text", "write it as a text", source)
+        raise SettingError(key, value, "is not a string", "write it as a string", source)
     elif facts.choices and value not in facts.choices:
         remedy = f"choose one of {', '.join(facts.choices)}"
         raise SettingError(key, value, "is not a known choice", remedy, source)

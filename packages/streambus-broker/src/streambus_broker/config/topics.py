@@ -44,22 +44,22 @@ class TopicSettings:
 
     retention_ms: int = setting(
         7 * DAY_MS,
-        "age in ms after which records may be deleted, by their timestamps; one from the future,"
-        " or a missing one, counts as the time of its arrival",
+        "age in ms, by record timestamp, after which records may be deleted; the arrival "
+        "time is used if the timestamp is missing or in the future",
         minimum=0,
         maximum=INT64_MAX,
         unlimited=True,
     )
     retention_bytes: int = setting(
         -1,
-        "bytes kept for each partition; the oldest batches beyond are deleted",
+        "maximum bytes retained per partition; the oldest batches are deleted first",
         minimum=0,
         maximum=INT64_MAX,
         unlimited=True,
     )
     max_message_bytes: int = setting(
         MIB,
-        "largest record batch in bytes, as it travels (compressed, header included)",
+        "largest record batch in bytes, on the wire (compressed, header included)",
         minimum=KIB,
         maximum=MAX_MESSAGE_BYTES_MAX,
     )
@@ -70,13 +70,14 @@ class TopicSettings:
     )
     message_timestamp_type: str = setting(
         "create_time",
-        "whose clock stamps records: the producer's (create_time) or the broker's (append_time)",
+        "source of record timestamps: the producer (create_time) or the broker (append_time)",
         choices=("create_time", "append_time"),
     )
     min_insync_replicas: int = setting(
         -1,
-        "replicas that must have a record on disk before acks=all is answered and consumers see"
-        " it; -1 means a majority, more than there are replicas means all",
+        "replicas that must have a record on disk before acks=all succeeds and consumers "
+        "see the record; -1 means a majority, and a value above the replication factor "
+        "means all",
         minimum=1,
         maximum=MIN_INSYNC_REPLICAS_MAX,
         unlimited=True,
@@ -89,13 +90,13 @@ class TopicSettings:
     )
     delete_retention_ms: int = setting(
         DAY_MS,
-        "time in ms for which a compacted topic keeps deletions (records without a value)",
+        "time in ms for which a compacted topic keeps tombstones (records without a value)",
         minimum=0,
         maximum=INT64_MAX,
     )
     min_compaction_lag_ms: int = setting(
         0,
-        "time in ms for which compaction leaves a new record alone",
+        "minimum time in ms before a new record may be compacted",
         minimum=0,
         maximum=INT64_MAX,
     )
@@ -108,20 +109,21 @@ class TopicSettings:
     )
     schema_validation: str = setting(
         "off",
-        "which records the topic takes. With 'known' each value begins with the id of a schema of"
-        " the registry; with 'subject' of one of TOPIC-value, and each key of one of TOPIC-key"
-        " where that has any",
+        "schema validation of produced records. 'known': each value must begin with a "
+        "registered schema id; 'subject': that schema must belong to the subject "
+        "TOPIC-value, and each key's schema to TOPIC-key if that subject has schemas",
         choices=("off", "known", "subject"),
     )
 
     importing: bool = setting(
         default=False,
-        help="whether the topic takes imported records alone, as a copy of another cluster's topic"
-        " does; nothing is deleted or compacted meanwhile but what its source has deleted",
+        help="whether the topic accepts only imported records, as a copy of another cluster's "
+        "topic does; retention and compaction are suspended, and only the source's "
+        "deletions apply",
     )
     imported_from: str = setting(
         "",
-        "where the topic's records were imported from, as the importer calls it",
+        "source of the topic's imported records, as named by the importer",
     )
 
     def __post_init__(self) -> None:

@@ -28,7 +28,7 @@ def rebalance(
     """The partitions whose replicas, or the order of their replicas, should change.
 
     Args:
-        loads: The brokers that may take part; others keep what they have.
+        loads: The brokers that may take part; others keep their replicas.
         assignments: The replicas of each partition, the preferred leader first.
         leaders_only: Move no replica.
     """

@@ -1,9 +1,9 @@
 """The commands of the metadata state machine, and their encoding in the log.
 
 ``[version, kind, field, ...]`` as msgpack; kinds are never reused, fields are added at the end with
-a default. A command carries everything that its outcome depends on beside the state itself.
+a default. A command carries everything that its outcome depends on apart from the state itself.
 
-A release that meets a command or a field that it does not know cannot continue. So each declares
+A release that reads a command or a field that it does not know cannot continue. So each declares
 the level that introduced it, and is proposed only once the cluster is at that level
 (`cluster_version`).
 """
@@ -140,7 +140,7 @@ class RegisterBroker:
 
 @_kind(26, level=2)
 class NoteStamp:
-    """Remember a stamp that is durable in a broker's data directory; older copies lack it."""
+    """Record a stamp that is durable in a broker's data directory; older copies lack it."""
 
     broker_id: int
     epoch: int
@@ -572,7 +572,7 @@ class Restore:
 
 @_kind(72, level=2)
 class AddBackupWriter:
-    """Note an id that manifests of the backup will carry (`streambus_broker.backup.fencing`).
+    """Record an id that manifests of the backup will carry (`streambus_broker.backup.fencing`).
 
     Attributes:
         url: The backup's folder or bucket.

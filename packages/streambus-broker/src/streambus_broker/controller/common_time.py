@@ -5,7 +5,7 @@ its broker's time, and the response carries the median of all brokers' times. Re
 the earlier of the two. Before the first response it deletes nothing.
 
 A clock is kept as its offset from this machine's monotonic clock, so it continues between two
-keepalives. Network delay makes a clock late, never early.
+keepalives. Network delay can only make a reported clock lag behind.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class CommonTime:
     def is_tied(self, brokers: set[int]) -> bool:
         """Whether half of the reported clocks are over an hour behind the rest.
 
-        Their median may then be late, and new records would age from it.
+        The median may then be too far in the past to measure the age of new records from.
         """
         known = sorted(ahead for each, ahead in self._ahead_ms.items() if each in brokers)
         return bool(known) and known[len(known) // 2] - known[(len(known) - 1) // 2] > _TIE_MS

@@ -9,7 +9,8 @@ replicas). No acknowledged record is lost while fewer than min_insync_replicas r
   has caught up with a leader. A replica that is known to have lost records leaves the set.
 - A live, proven member leads, in the order of the replicas; so the preferred one comes first.
 - Without one, the logs of min_insync_replicas members are compared, or of all if they are fewer.
-  One of these logs is complete, so the greatest has every committed record. No timer ends the wait.
+  One of these logs is complete, so the most up-to-date log has every committed record. The wait has
+  no timeout.
 - A member leaves the set only if min_insync_replicas proven members remain. Nothing more is
   committed while the last members are down, because they still count and do not respond.
 - A broker whose storage refuses writes leads only while no other replica can: consumers can still
@@ -77,7 +78,7 @@ class LogEnd(NamedTuple):
 def choose_leader(
     record: PartitionRecord, electable: Electable, logs: Iterable[LogEnd] = (), min_in_sync: int = 1
 ) -> int:
-    """Elect a replica that has every committed record: an able one, else a spare one.
+    """Elect a replica that has every committed record: from ``able``, else from ``spare``.
 
     Args:
         record: The partition.
@@ -122,7 +123,7 @@ def greatest(logs: Collection[LogEnd]) -> list[int]:
 
 
 def with_leader(record: PartitionRecord, leader: int) -> PartitionRecord:
-    """Give the partition to a leader, in a new epoch. A leader is proven by its election."""
+    """Set the partition's leader, in a new epoch. A leader is proven by its election."""
     return with_proof(record, (leader,))._replace(
         leader=leader,
         leader_epoch=record.leader_epoch + 1,

@@ -1,7 +1,8 @@
 """The controller's failure detector, based on keepalive deadlines. Pure.
 
 A new controller has no history, and gives every broker the full timeout from its own start. The
-previous controller has already been silent, and gets only part of the timeout.
+previous controller gets only part of the timeout, because it was already silent during the
+election.
 
 A broker is *suspected* when its connection broke and its address refuses connections. That
 indicates a dead process. A paused or partitioned broker is never suspected: it may still believe
@@ -42,7 +43,7 @@ class FailureDetector:
         return True
 
     def is_silent(self, broker_id: int) -> bool:
-        """Whether the broker has sent this controller no keepalive, and so has no lease from it."""
+        """Whether the broker has yet to send a keepalive to this controller and get a lease."""
         return broker_id not in self._heard
 
     def suspect(self, broker_id: int, now_s: float, left_s: float | None = None) -> None:
@@ -53,7 +54,7 @@ class FailureDetector:
             self._ends_s[broker_id] = min(ends_s, now_s + left_s)
 
     def follow(self, living: Mapping[int, int], now_s: float) -> None:
-        """Watch these registrations and no others; new ones start with the full timeout.
+        """Track these registrations and no others; new ones start with the full timeout.
 
         Args:
             living: The epoch of each registered broker. A new epoch starts a new timeout.

@@ -86,7 +86,8 @@ def _altered(state: ClusterState, command: c.AlterInSync, electable: Electable) 
     if record.partition_epoch != command.partition_epoch:
         raise RefusedError(
             ErrorCode.STALE_PARTITION_EPOCH,
-            f"partition epoch {command.partition_epoch}, {record.partition_epoch} is in force",
+            f"partition epoch {command.partition_epoch} is not the current epoch, "
+            f"{record.partition_epoch}",
         )
     wanted = {broker_id for broker_id, _ in command.members}
     if command.leader not in wanted or not wanted <= set(record.replicas):

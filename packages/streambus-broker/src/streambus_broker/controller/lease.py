@@ -7,9 +7,10 @@ has expired refuses every request that waited in its sockets.
 - The controller counts a broker's silence from the moment when its keepalive *arrived*. The broker
   counts its lease from the moment when it *sent* that keepalive, which is earlier.
 - A new controller gives every broker the whole timeout from its own start. The former controller
-  may still answer keepalives meanwhile. So a grant ends one timeout after the last moment at which
-  a majority is known to have followed that controller. No successor was elected before that moment.
-- The controller's own lease is half as long, and its successor waits that long before it fences it.
+  may still respond to keepalives meanwhile. So a grant ends one timeout after the last moment at
+  which a majority is known to have followed that controller. No successor was elected before that
+  moment.
+- The controller's own lease is half as long, and its successor waits that long before fencing it.
 - Timeouts may differ between brokers. Each reports its own in the metadata, and caps its lease
   accordingly. A new controller with a shorter timeout waits for the reported one before it fences.
 - Clocks only measure how much time has passed on one machine. They may drift apart by `DRIFT`.

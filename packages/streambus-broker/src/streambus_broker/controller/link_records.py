@@ -2,7 +2,7 @@
 
 States of a link, and of each of its copies:
 
-    FOLLOWING ◄──► DRAINING ──► SEALED ──► PROMOTED       a promotion at once skips DRAINING
+    FOLLOWING ◄──► DRAINING ──► SEALED ──► PROMOTED       immediate promotion skips DRAINING
     REWINDING ──► FOLLOWING ──► STOPPED ──► PROMOTED      a copy may skip any of these
 """
 
@@ -97,7 +97,8 @@ class CopyRecord(NamedTuple):
     Attributes:
         link: The link's name.
         source_id: The topic's id in the source.
-        generation: The source's generation plus one. A reversal never truncates the higher one.
+        generation: The source's generation plus one. A reversal never truncates the topic with the
+            higher generation.
         state: The copy's state; the module's docstring lists the states.
         problem: Why the copy has stopped, or what it lacked at its promotion.
         forks: Where each partition ended at a promotion: the source's while this copy rewinds, its

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from streambus_broker.controller.state import ClusterState
 
 _LINKS_LEVEL = 2
-"""Brokers of a lower level know no links, and every broker must refuse the same commands."""
+"""Below this level brokers do not support links, and all must refuse the same commands."""
 
 
 def set_link(state: ClusterState, command: c.SetLink) -> Changes:
@@ -164,9 +164,9 @@ def _promoted(topic: TopicRecord, copy: CopyRecord, forks: tuple[LogEnd, ...]) -
         if cut.common_file and forks and forks[number].offset < cut.common_offset
     ]
     problem = (
-        f"it lacks records that a reversal had cut; see {', '.join(lacking)}" if lacking else ""
+        f"it lacks records that a reversal truncated; see {', '.join(lacking)}" if lacking else ""
     )
-    if copy.state == REWINDING:  # it has copied nothing: the other cluster must not rewind to it
+    if copy.state == REWINDING:  # nothing was copied, so a reversal must not rewind to it
         copy, forks = copy._replace(generation=0), ()
     overrides = {key: each for key, each in topic.overrides.items() if key != "importing"}
     copy = copy._replace(state=PROMOTED, problem=problem, forks=forks)

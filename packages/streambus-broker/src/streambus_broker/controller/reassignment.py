@@ -117,7 +117,7 @@ def _only(record: PartitionRecord, live: Collection[int]) -> PartitionRecord:
 
 
 def _missing(before: PartitionRecord, after: PartitionRecord, overrides: Overrides) -> int:
-    """By how many replicas a step would leave the in-sync set too small."""
+    """The number of in-sync replicas that would be missing after a step."""
     need = min(election.min_in_sync_of(after, overrides), len(before.in_sync))
     left = after.proven if len(after.in_sync) < len(before.in_sync) else after.in_sync
     return max(0, need - len(left))

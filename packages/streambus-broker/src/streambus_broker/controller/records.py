@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class PartitionRecord(NamedTuple):
-    """One partition. A tuple: a broker's failure changes ten thousand of them at once.
+    """One partition. A tuple for speed: a broker failure can change ten thousand at once.
 
     Attributes:
         partition_id: Number within the cluster, from 1, never reused.
@@ -81,7 +81,7 @@ class TopicRecord:
 
     @property
     def read_only_copy(self) -> CopyRecord | None:
-        """`copy`, until the topic is promoted."""
+        """The `copy` record; None once the topic is promoted."""
         return None if self.copy is None or self.copy.state == PROMOTED else self.copy
 
     def encode(self) -> bytes:

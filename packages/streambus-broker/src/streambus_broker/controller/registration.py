@@ -75,7 +75,8 @@ def register(state: ClusterState, index: int, command: c.RegisterBroker) -> Chan
         elif not is_proven:
             record = election.without_proof(record, broker.broker_id)
         if record.leader == broker.broker_id:
-            # Its unsynced records are gone. A new epoch keeps others from trusting its old log.
+            # The broker lost its unsynced records. A new epoch keeps other replicas from trusting
+            # its old log.
             return election.with_leader(record, election.choose_leader(record, electable))
         return election.keep_led(record, electable)
 
@@ -113,7 +114,7 @@ def register(state: ClusterState, index: int, command: c.RegisterBroker) -> Chan
 
 
 def note_stamp(state: ClusterState, command: c.NoteStamp) -> Changes:
-    """Remember the stamp of a broker's data directory.
+    """Record the stamp of a broker's data directory.
 
     Raises:
         RefusedError: Its registration has ended.
@@ -208,8 +209,8 @@ def maintain(state: ClusterState, command: c.SetMaintenance) -> Changes:
 def set_read_only(state: ClusterState, command: c.SetReadOnly) -> Changes:
     """Mark a broker read-only and move its leaderships where possible; or clear the mark.
 
-    It leaves the in-sync sets at once, as far as their minimum allows: nothing that is written
-    from now on has to wait for it.
+    The broker leaves the ISRs at once, as far as min_insync_replicas allows, so that new writes do
+    not wait for it.
 
     Raises:
         RefusedError: Its registration has ended.

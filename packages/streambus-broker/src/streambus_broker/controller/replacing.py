@@ -78,7 +78,7 @@ def plan(state: ClusterState, old_id: int, new_id: int) -> list[Move]:
 
 
 def begin(state: ClusterState, command: c.ReplaceBroker) -> Changes:
-    """Begin to replace a broker. A repetition moves the replicas placed on it since.
+    """Begin to replace a broker. Repeating the command also moves replicas added since.
 
     Raises:
         RefusedError: As `plan`.

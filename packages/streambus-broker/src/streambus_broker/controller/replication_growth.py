@@ -30,7 +30,7 @@ _VOTERS_MIN = 3
 
 
 def will_grow(state: ClusterState) -> bool:
-    """Whether a topic created now with the default replication factor is to grow later."""
+    """Whether a topic created now with the default replication factor gains replicas later."""
     is_supported = state.cluster.level >= level_of_field(CreateTopic, "grows")
     return is_supported and len(state.brokers) < _VOTERS_MIN
 

@@ -117,8 +117,8 @@ class Schemas:
         mode: The mode of subjects that have none of their own.
         subjects: Every subject, by name.
         records: Every schema, by id.
-        ids: The id of each schema, by its digest; the first one, where equal schemas have
-            several: by an import, or because they refer to different subjects.
+        ids: The id of each schema, by its digest; the first id if equal schemas have several, which
+            happens after an import or if they refer to different subjects.
         uses: For each id the subjects with a version of it, deleted ones included.
         size_bytes: The total size of all schemas, with their references and kept fields.
     """

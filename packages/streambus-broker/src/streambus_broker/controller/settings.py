@@ -101,7 +101,7 @@ def parse_cluster_settings(
 
 
 def level_of_setting(key: str) -> int:
-    """The least level of a cluster whose brokers all apply this setting."""
+    """The lowest cluster level at which all brokers apply this setting."""
     return LEVEL_OF[ReportTopicDefaults] if key in _SINCE_REPORTS else 1
 
 

@@ -166,7 +166,7 @@ class ClusterState:
 
     @property
     def partition_count(self) -> int:
-        """Partitions of all topics together."""
+        """The total number of partitions in all topics."""
         return sum(len(topic.partitions) for topic in self.topics.values())
 
     @property
@@ -178,7 +178,7 @@ class ClusterState:
 
     @property
     def has_only_topics(self) -> bool:
-        """Whether clients have made nothing but topics; groups live in an internal topic."""
+        """Whether clients have created only topics; groups live in an internal topic."""
         made = (self.settings, self.grants, self.quotas, self.users.passwords, self.links)
         internal = any(name.startswith("__") for name in self.topics)
         return not (any(made) or self.acls or internal or self.schemas.revision or self.backup)

@@ -93,7 +93,7 @@ def _elect(state: ClusterState, command: c.ElectLeaders) -> Changes:
         state.partition(name, number)
     fullest = {(name, number): broker_id for name, number, broker_id in command.fullest}
     if gone := set(fullest.values()) - living:
-        detail = f"broker {min(gone)} has the fullest log, but was fenced just now; try again"
+        detail = f"broker {min(gone)} has the most complete log, but was fenced just now; try again"
         raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
     warnings: list[str] = []
     elected = 0

@@ -33,7 +33,7 @@ BUILT_IN: dict[str, Value] = {
     for key, (_, default, _) in settings_of(TopicSettings).items()
     if key not in SINGLE_TOPIC_SETTINGS
 }
-"""The topic settings that have a default, and its value where no flag sets it."""
+"""The topic settings that have a default, with the values used if no flag is set."""
 BROKER_SETTINGS: dict[str, Value] = {
     key: settings_of(BrokerConfig)[key][1]
     for key in ("default_partitions", "default_replication_factor", "group_retention_ms")

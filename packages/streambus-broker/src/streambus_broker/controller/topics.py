@@ -150,7 +150,7 @@ def _check_count(state: ClusterState, wanted: int, added: int, partitions_max: i
 def _new_partitions(
     state: ClusterState, name: str, count: int, factor: int
 ) -> tuple[PartitionRecord, ...]:
-    """Place new partitions by rack and load, on live brokers where there are enough.
+    """Place new partitions by rack and load, on live brokers if there are enough.
 
     A broker that is temporarily down may get a replica too. It copies the records when it returns.
 
@@ -160,7 +160,8 @@ def _new_partitions(
     loads = state.loads()
     lacks_majority = sum(each.able for each in loads) <= factor // 2
     if lacks_majority and name == COORDINATION_TOPIC and state.cluster.level >= _FLOOR_LEVEL:
-        # Brokers below their floor of free space still write this topic, so that groups can read.
+        # Brokers with too little free space still write this topic, so that groups can keep
+        # consuming.
         loads = [
             replace(each, able=each.able or state.brokers[each.broker_id].leads_at_need)
             for each in loads
@@ -189,13 +190,13 @@ def _check_factor(state: ClusterState, factor: int, loads: list[placement.Load])
         but = f" (not {', '.join(map(str, others))}: see `cluster members`)" if others else ""
         raise RefusedError(
             ErrorCode.INVALID_REPLICATION_FACTOR,
-            f"replication factor {factor}, and {brokers} broker{'s' * (brokers != 1)} may take"
-            f" replicas{but}; use 1 to {brokers}, or add brokers",
+            f"replication factor {factor}, but {brokers} broker{'s' * (brokers != 1)} may "
+            f"take replicas{but}; use 1 to {brokers}, or add brokers",
         )
     living = sum(load.able for load in loads)
     if living < factor // 2 + 1:
         raise RefusedError(
             ErrorCode.NOT_ENOUGH_REPLICAS,
-            f"replication factor {factor}, and only {living} of {brokers} brokers are alive; start"
-            " the others first",
+            f"replication factor {factor}, but only {living} of {brokers} brokers are alive; "
+            "start the others first",
         )

@@ -1,6 +1,6 @@
 """Where partitions may have lost committed records: unclean elections and repairs. Pure.
 
-New records reuse the offsets of the lost ones. So everything that refers to offsets has to know:
+New records reuse the offsets of the lost ones. So every user of offsets must handle the loss:
 
 - Coordinators set group offsets back and abort open transactions (`coordinators.recovery`).
 - Brokers tell running consumers, in the response to a fetch of an earlier leader epoch.

@@ -64,7 +64,7 @@ def answers(status: Status, node_id: int) -> bool:
 
 
 def lag(status: Status, node_id: int) -> int:
-    """Entries of the metadata that a member lacks; -1 if that is not known."""
+    """The number of metadata entries by which a member lags; -1 if unknown."""
     if node_id == status.node_id:
         return 0
     known = status.members.get(NodeId(node_id))

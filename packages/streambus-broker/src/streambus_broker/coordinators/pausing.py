@@ -78,7 +78,7 @@ async def _finished(coordinator: Coordinator) -> None:
     """
     while coordinator.transactor.oldest_commit_ms() < math.inf:  # noqa: ASYNC110 - briefly
         await asyncio.sleep(_TURN_S)
-    # Kafka's next transaction has the same id. A restored coordinator that still had markers to
-    # send would commit its records, too.
+    # A Kafka producer's next transaction has the same id. A restored coordinator with markers
+    # outstanding would also commit that transaction's records.
     if coordinator.shard.transactions.producers:
         await coordinator.committed()

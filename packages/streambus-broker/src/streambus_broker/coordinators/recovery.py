@@ -2,8 +2,8 @@
 
 Rules:
     1. A group's offset goes back to the end of the surviving log, so that it skips no new record.
-       So does a native member's late commit that names a leader epoch from before the loss. Kafka
-       clients validate the epochs that they commit themselves.
+       The same applies to a native member's late commit that names a leader epoch from before the
+       loss. Kafka clients validate the epochs that they commit themselves.
     2. An open transaction that has written to such a partition is aborted.
     3. If the coordinator's own log has lost records, all its transactions are aborted, and all its
        transactional ids are fenced.

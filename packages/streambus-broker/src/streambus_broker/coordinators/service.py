@@ -110,7 +110,7 @@ class Coordinators:
         """Ask a coordinator to release the offsets that it holds for a transaction.
 
         Raises:
-            RefusedError: As for `at`, or it could not be stored.
+            RefusedError: As for `at`, or the change could not be stored.
         """
         self.at(number).transactor.release(marker)
 
@@ -168,7 +168,7 @@ class Coordinators:
         return [number for number, record in enumerate(records) if record.leader == mine]
 
     def _begun(self, number: int) -> Coordinator | None:
-        """The coordinator of a partition that is led here; a new one for each epoch."""
+        """The coordinator of a partition that this broker leads; re-created in each epoch."""
         known = self._by_partition.get(number)
         if known is not None and known.is_leader:
             return known
@@ -190,7 +190,7 @@ class Coordinators:
         return coordinator
 
     def _replay(self, number: int, log: PartitionLog) -> Replay:
-        """The replay of a log so far; a new one if the old one is no longer valid."""
+        """Return a log's replay state, starting over if that state is no longer valid."""
         replay = self._played.get(number)
         if replay is None or replay.is_of is not log:
             replay = self._played[number] = Replay(self._node.store, log)

@@ -77,7 +77,7 @@ class Group:
         return claim is not None and claim.owner in self.members
 
     def claim_of(self, member_id: str, epoch: int) -> tuple[int, ClaimValue] | None:
-        """The partition that a member reads under this epoch; None if it does not."""
+        """The partition that a member reads under this epoch; None if there is none."""
         partition_id = self.by_epoch.get(epoch)
         if partition_id is None or member_id not in self.members:
             return None

@@ -146,7 +146,7 @@ class ClusterProcesses:
         for server in self.servers.values():
             server.stop()
 
-    # --- what is waited for --------------------------------------------------------------------
+    # --- wait conditions -----------------------------------------------------------------------
 
     def _wait(
         self, what: str, holds: Callable[[Admin], bool], timeout_s: float = _FORM_TIMEOUT_S
@@ -158,7 +158,7 @@ class ClusterProcesses:
                     if holds(admin):
                         return
                 time.sleep(_POLL_S)
-        raise BrokerDiedError(f"{what}: not within {timeout_s:g} s")
+        raise BrokerDiedError(f"timed out after {timeout_s:g} s waiting for {what}")
 
     def _is_formed(self, admin: Admin) -> bool:
         return len(admin.cluster().brokers) == len(self.servers)

@@ -21,7 +21,7 @@ from typing import Any
 from streambus_client import Consumer
 
 _REPORT_S = 0.1
-_QUIET_S = 0.3  # how long nothing may come after the last record
+_QUIET_S = 0.3  # how long to wait for unexpected extra records
 
 
 class Reading:
@@ -63,7 +63,7 @@ def read_along(address: str, topic: str, expected: list[int]) -> Reading:
     reading = Reading()
     reported_s = 0.0
     with Consumer(address, topic, start="earliest", fetch_wait_ms=100) as consumer:
-        consumer.positions()  # connected: from now on a broker that goes away costs time only
+        consumer.positions()  # connected: a broker outage now only causes a delay
         print(0, flush=True)
         while True:
             complete = bool(expected) and reading.records >= expected[0]
@@ -79,7 +79,7 @@ def read_along(address: str, topic: str, expected: list[int]) -> Reading:
 
 
 def read_again(address: str, topic: str, total: int) -> float:
-    """Read everything once more and only count; return the seconds that it took."""
+    """Re-read the topic, only counting records; return the elapsed seconds."""
     count = 0
     began_s = time.perf_counter()
     with Consumer(address, topic, start="earliest") as consumer:

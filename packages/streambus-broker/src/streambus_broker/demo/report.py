@@ -59,9 +59,9 @@ class Report:
         read = self.records / self.consume_s if self.consume_s else 0.0
         memory = "unknown" if self.memory_bytes is None else f"{self.memory_bytes / 1e6:.0f} MB"
         p50, p99 = (_percentile(self.latencies_s, share) * 1e3 for share in (0.5, 0.99))
-        recovery = "recovery: restart to all under way acknowledged"
+        recovery = "recovery: restart to in-flight records acknowledged"
         if self.brokers > 1:
-            recovery = "failover: leader killed to all under way acknowledged"
+            recovery = "failover: leader kill to in-flight records acknowledged"
         return [
             ("brokers", f"{self.brokers:,}"),
             ("files", f"{self.files:,}"),
@@ -74,7 +74,7 @@ class Report:
             ("cold start: exec to first acknowledged record", f"{self.cold_start_s:.2f} s"),
             (recovery, f"{self.recovery_s:.2f} s"),
             ("memory of the broker at the end", memory),
-            ("under way at the kill, sent again by the producer", f"{self.unanswered:,}"),
+            ("in flight at the kill, retried by the producer", f"{self.unanswered:,}"),
         ]
 
 

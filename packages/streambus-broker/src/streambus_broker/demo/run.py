@@ -231,7 +231,7 @@ class Demo:
         report.check(
             "byte for byte the same, in order for each key",
             holds=not wrong and not strange,
-            problem=f"{len(wrong)} keys differ ({named}), {len(strange)} are strange",
+            problem=f"{len(wrong)} keys differ ({named}), {len(strange)} are unexpected",
         )
         report.check("killed with SIGKILL and recovered", holds=self._killed, problem="no")
 

@@ -22,11 +22,11 @@ class BrokerDiedError(Exception):
 
 
 class ServerProcess:
-    """One ``streambus serve`` on its embedded default.
+    """One ``streambus serve`` process, by default a single-node cluster.
 
     Args:
         directory: Where its data and its log go.
-        address: Where it listens; port 0 takes a free one.
+        address: Where it listens; port 0 picks a free port.
         flags: Further flags.
         prefix: A prefix for the command: ``nice``, ``ip netns exec NAME``.
 
@@ -134,7 +134,7 @@ class ServerProcess:
         try:
             return self._running().wait(timeout_s)
         except subprocess.TimeoutExpired as exc:
-            raise TimeoutError(f"the broker has not ended within {timeout_s:g} s") from exc
+            raise TimeoutError(f"the broker did not exit within {timeout_s:g} s") from exc
 
     @property
     def pid(self) -> int:
@@ -159,7 +159,7 @@ class ServerProcess:
             BrokerDiedError: The process has exited.
         """
         if self._running().poll() is not None:
-            raise BrokerDiedError(f"the broker ended by itself:\n{self._log_end()}")
+            raise BrokerDiedError(f"the broker exited unexpectedly:\n{self._log_end()}")
 
     def _running(self) -> subprocess.Popen[str]:
         assert self._process is not None, "it was started"

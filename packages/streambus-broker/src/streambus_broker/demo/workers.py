@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 RESULTS = "counts"
 WORKERS = 3
 _PATIENCE_S = 120.0
-_QUIET_S = 0.5  # how long nothing may come after the last result
+_QUIET_S = 0.5  # how long to wait for unexpected extra results
 
 
 class Counted(NamedTuple):

@@ -37,7 +37,7 @@ _ASK = {"WWW-Authenticate": 'Basic realm="streambus"'}
 
 
 class AuthMiddleware:
-    """Answers 401 to an unauthenticated client, and 403 to a client without the grant.
+    """Returns 401 to an unauthenticated client, and 403 to a client without the grant.
 
     Args:
         app: Serves authorized requests.
@@ -126,7 +126,7 @@ class AuthMiddleware:
         if caller is None or caller.domain != self._credentials.own.domain:
             return None
         if not self._credentials.trusts(self._transport.get_extra_info("sslcontext")):
-            self._transport.abort()  # a CA was dropped: a new handshake decides
+            self._transport.abort()  # a CA was dropped: force a new handshake
             return None
         return caller if self._credentials.left_s(certificate) > 0 else None
 

@@ -116,7 +116,7 @@ class LocalConnection(Connection):
         self.ready = True
 
     def rest(self, rest_ms: int) -> None:
-        """Do nothing: `ask` waits by itself."""
+        """Do nothing: `ask` does the waiting."""
 
     def hold_requests(self) -> None:
         """Do nothing: local requests do not block each other."""

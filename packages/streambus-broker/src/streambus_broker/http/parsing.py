@@ -84,7 +84,7 @@ class BoundedProtocol(HttpToolsProtocol):
         self._go_on()
 
     def on_response_complete(self) -> None:
-        """Go on with the next request, if it has arrived."""
+        """Continue with the next request, if it has arrived."""
         super().on_response_complete()
         if self.flow.unparsed:
             self._go_on()
@@ -220,7 +220,7 @@ def _to_blank_line(seam: bytes, data: bytearray, bytes_max: int) -> int:
 
 
 def _answer_as_1_0(cycle: RequestResponseCycle) -> None:
-    """Answer without chunks and ``100 Continue``: HTTP/1.0, which nginx sends, has neither."""
+    """Respond without chunks or ``100 Continue``: HTTP/1.0, which nginx sends, has neither."""
     cycle.waiting_for_100_continue = False
     send, cycle.chunked_encoding = cycle.send, False
 

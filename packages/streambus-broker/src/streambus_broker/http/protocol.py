@@ -1,10 +1,10 @@
 """HTTP/1.1 connections that evict the oldest idle connection when the port is full.
 
-uvicorn answers 503 to everybody while too many connections are open, and closes none that has never
-sent a request. A few idle clients would make an orchestrator believe that the broker is dead. So
-would clients that never send the rest of a request, or never read a response. If no connection is
-idle, the oldest of these stalled connections is closed. If all connections are active, a new one
-may only request health probes.
+uvicorn returns 503 to all clients while too many connections are open, and does not close
+connections that never sent a request. A few idle clients would make an orchestrator believe that
+the broker is dead. So would clients that never send the rest of a request, or never read a
+response. If no connection is idle, the oldest of these stalled connections is closed. If all
+connections are active, a new one may only request health probes.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class _ProbesOnly:
 
 
 class HttpProtocol(BoundedProtocol):
-    """An HTTP/1.1 connection that gives way to a new one when the port is full."""
+    """An HTTP/1.1 connection that can be evicted when the port is full."""
 
     _opened_s = 0.0
 

@@ -174,7 +174,8 @@ def deletion(state: ClusterState, filters: Sequence[Filter]) -> Deletion:
             candidates = (*parts, *_origins(grant, held, parts))
             selected: set[Acl] = set()
             for each, matched in zip(filters, matches, strict=True):
-                # An origin is not listed, so only a filter that names its operation selects it.
+                # The ACL from which a grant was translated is not listed, so a filter must name its
+                # operation to select it.
                 pool = parts if each.operation == _ANY else candidates
                 chosen = set(filter(each.matches, pool))
                 matched.update(chosen)

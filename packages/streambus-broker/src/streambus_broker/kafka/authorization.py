@@ -28,7 +28,7 @@ class Parts(NamedTuple):
 
     Attributes:
         asked: The field of the request.
-        answered: The field of the response; it has an item for each of the request's.
+        answered: The field of the response; it has one item per request item.
         resource: Returns the resource that an item of the request names.
     """
 
@@ -154,7 +154,7 @@ _DESCRIBED: dict[int, Callable[[Any], Sequence[Hashable]]] = {
     32: lambda request: [(each.resource_type, each.resource_name) for each in request.resources],
     69: lambda request: request.group_ids,
 }
-"""The Kafka API key → the names in its request that each get a long response."""
+"""By Kafka API key: the names in a request that each cause a large response."""
 
 _PARTS: dict[int, tuple[Parts, ...]] = {
     0: (Parts("topic_data", "responses", _topic),),

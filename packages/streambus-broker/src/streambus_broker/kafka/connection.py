@@ -243,8 +243,9 @@ class KafkaConnection(Connection):
         if not self.ready:
             self.greet()
         order = self._order
-        # A request with acks=0 does not count. A pause would send the responses in between, and a
-        # response to a client that has closed ends the connection before its last records.
+        # Requests with acks=0 are not counted. Pausing would flush other responses, and writing to
+        # a client that has already closed would reset the connection before its last records are
+        # read.
         if order and order[-1].frame == b"":
             order.pop()
         elif len(order) >= _IN_FLIGHT_MAX and not self._crowded:
@@ -295,7 +296,7 @@ class KafkaConnection(Connection):
             return None
 
     def _choose_mechanism(self, frame: bytes, header: kafka.RequestHeader) -> ApiStats:
-        """Answer SaslHandshake.
+        """Handle SaslHandshake.
 
         Raises:
             ProtocolError: The request is malformed.

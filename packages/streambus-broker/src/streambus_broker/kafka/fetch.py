@@ -91,7 +91,7 @@ class FetchTranslation(Translation):
                     records = b""
                     if batches:
                         records, room_bytes = kafka_records(batches, room_bytes)
-                    # Without room, batches may be omitted.
+                    # Batches may be omitted once the budget is used up.
                     if next_offset >= 0 and room_bytes > 0 and not error:
                         records += kafka_records(_skip_to(next_offset))[0]
                 except BatchError as damage:

@@ -113,10 +113,10 @@ class MetadataTranslation(Translation):
         )
 
     def refused(self, code: ErrorCode, detail: str) -> Any:
-        """Refuse the topics; a broker without a lease only says that it knows no leaders.
+        """Refuse the topics; without a lease, report only that their leaders are unknown.
 
-        After a topic's error, clients forget its partitions and may not ask again for minutes.
-        They do ask again for a missing leader.
+        After a topic error, clients drop the topic's partitions and may not refresh for minutes. A
+        missing leader makes them refresh.
         """
         del detail
         if code is not ErrorCode.NO_QUORUM:

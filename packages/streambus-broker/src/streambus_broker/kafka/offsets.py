@@ -123,8 +123,8 @@ class EpochEndsTranslation(Translation):
     def _start(self, topic: str, partition: int) -> int:
         """Where the first epoch with records begins, and so where all earlier epochs end.
 
-        ListOffsets names epochs that may never write. A client that is told of no end for its epoch
-        applies ``auto.offset.reset``, and may skip records.
+        ListOffsets names epochs that may never write. A client that gets no end offset for its
+        epoch applies ``auto.offset.reset``, and may skip records.
         """
         log = self.node.logs[topic, partition]
         starts = self.node.replicas[log.partition_id].stored.epochs.starts

@@ -69,7 +69,7 @@ class ProduceTranslation(Translation):
 
     @property
     def is_plain(self) -> bool:
-        """Whether the response follows from the native one alone; known after `check`."""
+        """Whether the response depends only on the native response; known after `check`."""
         return not (self._refused or self._firsts or self.is_silent)
 
     def check(self) -> bool:

@@ -50,7 +50,7 @@ class SaslAuthenticate(Translation):
 
 
 def choose(connection: Connection, mechanism: str) -> SaslHandshakeResponse:
-    """Answer SaslHandshake."""
+    """Handle SaslHandshake."""
     if connection.server.credentials is None:
         return SaslHandshakeResponse(KafkaErrorCode.ILLEGAL_SASL_STATE, ())
     served = mechanisms(is_encrypted=connection.is_encrypted)
@@ -59,5 +59,5 @@ def choose(connection: Connection, mechanism: str) -> SaslHandshakeResponse:
 
 
 def is_login(api_key: int) -> bool:
-    """Whether an API is for clients that have not logged in yet."""
+    """Whether an API is allowed before authentication."""
     return api_key in (SASL_HANDSHAKE, SASL_AUTHENTICATE)

@@ -108,7 +108,7 @@ class KafkaSetting(NamedTuple):
 
 
 def to_native(configs: Iterable[tuple[str, str | None]]) -> dict[str, str | None]:
-    """Translate what a Kafka client sets; None resets a setting.
+    """Translate a Kafka client's settings; None resets a setting.
 
     Raises:
         RefusedError: A setting or its value is not supported.
@@ -132,8 +132,9 @@ def _native_value(setting: _Setting, value: str) -> str:
 
 def _problem(name: str, value: str | None) -> str | None:
     """Why a setting that is not shared cannot be set or deleted; None if it can."""
-    # Any name can be deleted, since MirrorMaker deletes each one that its source knows and has
-    # not set. StreamBus's own names are the exception: they may be set, and would stay so.
+    # Accept the deletion of any name: MirrorMaker deletes every setting that is unset in its
+    # source. Native StreamBus names are the exception, because such a setting would silently stay
+    # in effect.
     if name in WITHOUT_EFFECT or (value is None and name not in settings_of(TopicSettings)):
         return None
     fixed = FIXED.get(name)

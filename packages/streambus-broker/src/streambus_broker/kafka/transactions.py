@@ -215,7 +215,7 @@ class EndTxn(TransactionRequest):
         """End the transaction; wait for its markers, since the next one reuses the id."""
         request = self.request
         claimed = (request.producer_id, request.producer_epoch)
-        # Taking an id may need the controller, so an ordinary commit does without.
+        # Allocating an id may need the controller, so an ordinary commit skips it.
         spare_id = await self.spare_id() if request.producer_epoch + 1 >= EPOCHS_END else -1
         await self.groups.coordinators.commits.allowed()
         following = await self.coordinator(call).transactor.end_named(

@@ -69,7 +69,7 @@ class Translation:
         return True
 
     def release(self) -> None:
-        """Free what the response does not need; called when the response has to wait."""
+        """Free the data that the response does not need; called if the response is deferred."""
 
     def answer(self, found: Any, throttle_ms: int) -> tuple[Any, ...]:
         """Convert the native response into Kafka's response."""

@@ -108,7 +108,7 @@ def _read(path: Path) -> dict[str, Any]:
             raise typer.BadParameter(f"{path}: {error}") from error
     check_depth(found, str(path))
     if not isinstance(found, dict):
-        raise typer.BadParameter(f"{path}: holds no names with values")
+        raise typer.BadParameter(f"{path}: must contain a mapping of names to values")
     return found
 
 

@@ -137,8 +137,9 @@ def _probe(path: str, **more: int) -> dict[str, Any]:
 def _probes() -> dict[str, Any]:
     """Each probe checks only this broker, so another broker's outage does not fail it."""
     return {
-        # Until the replicas here are in sync, the next pod is not replaced. The broker says yes
-        # after ten minutes in any case: a probe that fails for longer would kill it as it copies.
+        # The next pod is not replaced until this broker's replicas are in sync. The probe succeeds
+        # after ten minutes regardless; otherwise Kubernetes would kill the broker while it catches
+        # up.
         "startupProbe": _probe("/health/started", periodSeconds=2, failureThreshold=450),
         "readinessProbe": _probe("/health/ready", periodSeconds=5, failureThreshold=2),
         "livenessProbe": _probe("/health/live", periodSeconds=10, failureThreshold=6),

@@ -55,7 +55,7 @@ class ValueType(NamedTuple):
 
 
 class Choice(NamedTuple):
-    """One value: its default, and what it is for."""
+    """A chart value's default and description."""
 
     default: Any
     meaning: str
@@ -67,8 +67,8 @@ CHOICES: dict[str, Choice] = {
     ),
     "imagePullPolicy": Choice("IfNotPresent", "When a node pulls the image."),
     "imagePullSecrets": Choice([], "Credentials for the image's registry: [{name: SECRET}]."),
-    "replicas": Choice(3, "Number of brokers, at least `voters`. To lower it, remove some first."),
-    "voters": Choice(3, "Number of brokers that found the cluster. Never change it afterwards."),
+    "replicas": Choice(3, "Number of brokers, at least `voters`. Remove brokers before lowering."),
+    "voters": Choice(3, "Number of initial voters. Never change it after the cluster has formed."),
     "settings": Choice("", "Settings of the brokers, as lines of TOML."),
     "securitySecret": Choice(
         "", "Secret with ca.crt and ca.key. Without it there is no encryption and no login."
@@ -80,7 +80,7 @@ CHOICES: dict[str, Choice] = {
     "storageClass": Choice(None, "Storage class of the volumes; null for the default class."),
     "resources": Choice(
         {"requests": {"cpu": "1", "memory": "1Gi"}, "limits": {"memory": "2Gi"}},
-        "Processor time and memory of each broker.",
+        "CPU and memory of each broker.",
     ),
     "nodeSelector": Choice({}, "Nodes that brokers may run on."),
     "affinity": Choice({}, "Affinity of the pods, for example to forbid two brokers on one node."),
@@ -89,7 +89,7 @@ CHOICES: dict[str, Choice] = {
     "clients": Choice([], "NetworkPolicy peers that may reach the brokers; [] for everybody."),
     "monitors": Choice([], "NetworkPolicy peers that may read metrics; [] for everybody."),
     "serviceMonitor": Choice(
-        False, "Have the Prometheus operator scrape them. Needs its custom resources."
+        False, "Have the Prometheus operator scrape metrics. Needs its CRDs."
     ),
 }  # fmt: skip
 
@@ -154,7 +154,7 @@ def chosen(given: dict[str, Any]) -> dict[str, Any]:
     for name, value in given.items():
         if name not in CHOICES:
             known = ", ".join(CHOICES)
-            raise UnknownValueError(f"there is no value {name!r}; there are {known}")
+            raise UnknownValueError(f"there is no value {name!r}; known values: {known}")
         if not type_of(name).accepts(value):
             raise InvalidValueError(f"{name} must be {type_of(name).description}: {value!r:.100}")
     values = _merged(defaults(), given)

@@ -34,11 +34,11 @@ _LOOK_S_MIN = 0.05
 _STEP_S = 0.5
 """The interval of the controller's checks, unless a keepalive deadline comes earlier."""
 _IDLE_S = 1.0
-"""The check interval on other brokers, and on a lone one. A change of controller wakes them."""
+"""The check interval on non-controllers and single brokers; a controller change wakes the job."""
 _AWAY_S = 5.0
-"""A removed broker that rejoins answers within this time, and must not be dropped again."""
+"""A removed broker that rejoins responds within this time, and must not be dropped again."""
 _SUSPECT_S = 0.4
-"""The timeout of a suspected broker: if it is alive after all, two keepalives fit in."""
+"""The timeout of a suspected broker: long enough for two keepalives, if it is alive."""
 _GROWN_MAX = 16
 """Topics that get more replicas in one round; more would delay the fencing of dead brokers."""
 
@@ -246,15 +246,15 @@ class Control:
                 continue
             self.living.follow(node.state.registrations, node.steady_s())
             if not self.living.end(broker_id, node.steady_s()):
-                continue  # it was heard, or has registered again, while others were fenced
+                continue  # it sent a keepalive or re-registered meanwhile
             event = "a broker's registration has expired"
             node.cluster_logger.warning(
                 "fence", event, category="cluster", broker=broker_id, epoch=record.epoch
             )
             try:
-                # Propose it in this term or not at all. A successor that got it later could already
-                # have granted the broker a lease. A command that is in the log is safe: a successor
-                # applies it before it grants anything.
+                # Propose the fencing only in this term: a successor that received it later could
+                # already have granted the broker a lease. A command in the log is safe, because a
+                # successor applies it before granting leases.
                 command = c.FenceBroker(broker_id, record.epoch)
                 await self._quorum.propose(command, term=self._term)
             except RefusedError as error:

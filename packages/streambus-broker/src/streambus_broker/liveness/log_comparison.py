@@ -48,7 +48,7 @@ class LogComparison:
         self._waiting: list[Placed] = []
 
     async def look(self) -> float | None:
-        """Compare the logs of all partitions that wait for it; return the seconds to wait."""
+        """Run all pending log comparisons; return the seconds until the next check."""
         node, state = self._node, self._node.state
         if not self._quorum.is_controller:
             return _REST_S
@@ -136,7 +136,7 @@ async def tell_ends(
     if node.storage.is_final:
         return ReplicaEndsResponse(ErrorCode.STORAGE_FAILED, str(node.storage.error), (), ())
     if node.me is None and node.state.cluster.level >= PROOF_LEVEL:
-        # Its registration may yet report a loss.
+        # This broker's registration may yet report a loss.
         return ReplicaEndsResponse(ErrorCode.STALE_BROKER_EPOCH, "not registered yet", (), ())
     ends = [end_of(node.replicas.get(each)) for each in request.partition_ids]
     offsets, epochs = tuple(end for end, _ in ends), tuple(epoch for _, epoch in ends)

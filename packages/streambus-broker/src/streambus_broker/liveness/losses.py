@@ -1,4 +1,4 @@
-"""What a registration says about the broker's data directory: proof of a clean stop, or a loss.
+"""The data directory's state as reported at registration: a clean stop, or lost records.
 
 A stopping broker writes its incarnation after all its records. The tree recovers a prefix of its
 writes, so a directory with the registered incarnation has everything that the broker acknowledged.
@@ -38,7 +38,7 @@ def note_clean_stop(node: Node) -> None:
 async def with_losses(
     node: Node, quorum: MetadataQuorum, command: RegisterBroker
 ) -> RegisterBroker:
-    """Add to a registration what the data directory proves, and what it is known to have lost.
+    """Add the proof of a clean stop, and any known data loss, to a registration.
 
     Raises:
         RefusedError: The current metadata cannot be fetched now; a retry may succeed.

@@ -296,8 +296,8 @@ class Registration:
         try:
             answer = await link.request(request, KeepaliveResponse, REQUEST_TIMEOUT_S)
         except PeerError:
-            # The controller may have gone: the quorum will name another one. Or the connection is
-            # dead and neither end was told: reconnect.
+            # Either the controller is down, and the quorum will elect another, or the connection
+            # died silently. Reconnect.
             link.close()
             return
         if not answer.error and node.me is me:
@@ -310,7 +310,7 @@ class Registration:
         if answer.error == ErrorCode.STALE_BROKER_EPOCH and node.me is me:
             self.lease.ended()
             node.leads_until_s = self.lease.until_s
-            await asyncio.sleep(_PAUSE_S)  # the fencing is on its way through the log
+            await asyncio.sleep(_PAUSE_S)  # the fencing is not applied here yet
             if node.me is me:
                 await self._reregister()
 

@@ -289,7 +289,7 @@ def _judge(known: _Producer | None, header: BatchHeader) -> AppendedBatch | None
     if epoch < known.epoch:
         raise SequenceError(
             ErrorCode.INVALID_PRODUCER_EPOCH,
-            f"producer {producer_id} has epoch {known.epoch} by now, this is {epoch}",
+            f"producer {producer_id} sent epoch {epoch}, but its current epoch is {known.epoch}",
         )
     expected = known.next_sequence
     if epoch > known.epoch:
@@ -306,9 +306,9 @@ def _judge(known: _Producer | None, header: BatchHeader) -> AppendedBatch | None
         if 0 < behind <= SEQUENCE_MASK // 2 and header.magic != KAFKA_MAGIC:
             raise SequenceError(
                 ErrorCode.DUPLICATE_SEQUENCE,
-                f"producer {producer_id} sent sequence number {base} again, {expected} is next",
+                f"producer {producer_id} sent sequence number {base} again; expected {expected}",
             )
     raise SequenceError(
         ErrorCode.OUT_OF_ORDER_SEQUENCE,
-        f"producer {producer_id} sent sequence number {base}, {expected} is next",
+        f"producer {producer_id} sent sequence number {base}; expected {expected}",
     )

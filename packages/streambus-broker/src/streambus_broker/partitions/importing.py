@@ -68,7 +68,7 @@ def read_import(request: ImportRequest) -> list[ImportedBatch]:
     """
     position = request.start_offset
     if not 0 <= position <= request.end_offset <= _END_OFFSET_MAX:
-        problem = f"an import from {position} to {request.end_offset}"
+        problem = f"invalid import range: {position} to {request.end_offset}"
         raise RefusedError(ErrorCode.INVALID_REQUEST, problem)
     found = []
     for header, batch in iterate_batches(request.batches):
@@ -81,8 +81,8 @@ def read_import(request: ImportRequest) -> list[ImportedBatch]:
             raise RefusedError(ErrorCode.INVALID_REQUEST, problem)
         if not request.verbatim and (header.producer_id >= 0 or header.flags & _FORBIDDEN):
             problem = (
-                "an imported batch has no producer, no transaction and no control records:"
-                " use detach_batch, and leave control batches out"
+                "an imported batch must have no producer, no transaction and no control records: "
+                "use detach_batch, and leave control batches out"
             )
             raise RefusedError(ErrorCode.INVALID_REQUEST, problem)
         if is_control(header) and not is_marker(header):
@@ -133,8 +133,8 @@ def missing_batches(
     ):
         raise RefusedError(
             ErrorCode.IMPORT_CONFLICT,
-            f"the log ends at {log_end}, and holds other records from {start_offset} on than this"
-            " import; nothing was changed",
+            f"the log ends at {log_end}, and its records from {start_offset} on differ from "
+            "this import; nothing was changed",
         )
     return batches[count:]
 

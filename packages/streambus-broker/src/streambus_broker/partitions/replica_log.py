@@ -176,7 +176,7 @@ class ReplicaLog:
             )
         if header.leader_epoch < self.epochs.latest:
             raise CorruptBatchError(
-                f"a batch of epoch {header.leader_epoch} behind epoch {self.epochs.latest}"
+                f"a batch of epoch {header.leader_epoch} follows epoch {self.epochs.latest}"
             )
         key, value = log.place_stamped(header, batch)
         # An epoch begins where the one before it ends: there is nothing in a gap between them.

@@ -65,14 +65,14 @@ class Rescues:
         except (StorageError, ProtocolError, OSError) as error:
             # The operator has accepted the loss, and the partition needs this replica.
             node.cluster_logger.error(
-                "truncate", "records that an unclean election lost cannot be saved",
+                "truncate", "cannot save the records lost in an unclean election",
                 category="cluster", topic=replica.topic, partition=replica.partition,
                 error=str(error),
             )  # fmt: skip
         else:
             if count:
                 node.cluster_logger.warning(
-                    "truncate", "records that an unclean election lost were saved to a file",
+                    "truncate", "records lost in an unclean election were saved to a file",
                     category="cluster", topic=replica.topic, partition=replica.partition,
                     records=count, file=file,
                 )  # fmt: skip

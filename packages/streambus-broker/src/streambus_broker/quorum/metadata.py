@@ -558,7 +558,7 @@ class MetadataQuorum:
             with self._patience:
                 code, detail, answer, warnings = await proposed
         except (ProposalUnknownError, TimeoutError) as exc:
-            problem = str(exc) or f"nothing within {_ANSWER_S:g} s"
+            problem = str(exc) or f"timed out after {_ANSWER_S:g} s"
             raise UncertainError(f"the metadata quorum has not responded: {problem}") from exc
         except RaftError as exc:
             raise RefusedError(

@@ -379,7 +379,9 @@ def _with_pieces(
             partial = piece.meta
             received.clear()
         if partial != piece.meta or len(received) != piece.offset:
-            raise SnapshotMismatchError(piece.meta.index, f"a piece at {piece.offset}")
+            raise SnapshotMismatchError(
+                piece.meta.index, f"unexpected snapshot chunk at offset {piece.offset}"
+            )
         received += piece.data
     assert partial is not None
     return partial, received

@@ -242,7 +242,7 @@ class RaftTransport:
         if kind == _CORE:
             return self._codec.decode(rest)
         if kind not in (_FORWARD, _REFUSED):
-            raise MessageMalformedError(f"a message of kind {kind!r}")
+            raise MessageMalformedError(f"unknown message kind {kind!r}")
         try:
             fields = msgpack.unpackb(rest, use_list=False)
         except (ValueError, msgpack.UnpackException) as exc:

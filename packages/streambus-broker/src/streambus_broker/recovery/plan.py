@@ -125,7 +125,9 @@ def _by_node(given: Iterable[Survey]) -> dict[int, Survey]:
     ordered = sorted(given, key=lambda each: each.node_id)
     if len({each.cluster_id for each in ordered}) != 1:
         found = ", ".join(f"broker {each.node_id} of {each.cluster_id}" for each in ordered)
-        raise RecoveryError(f"these are different clusters: {found}", "name the survivors of one")
+        raise RecoveryError(
+            f"these are different clusters: {found}", "pass the survivors of one cluster only"
+        )
     surveys: dict[int, Survey] = {}
     for each in ordered:
         if surveys.setdefault(each.node_id, each).fingerprint() != each.fingerprint():

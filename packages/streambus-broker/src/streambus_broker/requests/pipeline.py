@@ -296,7 +296,7 @@ class Pipeline:
         An ``operation`` replaces that of the API.
         """
         row, rules = self._row_of[api], self._rules
-        assert rules is not None, "to be asked where there are rules"
+        assert rules is not None, "called only if authorization is enabled"
         try:
             self._permit(rules, row, connection, operation or row.operation, (resource,))
         except RefusedError as error:

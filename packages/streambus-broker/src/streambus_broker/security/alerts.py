@@ -37,4 +37,6 @@ class Alerting(ssl.SSLObject):
         except ssl.SSLError as error:
             self._failure = error
             PROBLEMS.get([]).append(str(error))
-            raise ssl.SSLWantReadError(ssl.SSL_ERROR_WANT_READ, "the alert is to be sent") from None
+            raise ssl.SSLWantReadError(
+                ssl.SSL_ERROR_WANT_READ, "a TLS alert must be sent"
+            ) from None

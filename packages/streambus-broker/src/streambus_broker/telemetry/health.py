@@ -117,7 +117,7 @@ def _storage(facts: Facts) -> Component:
 
 def _loop(facts: Facts) -> Component:
     if facts.loop_lag_s >= LOOP_LAG_BAD_S:
-        return Component("event_loop", "degraded", f"was {facts.loop_lag_s:.1f} s late")
+        return Component("event_loop", "degraded", f"lagged by {facts.loop_lag_s:.1f} s")
     return Component("event_loop", "ok", None)
 
 

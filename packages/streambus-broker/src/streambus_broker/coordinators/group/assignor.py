@@ -1,9 +1,9 @@
 """The partition assignor: a function of members, partitions, racks and current owners.
 
-Balanced: no member has two partitions more than another that could take one of them, directly or by
-way of others. Sticky: a partition moves only to improve the balance. Bounded: every step evens the
-loads out, and the number of steps has a limit. At that limit the result is complete but may be less
-even.
+Balanced: a member never has two partitions more than another member that could take one over,
+directly or through a chain of moves. Sticky: a partition moves only to improve the balance.
+Bounded: every step evens the loads out, and the number of steps has a limit. At that limit the
+result is complete but may be less even.
 """
 
 from __future__ import annotations
@@ -161,7 +161,7 @@ class _Plan:
         for placed in free:
             owner = self.owners.get(placed.partition_id)
             anywhere = self._least(heaps.get((placed.topic, None)))
-            if anywhere is None:  # no subscriber takes more: it keeps its owner, if any
+            if anywhere is None:  # all subscribers are full: keep the current owner, if any
                 reader = None if owner is None else self.readers.get(owner)
                 if owner is not None and reader is not None and placed.topic in reader.topics:
                     self._add(owner, placed)

@@ -5,8 +5,9 @@ Rules:
        for a whole session, or has ignored a revocation for too long.
     2. Each ownership has an epoch that is never reused. Messages name epochs, so a late message
        says nothing about a later ownership.
-    3. Entries hold all that has to survive the coordinator. They do not hold a member's last
-       heartbeat or its pending revocations. A successor gives each member a full session timeout.
+    3. Log entries hold all state that must survive a coordinator failover. They do not hold a
+       member's last heartbeat or its pending revocations. A successor gives each member a full
+       session timeout.
 
 A partition moves in three steps: the coordinator revokes it (`news`), the owner releases it
 (`heartbeat`), and the coordinator assigns it (`place`). All other partitions are read without a
@@ -184,7 +185,7 @@ def check_name(name: str) -> None:
 
 
 class Catalogue:
-    """The existing topics, as far as assignment needs them.
+    """The topic metadata that partition assignment needs.
 
     Args:
         topics: The partitions of each topic.

@@ -1,6 +1,6 @@
 """Members' connections, and their heartbeats that wait for an assignment change.
 
-A coordinator may hold ten thousand heartbeats, so it keeps only what each response needs.
+A coordinator may hold ten thousand heartbeats, so it keeps only the data for each response.
 Heartbeats with nearly equal deadlines share a timer, a loop iteration and an encoded response.
 """
 
@@ -48,8 +48,8 @@ class PendingHeartbeat:
         held: The claims that the member reported as owned.
         returning: The claims that the member is about to release.
         topics: Its subscription.
-        steady_at: `Group.moves` at its last heartbeat, if a repetition of that needs no decision;
-            otherwise -1.
+        steady_at: `Group.moves` at its last heartbeat, if repeating that heartbeat needs no
+            decision; otherwise -1.
         generation: The server's fast path generation at that heartbeat.
         principal: The caller of that heartbeat.
         version: The version of that heartbeat.

@@ -45,8 +45,8 @@ KEEP_MS = 3600 * 1000
 KEEP_ABORTED_MS = 7 * 24 * KEEP_MS
 """How long an imposed abort is remembered; its producer may not know of it.
 
-Once it is forgotten, a batch would open the transaction again, and a commit would cover only the
-later records. So clients refuse to commit a transaction of nearly that age.
+Once the abort has expired, a batch would open the transaction again, and a commit would cover only
+the later records. So clients refuse to commit a transaction of nearly that age.
 """
 KEEP_NAME_MS = 7 * 24 * KEEP_MS
 """How long an unused transactional ID is kept."""

@@ -2,7 +2,7 @@
 
 An action has a dry run first (`Action.act` with ``sure`` false): it describes its effect and
 changes nothing. Every request passes the pipeline in the caller's name, so that permissions and the
-audit log hold here as on the data port.
+audit log apply here as on the data port.
 """
 
 from __future__ import annotations

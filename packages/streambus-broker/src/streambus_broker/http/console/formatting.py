@@ -9,7 +9,7 @@ _SPANS = ((86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1_000, "s"))
 
 
 def number(value: float | None) -> str:
-    """Write ``1 234 567`` with thin spaces, which no language takes for a decimal point."""
+    """Write ``1 234 567`` with thin spaces, which cannot be mistaken for a decimal point."""
     return "–" if value is None else f"{value:,.0f}".replace(",", "\u202f")
 
 

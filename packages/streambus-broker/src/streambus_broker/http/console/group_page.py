@@ -1,4 +1,4 @@
-"""The page of a group: how far behind it is, which member holds it up, and at which record."""
+"""A consumer group's page: its lag, and the member and record at which it is stalled."""
 
 from __future__ import annotations
 
@@ -93,7 +93,7 @@ def verdict(group: Group) -> str:
         )
     if not group.lag and group.unknown_count:
         unknown = counted(group.unknown_count, "partition")
-        return f"No record is known to wait, but the lag of {unknown} is unknown or hidden."
+        return f"No backlog is known, but the lag of {unknown} is unknown or hidden."
     if group.lag and group.lag == sum(each.held_count for each in group.partitions):
         return f"{waiting} behind {_open_transactions(group)}."
     if not group.known.member_count:

@@ -80,7 +80,7 @@ class Progress(NamedTuple):
 
     @property
     def is_stalled(self) -> bool:
-        """Whether records wait while its member hangs, or has long committed nothing.
+        """Whether the partition has lag, and its member hangs or has stopped committing.
 
         A program that fails at a record and restarts is a member only now and then. So a stall
         lasts for `RESTART_MS` after the last member has left.
@@ -211,7 +211,7 @@ async def described(
 async def with_progress(
     visit: Visit, groups: Iterable[GroupDescription], topic: str | None = None
 ) -> list[Group]:
-    """Add how far behind groups are, in records and in time.
+    """Compute each group's lag, in records and in time.
 
     Args:
         visit: The request.
@@ -246,7 +246,7 @@ async def with_progress(
 
 
 def _marker_queries(known: GroupPartition, extent: Extent) -> tuple[MarkerQuery, MarkerQuery]:
-    """The offsets that a group has left, and those that an open transaction holds back."""
+    """Count a group's remaining offsets, and those held back by an open transaction."""
     end = extent.stop + extent.held_count
     ahead = MarkerQuery(known.topic, known.partition, known.offset, end, known.finished)
     return ahead, ahead._replace(start=extent.stop, finished=())
@@ -295,7 +295,7 @@ def _progress(
     ahead, held = (markers.get(each, 0) for each in _marker_queries(known, extent))
     lag = max(0, end - offset - known.finished_count - ahead)
     if lag and known.offset == NO_OFFSET and unknown.holder is not None:
-        return unknown._replace(end=end)  # only Kafka's client knows where it has begun
+        return unknown._replace(end=end)  # only the Kafka client knows its start offset
     # A group beyond the stable offset reads uncommitted records.
     held_count = min(lag, extent.held_count - held) if offset <= extent.stop else 0
     return unknown._replace(end=end, lag=lag, lag_ms=None if lag else 0, held_count=held_count)

@@ -155,7 +155,7 @@ class _Tail:
         return records
 
     def _settle(self, news: Mapping[int, tuple[int, int]], found: Found) -> list[Subject]:
-        """Move on in partitions that were read to the end; hold back the records of the others."""
+        """Advance the partitions that were read to the end; buffer the others' records."""
         ready: list[list[Subject]] = []
         of_partition: dict[int, list[Subject]] = {}
         for each in found.records:

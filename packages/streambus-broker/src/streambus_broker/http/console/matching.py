@@ -194,7 +194,7 @@ def _payloads(columns: Columns) -> Iterator[bytes]:
 def may_fit(columns: Columns, needles: Sequence[bytes]) -> bool:
     """Whether a batch can hold a matching record.
 
-    Cost: a tenth of looking at each record.
+    Cost: a tenth of testing each record.
     """
     if not needles:
         return True
@@ -272,7 +272,7 @@ def _comparison(node: Compare) -> Test:
         same = _comparison(node._replace(op="="))
         return lambda subject: not same(subject)
     if root in ("offset", "partition", "size"):
-        assert type(node.literal) is int, "the language asks for a whole number"
+        assert type(node.literal) is int, "the query parser requires an integer"
         number, compare = node.literal, _ORDER[op]
         if root == "size":
             return lambda subject: compare(len(subject.value or b""), number)
@@ -333,7 +333,7 @@ def _json_test(node: Compare) -> Test:
 
     def quick_test(subject: Subject) -> bool:
         value = subject.value
-        # A letter may be written as an escape: then only the parsed text tells.
+        # JSON may escape any letter, in which case only the parsed text can be matched.
         if subject.decoded is None and value is not None and quick not in value:
             return b"\\" in value and test(subject)
         return test(subject)

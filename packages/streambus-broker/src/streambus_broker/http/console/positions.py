@@ -2,8 +2,8 @@
 
     UNTIL_MS.BYTES.TOOK_MS.PARTITION-OFFSET.PARTITION-OFFSET ...
 
-All numbers have base 36. A partition that is named continues below its offset. All others begin
-with records that are not newer than ``until_ms``: newer ones have come since the list began.
+All numbers have base 36. A listed partition continues below its offset. All others begin with
+records that are not newer than ``until_ms``: newer records arrived after the first page.
 """
 
 from __future__ import annotations

@@ -7,13 +7,13 @@
 Rules:
 
 - ``FIELD OP LITERAL`` compares. Fields are ``key``, ``value``, ``header.NAME``, ``offset``,
-  ``partition`` and ``size`` (bytes of the value); ``value.items[0].sku`` looks into JSON. ``~``
-  means *contains*, ignoring case.
-- A word or a text in quotes alone is looked for in keys and values.
+  ``partition`` and ``size`` (bytes of the value); ``value.items[0].sku`` selects a JSON field.
+  ``~`` means *contains*, ignoring case.
+- A bare word or quoted string is searched for in keys and values.
 - ``since TIME`` and ``until TIME`` bound the time. ``14:00`` is today, ``-5m`` five minutes ago.
   Times are UTC, as the pages show them.
 - Adjacent conditions must all hold; ``and``, ``or``, ``not`` and brackets have their usual meaning.
-- There is no function, loop or pattern: a search costs at most one look at each record.
+- There is no function, loop or pattern: a search examines each record at most once.
 """
 
 from __future__ import annotations

@@ -298,7 +298,7 @@ class Reader:
     async def dated(self, topic: str, extents: Sequence[Extent]) -> list[Extent]:
         """Add the newest timestamps of remote partitions, if they are cheap to fetch.
 
-        Readers then need not look into each of a thousand partitions for the newest record.
+        Readers then need not read each of a thousand partitions for the newest record.
 
         Raises:
             RefusedError: The caller may not read the topic.

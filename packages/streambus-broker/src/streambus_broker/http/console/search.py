@@ -126,7 +126,7 @@ class _ReverseCursor:
     Attributes:
         extent: The partition.
         head: The next matching record; None while none is known.
-        bound_ms: No record that is still to come is newer.
+        bound_ms: An upper bound on the timestamps of the unread records.
         below: All records from this offset on have been tested.
         is_touched: Whether anything was read.
     """
@@ -162,7 +162,7 @@ class _ReverseCursor:
         return (-newest_ms, self.extent.partition)
 
     async def advance(self, reader: Reader, topic: str, search: _Search, budget: Budget) -> None:
-        """Look for the next matching record, through one piece at most.
+        """Find the next matching record, reading at most one piece.
 
         Raises:
             RefusedError: The partition cannot be read.
@@ -174,7 +174,7 @@ class _ReverseCursor:
             await self._look(search, budget)
 
     async def _look(self, search: _Search, budget: Budget) -> bool:
-        """Test the loaded records; return whether a match or the budget has ended that early."""
+        """Test the loaded records; return whether a match or the budget ended the scan early."""
         fits, slowly = search.fits, search.slowly
         for subject in self._rows:
             self.below = subject.offset

@@ -1,7 +1,7 @@
 """Prometheus metrics, built from plain counters when they are scraped.
 
 Nothing here runs on the hot path. Names have base units and the prefix ``streambus_``, or
-``process_`` for what every process has; labels are bounded (no client, key or principal).
+``process_`` for standard process metrics; labels are bounded (no client, key or principal).
 ``/metrics`` is small, ``/metrics/detail`` is per partition, ``/metrics/kafka`` uses the names of
 kafka_exporter so that existing dashboards work.
 """
@@ -126,7 +126,7 @@ class _Kafka:
                 ("in_sync_replica", "In-sync replicas."),
                 ("leader", "Leader's broker id."),
                 ("replicas", "Replicas."),
-                ("under_replicated_partition", "1 if fewer in sync than replicas."),
+                ("under_replicated_partition", "1 if the partition is under-replicated."),
             )
         }
         for topic in node.state.topics.values():
@@ -239,7 +239,9 @@ def _network(broker: BrokerView) -> Iterator[Metric]:
     yield _gauge("connections", "Open connections.", len(server.connections))
     yield _counter("connections_accepted", "Connections accepted.", server.accepted)
     refused, closed = server.refused, server.closed_for
-    yield _labelled("connections_refused", "Connections over a limit.", "limit", refused)
+    yield _labelled(
+        "connections_refused", "Connections rejected by a connection limit.", "limit", refused
+    )
     yield _labelled("connections_closed", "Connections closed by the broker.", "reason", closed)
     yield _labelled("logins", "Completed authentication attempts.", "outcome", server.logins)
     yield _counter("received_bytes", "Bytes received.", server.bytes_in)
@@ -355,7 +357,7 @@ def _broker(broker: BrokerView) -> Iterator[Metric]:
     yield _counter("loop_lag_seconds", "Total event loop delay.", lag.total_s)
     yield _counter("loop_turns", "Event loop delay samples.", lag.turns)
     yield _counter("log_events_dropped", "Events that were not logged.", broker.logs_dropped)
-    yield _gauge("ready", "1 if clients should be sent here.", float(health.ready))
+    yield _gauge("ready", "1 if this broker is ready to serve clients.", float(health.ready))
     yield _gauge("uptime_seconds", "Time since the data port opened.", health.uptime_ms / 1000)
     runs = {job.name: job.runs for job in broker.jobs.jobs}
     failures = {job.name: job.failures for job in broker.jobs.jobs}

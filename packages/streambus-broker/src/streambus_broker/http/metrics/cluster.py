@@ -158,7 +158,7 @@ def partition_metrics(broker: BrokerView) -> Iterator[Metric]:
     yield family
     labels = ["topic", "partition", "follower"]
     copied = GaugeMetricFamily(
-        "streambus_replica_copied_bytes", "Bytes that a copied replica has.", labels=labels
+        "streambus_replica_copied_bytes", "Bytes copied to the replica so far.", labels=labels
     )
     total = GaugeMetricFamily(
         "streambus_replica_copy_bytes", "Total bytes of the copy.", labels=labels
@@ -180,7 +180,7 @@ def _copies(broker: BrokerView) -> list[tuple[PartitionReplicas, ReplicaProgress
 
 
 def _lags(broker: BrokerView) -> Iterator[tuple[tuple[str, int], int, int]]:
-    """How far every follower of a partition led here is behind."""
+    """The lag of each follower of the partitions that this broker leads."""
     for replica in broker.node.replicas.values():
         leading = replica.leading
         if leading is not None:

@@ -70,7 +70,7 @@ class CreateTopicsTranslation(Translation):
         )
 
     def _is_natural(self, assignments: Any) -> bool:
-        """Whether an assignment is what the cluster would choose: all on its only broker."""
+        """Whether an assignment puts all replicas on the cluster's only broker."""
         numbers = sorted(one.partition_index for one in assignments)
         replicas = {one.broker_ids for one in assignments}
         return (

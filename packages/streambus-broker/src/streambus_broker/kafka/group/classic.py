@@ -404,7 +404,8 @@ class ClassicGroup:
         if self.state is State.STABLE and said.wants_the_same(old.said):
             self.has_news = True
             # No rebalance is needed. A leader has to know its role, because it watches for added
-            # partitions. An older client is told of another leader, so that it assigns nothing.
+            # partitions. An older client is told that another member leads, so that it assigns
+            # nothing.
             if can_skip:
                 answer(self._told(new_id)._replace(skips_assignment=self.leader == new_id))
             else:

@@ -53,10 +53,10 @@ class MemberAssignment:
         self._claims: dict[int, Partition] = {}
         self._asked: set[int] = set()
         self._told: dict[int, Partition] | None = None
-        self._may_read: set[Partition] = set()  # reported by the member, or told to it
+        self._may_read: set[Partition] = set()  # reported by the member, or sent to it
 
     def inherit(self, claims: Mapping[int, Partition]) -> None:
-        """Take the claims of an earlier coordinator, which may have told the member of them."""
+        """Restore an earlier coordinator's claims, which the member may already have received."""
         self._claims, self._may_read = dict(claims), set(claims.values())
         self.is_partial = True
 

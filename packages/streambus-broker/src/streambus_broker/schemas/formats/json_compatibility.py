@@ -152,12 +152,12 @@ class _Comparison:
         wanted, values = reader.contents, way.values()
         if "type" in wanted and types - types_of(wanted["type"]):
             gone = ", ".join(sorted(types - types_of(wanted["type"])))
-            yield f"type is {_text(wanted['type'])}, and {gone} was allowed"
+            yield f"type is {_text(wanted['type'])}, but {gone} was allowed before"
         own = Alternative((reader,))
         for listed in (*own.all("enum"), *([each] for each in own.all("const"))):
             lost = None if values is None else unlisted(values, listed)
             if lost is None:
-                yield f"only {_text(listed)} is allowed, and other values were"
+                yield f"only {_text(listed)} is allowed, but other values were allowed before"
             elif lost:
                 yield f"{_text(lost)} is no longer allowed"
         for key, (kind, _) in BOUNDS.items():
