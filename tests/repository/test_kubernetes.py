@@ -83,7 +83,7 @@ def test_kubernetes_knows_every_field(chosen: str) -> None:
 
 
 def test_a_value_that_does_not_exist_is_refused() -> None:
-    with pytest.raises(BrokerError, match="there is no value 'replica'; there are image, "):
+    with pytest.raises(BrokerError, match="there is no value 'replica'; known values: image, "):
         manifests({"replica": 3}, "bus", "shop")
     done = streambus("kubernetes", "manifest", "--set", "replica=3")
     assert done.returncode == 2

@@ -435,7 +435,7 @@ class BrokerConfig(ConfigAliases):
         minimum=0, maximum=INT64_MAX, unlimited=True,
     )  # fmt: skip
     memtable_bytes: int = setting(
-        16 * MIB, "bytes buffered in the memtable before it is flushed to a table file", minimum=64 * KIB,
+        16 * MIB, "memtable size in bytes before a flush to a table file", minimum=64 * KIB,
         maximum=4 * GIB,
     )  # fmt: skip
     block_cache_bytes: int = setting(

@@ -78,7 +78,7 @@ class Leadership:
         return self.timeout_s * CONTROLLER_SHARE
 
     def confirmed(self, asked_s: float) -> None:
-        """Record that a majority answered a request sent at ``asked_s``, in the current term."""
+        """Record a majority's response to a request sent at ``asked_s``, in the current term."""
         self._confirmed_s = max(self._confirmed_s, asked_s)
 
     def left(self) -> None:

@@ -147,7 +147,7 @@ class BoundedProtocol(HttpToolsProtocol):
         return b"\r\n".join(lines) + _BLANK_LINE
 
     def _refuse(self, problem: str) -> None:
-        """Answer 400, unless the request has another response already; close the connection."""
+        """Send a 400 unless the request already has a response; close the connection."""
         message = f"Invalid HTTP request: {problem}"
         self.logger.warning(message)
         if self._is_in_body and self.cycle.response_started:

@@ -54,7 +54,7 @@ def _is_behind(replica: Replica, other: LogEnd) -> bool:
 
 
 async def stamp_periodically(node: Node, quorum: MetadataQuorum) -> None:
-    """Note stamps while the broker writes, so that an older copy is recognised; end at level 3."""
+    """Record stamps during writes, to detect an older directory copy; stop at level 3."""
     end_offsets = None
     while not node.knows_latest or node.state.cluster.level <= LEVEL:
         now = sum(each.stored.log.next_offset for each in node.replicas.values())

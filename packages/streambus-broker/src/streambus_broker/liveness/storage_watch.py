@@ -1,9 +1,9 @@
 """Whether this broker's storage accepts writes, and what that means for its leadership.
 
-A leader whose storage refuses writes can only refuse its producers, while its followers may have
-room. The disk may be nearly full or hang, files may have vanished, the log may have stopped, or the
-state of producers may be unreadable. Such a broker tells the metadata quorum (SetReadOnly), which
-elects other leaders. It continues as a follower that falls behind.
+A leader whose storage refuses writes must reject all produce requests, although its followers could
+accept them. The disk may be nearly full or hang, files may have vanished, the log may have stopped,
+or the state of producers may be unreadable. Such a broker tells the metadata quorum (SetReadOnly),
+which elects other leaders. It continues as a follower that falls behind.
 
 The broker detects recovery with a trial write of the maximum batch size. If that succeeds and
 writes fail again soon after, it tries less often.
@@ -53,7 +53,7 @@ class Trials:
         self._trying = False
 
     def broke(self, now_s: float) -> None:
-        """A write was refused, other than a trial."""
+        """Record that a write other than a trial write failed."""
         if not self.sound:
             return
         self.sound = False
@@ -159,7 +159,7 @@ class StorageWatch:
                 self._starts = before  # the next check tries again
 
     def _look_for_damage(self) -> None:
-        """Report corruption that a merge has found: no read may ever touch that range."""
+        """Report corruption found by a merge, since reads might never reach that range."""
         for tree in self._trees:
             if isinstance(tree.background_error, CorruptionError):
                 self._node.storage.damaged(tree.background_error)

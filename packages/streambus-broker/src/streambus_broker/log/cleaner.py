@@ -1,7 +1,7 @@
 """Compact a log up to its mark, in slices that leave the event loop free in between.
 
 A batch is one entry of the tree, so cleaning is ``put`` of a smaller batch, or ``delete``. Readers
-have their snapshots. An interrupted run is repeated, with the same result.
+use snapshots, and are unaffected. An interrupted run is repeated, with the same result.
 
 Older records are removed before newer records, and tombstones last. So a deleted key never
 reappears.
@@ -158,7 +158,7 @@ def _do(batch: _Found, work: Work) -> Run[Any]:
 
 
 def _note(tree: LSMTree, log: PartitionLog, last: LastOffsets, stop: int) -> Run[int]:
-    """Map each key of the dirty part to its last offset; return how far memory sufficed."""
+    """Map each dirty key to its last offset; return the offset reached within the memory limit."""
     position, cost = log.compaction.cleaned_to, 0
     while position < stop:
         before = position
@@ -207,7 +207,7 @@ def _save(tree: LSMTree, log: PartitionLog) -> Run[None]:
 
 
 class _Sweep:
-    """Removes from a part of a log the records that ``judge`` does not keep, and old marks.
+    """Removes the records that ``judge`` rejects, and old marks, from a part of a log.
 
     With ``forgets``, transaction markers are removed. Otherwise they stay, and count as tombstones.
 

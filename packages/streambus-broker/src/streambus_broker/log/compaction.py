@@ -1,8 +1,9 @@
 """The state of a log's compaction, and the decision when to compact. Pure.
 
-Compaction keeps the last record of each key. The leader decides how far, and says so by a *mark*, a
-control batch in the partition's own log (``docs/formats/batch.md``). Once the mark is committed
-every replica applies it. So replicas converge, although they compact independently.
+Compaction keeps the last record of each key. The leader decides how far to compact, and records
+that in a *mark*, a control batch in the partition's own log (``docs/formats/batch.md``). Once the
+mark is committed every replica applies it. So replicas converge, although they compact
+independently.
 
 A mark specifies two things:
 
@@ -13,8 +14,8 @@ A mark specifies two things:
 records of these keys have been gone for that long. So a consumer that read one has had that much
 time to reach its deletion (KIP-534: retain tombstones after compaction).
 
-Only the leader looks at a clock. Running a mark twice, or restarting it after an interruption,
-gives the same log.
+Only the leader reads a clock. Running a mark twice, or restarting it after an interruption, gives
+the same log.
 """
 
 from __future__ import annotations
@@ -71,7 +72,7 @@ class Compaction(NamedTuple):
         forgotten_to: Below this offset, all deletions have been removed.
         deletions: How many deletions there are below ``cleaned_to``.
         clean_position: Position of the first batch from ``cleaned_to`` on. Positions still count
-            what compaction has removed.
+            the bytes that compaction has removed.
         clean_bytes: Bytes of the batches below ``cleaned_to``.
     """
 
@@ -233,7 +234,7 @@ class Aged:
         self._ends: dict[int, tuple[float, int, int]] = {}
 
     def end(self, partition_id: int, end: int, now_s: float) -> int:
-        """Note where a log ends; return an end that is ``lag_s`` old or older, 0 for none.
+        """Record a log's end offset; return the end from ``lag_s`` or more ago, 0 for none.
 
         Args:
             partition_id: The log's partition id.

@@ -28,7 +28,7 @@ class DurabilityQueue:
     Args:
         tree: The tree whose writes are waited for.
         loop: The event loop that runs the callbacks.
-        told: Called after each round of calls; the place to flush what they have written.
+        told: Called after each round of calls; use it to flush their output.
     """
 
     def __init__(

@@ -129,5 +129,5 @@ def decode_start_mark(value: bytes | memoryview) -> StartMark:
 
 
 def marked_partition(key: bytes) -> int:
-    """The partition that a key under partition 0 belongs to."""
+    """The partition id encoded in a key with the prefix 0."""
     return int(KEY.unpack(key)[1]) & ((1 << 61) - 1)

@@ -62,8 +62,8 @@ class PartitionLog:
         high_watermark: First offset that consumers may not see yet.
         start_position: Position of the first batch that is kept, in bytes.
         end_position: Position after the last batch.
-        max_timestamp_ms: Largest timestamp in the log so far; -1 for none. One from the future
-            counts as the time of its arrival, and so does a batch with `NO_TIMESTAMP`.
+        max_timestamp_ms: Largest timestamp in the log so far; -1 for none. The arrival time
+            replaces a future timestamp or `NO_TIMESTAMP`.
         leads: Whether this broker is the partition's leader, and may serve it.
         producers: The producer state.
         transactions: The partition's open and aborted transactions.
@@ -73,7 +73,8 @@ class PartitionLog:
         compaction: The compaction state.
         rewrite: The changes that the settings require in a batch before it is appended.
         clock_ms: The wall clock. It is read once an hour, unless timestamps are ahead or missing.
-        is_clock_checked: Whether the clock was compared with other brokers'; else it may be late.
+        is_clock_checked: Whether the clock was compared with other brokers'; otherwise it may be
+            behind.
         markers: Which of its offsets hold markers instead of records.
         prefix: The key prefix of its batches.
     """

@@ -8,7 +8,8 @@ says whether it may be in the log:
 - ``OUT_OF_ORDER_SEQUENCE``: the batch is not in the log. A batch before it is missing, or it
   overlaps another.
 - ``DUPLICATE_SEQUENCE``: the batch is in the log, but its offset is no longer known.
-- ``UNKNOWN_PRODUCER_ID``: the outcome is unknown; the producer was forgotten, or never wrote here.
+- ``UNKNOWN_PRODUCER_ID``: the outcome is unknown; the producer's state was evicted or expired, or
+  never wrote here.
 - ``INVALID_PRODUCER_EPOCH``: the outcome is unknown; a newer epoch of this id has written since.
 
 Everything here follows from the headers of the batches in the log. So followers have it, too, and a
@@ -55,7 +56,7 @@ class AppendedBatch(NamedTuple):
 
 
 class ProducerLimits:
-    """How many producers may be remembered; one object for all partitions of a broker.
+    """Limits on the number of tracked producers, shared by all partitions of a broker.
 
     Attributes:
         partition_max: The limit per partition.
@@ -102,7 +103,7 @@ class _Producer:
         next_sequence: The first sequence number of its next batch in that epoch.
         batches: The producer's most recent batches, oldest first.
         last_offset: The offset of its newest batch; a low offset means that it has long been idle.
-        silent_rounds: How many rounds of `ProducerStates.expire` it has written nothing.
+        silent_rounds: The number of `ProducerStates.expire` rounds since its last write.
     """
 
     __slots__ = ("batches", "epoch", "last_offset", "next_sequence", "silent_rounds")
@@ -121,7 +122,7 @@ def last_sequence(header: BatchHeader) -> int:
 
 
 class ProducerStates:
-    """The states of one partition's producers. One for each partition.
+    """The producer state of one partition.
 
     Args:
         limits: Shared by all partitions of a broker; without it, this partition has its own.
@@ -221,7 +222,7 @@ class ProducerStates:
         self._limits.count -= 1
 
     def expire(self, rounds_max: int) -> int:
-        """Forget producers that were idle for ``rounds_max`` calls; return how many.
+        """Expire producers that were idle for ``rounds_max`` calls; return how many.
 
         Call this at regular intervals. Expiry then depends on neither a clock nor the producers'
         timestamps.
@@ -302,7 +303,8 @@ def _judge(known: _Producer | None, header: BatchHeader) -> AppendedBatch | None
             if batch.base_sequence == base and batch.last_sequence == last:
                 return batch
         behind = (known.batches[0].base_sequence - last) & SEQUENCE_MASK
-        # A Kafka producer may have begun here above 0, so that earlier batches are not in the log.
+        # A Kafka producer's first sequence here may be above 0, so earlier batches may be missing
+        # from the log.
         if 0 < behind <= SEQUENCE_MASK // 2 and header.magic != KAFKA_MAGIC:
             raise SequenceError(
                 ErrorCode.DUPLICATE_SEQUENCE,

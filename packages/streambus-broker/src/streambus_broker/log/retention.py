@@ -1,4 +1,4 @@
-"""Which part of a log has outlived its topic's retention: a pure decision.
+"""Decides which part of a log is past its topic's retention. Pure.
 
 Retention uses the running maximum of timestamps. So a batch with an old timestamp is not deleted
 from the middle of the log. A batch with a timestamp in the future keeps the batches after it, not
@@ -60,7 +60,7 @@ class RetentionClock:
     corrected, because an earlier time deletes nothing early.
 
     The reading at the start is provisional until a majority of brokers confirms it, or confirms a
-    corrected wall clock instead. Otherwise a later jump to the same wrong time would be believed.
+    corrected wall clock instead. Otherwise a later jump to the same wrong time would be trusted.
 
     Args:
         wall_ms: The wall clock's reading, which cannot be verified at the start.

@@ -311,7 +311,7 @@ class LogStore:
         Args:
             log: The log.
             stable_offset: Records from here on may still be undone.
-            now_ms: The time; younger records than `min_compaction_lag_ms` are left alone.
+            now_ms: The time; records newer than `min_compaction_lag_ms` are excluded.
 
         Raises:
             StorageError: The tree cannot be read.

@@ -1,7 +1,7 @@
 """An in-memory cache of each partition's newest batches, with one shared size limit.
 
 Consumers at the end of a log are served from here without touching the tree. The values are the
-same objects that the tree's memtable holds, so that they cost memory only once it was flushed.
+same objects that the tree's memtable holds, so they cost extra memory only after a flush.
 """
 
 from __future__ import annotations

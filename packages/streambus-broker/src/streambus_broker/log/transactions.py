@@ -1,10 +1,10 @@
 """A partition's open and aborted transactions, and read-committed filtering. Pure.
 
 Rules:
-    1. Everything follows from the headers of batches. So each replica knows it, and a restart finds
-       it in the log.
-    2. A transaction is open from its first batch to its *marker*, a control batch that its
-       coordinator has the leader append. The marker counts once it is committed itself.
+    1. The state is derived from batch headers, so every replica has it and can rebuild it after a
+       restart.
+    2. A transaction is open from its first batch to its *marker*, a control batch that the leader
+       appends for the coordinator. The marker counts once it is committed itself.
     3. Readers of committed records get the records below the *stable offset*: the first offset of
        any transaction that has not ended. Aborted records are omitted.
 

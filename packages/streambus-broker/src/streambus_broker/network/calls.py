@@ -45,7 +45,7 @@ class Turn:
         return self._steady_s() >= self._ends_s
 
     async def wait_if_over(self) -> None:
-        """Wait for the next turn if this one is over; call it before each entry."""
+        """Yield if the time slice is used up; call it before each entry."""
         if self.is_over:
             async with self._queue:
                 await asyncio.sleep(0)
@@ -62,7 +62,7 @@ class Meter(Protocol):
         """Charge a response to the quota; return the throttle time in ms."""
 
     def withholds_records(self, now_s: float) -> bool:
-        """Whether the user has read so far ahead of its quota that it gets no records."""
+        """Whether the user is so far over its fetch quota that responses omit records."""
 
     def wait_ms(self, now_s: float) -> int:
         """The time until the user is back within all quotas."""

@@ -1,7 +1,7 @@
 """Serves heartbeats in batches while their rate is high.
 
-Such heartbeats come one at a time. Each wakes the loop, and is served with cold caches. A batch is
-served with warm ones. Network cards do the same under the name of interrupt coalescing.
+Heartbeats arrive one at a time, so each wakes the event loop and runs with cold CPU caches.
+Batching keeps the caches warm. Network cards do the same under the name of interrupt coalescing.
 
 Rules:
 

@@ -50,7 +50,7 @@ class DrainTransport(asyncio.Transport):
         self._is_closing = False
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """Ask the closed transport."""
+        """Delegate to the closed transport."""
         return self._closed.get_extra_info(name, default)
 
     def is_closing(self) -> bool:

@@ -19,7 +19,7 @@ def successor_of(name: str, digest: str) -> str:
 
 
 def is_recovered(name: str) -> bool:
-    """Whether a recovery made this name."""
+    """Whether this is the name of a recovered cluster."""
     return _parse(name)[1] > 0
 
 

@@ -14,7 +14,7 @@ def bind(address: str, setting: str) -> tuple[socket.socket, str]:
     """Bind and listen; clients that come before the server is ready wait in the backlog.
 
     Args:
-        address: ``host:port``; port 0 takes a free one.
+        address: ``host:port``; port 0 picks a free port.
         setting: The name of the address's setting, for the error message.
 
     Returns:

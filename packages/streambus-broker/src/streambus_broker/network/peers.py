@@ -62,7 +62,7 @@ class PeerError(BrokerError):
     """Another broker is unreachable, disconnected, or refused the request; retry later.
 
     Attributes:
-        code: The peer's error code; INTERNAL if it did not answer.
+        code: The peer's error code; INTERNAL if it did not respond.
         refused: Whether the host refused the connection: it is up, but nothing listens.
     """
 
@@ -75,7 +75,7 @@ class PeerError(BrokerError):
 
 
 class SupersededError(PeerError):
-    """The other broker's cluster has replaced this one's, by `streambus recover`."""
+    """`streambus recover` has replaced this broker's cluster with the peer's cluster."""
 
 
 class OutdatedPeerError(PeerError):
@@ -149,7 +149,7 @@ class PeerConnection(asyncio.Protocol):
                 future.exception()  # mark it as retrieved: nobody may be awaiting it
 
     def heard(self) -> None:
-        """Record that the other side has answered, on this connection or another one."""
+        """Record that the peer has responded, on this connection or another one."""
         self.heard_s = self._loop.time()
 
     # --- use -----------------------------------------------------------------------------------

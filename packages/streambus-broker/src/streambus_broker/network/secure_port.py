@@ -44,8 +44,8 @@ class Buffered(asyncio.BufferedProtocol):
     def connection_lost(self, exc: Exception | None) -> None:
         """See `Connection`; this is the last callback.
 
-        uvloop's TLS transport refers to this object forever. Letting go of the connection, which
-        refers to the transport, frees 36 KB at once instead of when garbage is collected.
+        uvloop's TLS transport refers to this object forever. Releasing the connection, which refers
+        to the transport, frees 36 KB at once instead of when garbage is collected.
         """
         connection = self._connection
         del self._connection

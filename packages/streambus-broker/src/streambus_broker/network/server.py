@@ -129,7 +129,7 @@ class DataServer:
         """Listen on an address; return it as bound.
 
         Args:
-            address: ``host:port``; port 0 takes a free one.
+            address: ``host:port``; port 0 picks a free port.
             name: The name of the address's setting, for the error message.
             make: Creates the connection object for a new client.
 
@@ -229,7 +229,7 @@ class DataServer:
         self.logins[outcome] = self.logins.get(outcome, 0) + 1
 
     def _count_refusal(self, reason: str, address: str) -> None:
-        """Count a refusal; log it once, and again when the limit has refused nobody for a while."""
+        """Count a refusal; log the first, and log again only after a quiet period."""
         self.refused[reason] = self.refused.get(reason, 0) + 1
         if self.tick >= self._refused_again.get(reason, 0):
             self._logger.warning(
@@ -339,7 +339,7 @@ class DataServer:
         """Account for a connection's unfinished frame; pause the connection over the budget.
 
         The oldest frame is never paused: only a finished frame makes room. Other brokers are not
-        counted: a pause would cost them their registrations.
+        counted: a pause would let their registrations expire.
         """
         if connection.is_peer:
             return
@@ -352,7 +352,7 @@ class DataServer:
             connection.transport.pause_reading()
 
     def release(self, connection: Connection) -> None:
-        """Forget a connection's unfinished frame, and resume the connections that may go on."""
+        """Release a connection's incomplete frame, and resume paused connections if possible."""
         self.held_bytes -= self._held.pop(connection, 0)
         self._resume()
 

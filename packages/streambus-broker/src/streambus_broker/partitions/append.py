@@ -1,7 +1,7 @@
 """The leader's append path: validate a batch, assign its offset, and write it.
 
-Client batches and the broker's own records both take this path. Followers copy what a leader has
-appended: see `ReplicaLog.follow`.
+Client batches and the broker's own records both take this path. Followers copy the leader's
+batches: see `ReplicaLog.follow`.
 """
 
 from __future__ import annotations

@@ -54,7 +54,7 @@ class DiskGuard:
         self._measure = measure
         self._free_bytes: float = math.inf
         self._floor_bytes = 0
-        self._allowance_bytes: float = 0  # what may be written before the next measurement
+        self._allowance_bytes: float = 0  # bytes allowed before the next measurement
         self._missing: str | None = None
 
     def admit(self, topic: str, size_bytes: int, *, is_copy: bool = False) -> None:

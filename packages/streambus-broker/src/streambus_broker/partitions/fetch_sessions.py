@@ -1,9 +1,9 @@
 """The leader's side of replication: the followers' fetch sessions and long polls.
 
 Each follower has an incremental fetch session (KIP-227), which ends with its connection. It knows
-the position of every partition that the follower named; ``due`` holds the partitions with data to
-send. A partition that was sent is not examined again before the follower names its new position,
-however often it asks for others meanwhile.
+the position of every partition that the follower requested; ``due`` holds the partitions with data
+to send. After sending a partition's data, the leader skips that partition until the follower
+reports its new position.
 """
 
 from __future__ import annotations
@@ -252,7 +252,10 @@ class FetchSessions:
                 self._tell_now(connection, session)
 
     def read_from(self, broker_id: int) -> None:
-        """Record that a consumer was redirected to a follower; it returns before this expires."""
+        """Record that a consumer was redirected to a follower.
+
+        The consumer asks the leader again before this entry expires.
+        """
         now_s = self._node.loop.time()
         news = self._read_until_s.get(broker_id, 0.0) < now_s
         self._read_until_s[broker_id] = now_s + _READ_FROM_S
@@ -306,7 +309,7 @@ class FetchSessions:
             self._end(connection)
 
     def _end_all_of(self, broker_id: int) -> None:
-        """End a follower's older sessions: ended later, they would undo the new session's state.
+        """End a follower's older sessions now, so their cleanup cannot undo the new one's state.
 
         Their connections close too, so a follower that still uses one starts a full new session.
         """

@@ -336,7 +336,7 @@ class Fetcher:
         self._moved(replica)
 
     def _moved(self, replica: Replica) -> None:
-        """Name the partition's new end in the next request."""
+        """Report the partition's new end in the next request."""
         if replica.partition_id in self._node.repaired.ids:
             return  # it could not be emptied, and still counts as empty
         stored = replica.stored

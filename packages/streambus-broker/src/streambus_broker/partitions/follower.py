@@ -3,14 +3,14 @@
 The session belongs to a connection. Its first request names every partition with its position.
 Later requests name only partitions that were added or removed, or whose position changed. The
 response names only partitions with changes. An empty response to an unchanged session is a long
-poll that timed out. The leader answers requests in their order. After a partition is named again,
-the follower ignores responses to earlier requests: they describe the log as it was.
+poll that timed out. The leader responds to requests in order. After a partition is named again, the
+follower ignores responses to earlier requests: they describe the log as it was.
 
 Each response becomes an action on the log: append, truncate or start over. After each action the
 shell reports the new end by `positioned`, and the next request names the partition again.
 
-A partition is *in step* while its leader has its position, has sent the high watermark, and answers
-recent requests. Consumers may read here only then.
+A partition is *in step* while its leader has its position, has sent the high watermark, and
+responds to recent requests. Consumers may read here only then.
 """
 
 from __future__ import annotations

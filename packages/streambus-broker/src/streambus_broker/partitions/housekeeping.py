@@ -71,8 +71,8 @@ class Housekeeping:
         """Checkpoint the replicas, and expire idle producers.
 
         The first time that the metadata here is up to date, remove the records of partitions that
-        it does not place here any more. Snapshot the metadata after many changes, so that the next
-        start has less to replay.
+        are no longer assigned to this broker. Snapshot the metadata after many changes, so that the
+        next start has less to replay.
         """
         node = self._node
         if not self._settled and node.knows_latest:

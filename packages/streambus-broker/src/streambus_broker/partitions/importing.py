@@ -154,7 +154,7 @@ async def import_batches(node: Node, replica: Replica, request: ImportRequest) -
     stop_s = node.loop.time() + request.timeout_ms / 1000
     _, stored = leading_of(node, replica)
     log, start = stored.log, request.start_offset
-    # A backup may hold a topic that a link had closed; its restore fills that topic all the same.
+    # A restore must also fill a topic that a link had closed at the time of the backup.
     if not log.settings.importing or (log.settings.moved_to and not request.verbatim):
         raise RefusedError(
             ErrorCode.TOPIC_NOT_IMPORTING,

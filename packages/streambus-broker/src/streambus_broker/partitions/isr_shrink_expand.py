@@ -102,7 +102,7 @@ class InSyncRequests:
                 record.partition_epoch, members,
             )  # fmt: skip
             self._asking.add(replica.partition_id)
-            # The wanted set counts before the command is sent. Otherwise the old set alone could
+            # The requested ISR counts before the command is sent. Otherwise the old set alone could
             # commit a record meanwhile, and the new member would lack it.
             leading.asked(wanted)
             due.append(_Asked(replica, leading, row))
@@ -161,7 +161,8 @@ class InSyncRequests:
         for place, each in enumerate(asked):
             if codes is None or codes[place]:
                 each.leading.refused()
-                # Records may have waited for the refused member alone; no fetch would commit them.
+                # The refused member may have been the only one blocking a commit, and no further
+                # fetch would trigger it.
                 watermark_moved(self._node, each.replica)
 
 

@@ -12,8 +12,8 @@ Rules:
 - The high watermark never goes back.
 
 A follower is in sync by position and by time. By position: it holds everything committed, and
-everything that the leader had when it was elected. By time: within the lag limit, it has held all
-that the leader's log had at that moment. An unproven member is proven by the same position.
+everything that the leader had when it was elected. By time: it has caught up with the leader's log
+end within the lag limit. An unproven member becomes proven when it meets the position condition.
 """
 
 from __future__ import annotations

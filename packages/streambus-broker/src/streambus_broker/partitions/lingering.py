@@ -59,7 +59,7 @@ class Lingering:
             write()
 
     def batch_came(self) -> None:
-        """The first batch of a transaction is here, and is being announced."""
+        """Record that a transaction's first batch has arrived, and is being announced."""
         self._followed = self._loop.time() - self._came_s <= LINGER_S
         if self._waiting:
             self._wait_until(self._ends_s)

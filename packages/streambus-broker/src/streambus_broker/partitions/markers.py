@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 async def write_markers(
     node: Node, markers: Sequence[TransactionMarker]
 ) -> tuple[PartitionAnswer, ...]:
-    """Append markers to partitions that this broker leads; say which of them are committed.
+    """Append markers to partitions that this broker leads; report which are committed.
 
     A marker for a transaction that is not open here changes nothing: it was written before, or no
     record of the transaction has come. The response still waits for the whole log to be committed,

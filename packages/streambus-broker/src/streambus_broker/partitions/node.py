@@ -6,7 +6,7 @@ registered with its current incarnation: earlier records refer to a previous pro
 
 A record is committed once every in-sync replica has it on disk.
 
-Three things move a partition's high watermark, and with it what consumers may read:
+Three things move a partition's high watermark, which limits what consumers may read:
 
 - The leader's own disk has synced. Concurrent writes share one sync.
 - A follower says how far it has synced (`fetch_sessions`).
@@ -67,7 +67,7 @@ _READABLE = 1 << 40
 
 
 def _cannot_restart() -> None:
-    """Refuse to restart a process that is not the broker's own."""
+    """Refuse a restart: the broker is embedded in another program's process."""
     raise RefusedError(
         ErrorCode.INVALID_REQUEST,
         "this broker is embedded in another program; only that program can restart it",
@@ -223,7 +223,7 @@ class Node:
         return self._retention_clock.now_ms(self.clock_ms(), int(now_s * 1000), agreed_ms)
 
     def arrival_ms(self) -> int:
-        """The time from which new records age: the time of a majority of brokers, or later."""
+        """The start time for the age of new records: the brokers' majority time, or later."""
         return max(self.clock_ms(), self.common_time.now_ms(self.steady_s()) or 0)
 
     def retention_now_ms(self) -> int | None:
@@ -231,7 +231,7 @@ class Node:
         return self.common_time.earlier_ms(self.own_time_ms(), self.steady_s())
 
     def why_not(self, topic: str, partition: int) -> tuple[ErrorCode, str]:
-        """Say why a partition is not served here."""
+        """Explain why a partition is not served here."""
         if self.closing:
             return ErrorCode.BROKER_SHUTTING_DOWN, "the broker is shutting down"
         known = self.state.topics.get(topic)
@@ -316,7 +316,7 @@ class Node:
         """Take the topic defaults from the metadata; return whether they have changed.
 
         This broker's flags count before their report is committed: a restart with a longer
-        retention must not delete by the old one meanwhile.
+        retention must not apply the old retention meanwhile.
         """
         state, mine = self.state, self.config.node_id
         defaults = state.topic_defaults
@@ -518,8 +518,8 @@ class Node:
         """Delete the records of partitions that are not assigned to this broker.
 
         To be called once `knows_latest`. Records under ids that the metadata never allocated stay:
-        the metadata has lost entries. Below level 3 they cannot, because a new topic would get
-        their id, unless a recovery has skipped it.
+        the metadata has lost entries. Below level 3 those records are deleted too, because a new
+        topic would reuse their id, unless a recovery has skipped that id.
         """
         cluster = self.state.cluster
         unknown = [each for each in self.store.partition_ids() if each not in self.replicas]

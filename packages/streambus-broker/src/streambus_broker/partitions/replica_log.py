@@ -267,7 +267,7 @@ class ReplicaLog:
         return end
 
     def rewind(self, offset: int, first_epoch: int) -> None:
-        """Truncate what leaders before ``first_epoch`` wrote from ``offset`` on; idempotent.
+        """Truncate records of epochs before ``first_epoch``, from ``offset`` on; idempotent.
 
         No transaction may be open at that offset. The log's producers are forgotten.
 

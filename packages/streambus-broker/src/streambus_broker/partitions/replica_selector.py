@@ -2,7 +2,7 @@
 
 A consumer may name its rack. The leader then redirects it to a follower in that rack (KIP-392), so
 that its records do not travel between racks a second time. The consumer asks the leader first, and
-again every few minutes, because only the leader knows which replicas hold what.
+again every few minutes, because only the leader knows each replica's progress.
 """
 
 from __future__ import annotations

@@ -5,8 +5,9 @@ leader lacks, and then help to commit records of an earlier epoch. An older stat
 would outrank the complete logs (figure 8 of the Raft paper).
 
 So after such a truncation, and at each start, the broker writes an increasing stamp after its
-records, syncs it, and notes it in the metadata. Only then does the replica fetch again. A directory
-with a lower stamp than the noted one has lost records, and its broker leaves every in-sync set.
+records, syncs it, and records it in the metadata. Only then does the replica fetch again. A
+directory with a lower stamp than the recorded one has lost records, and its broker leaves every
+in-sync set.
 """
 
 from __future__ import annotations
@@ -69,7 +70,7 @@ class Stamps:
         return stamp
 
     async def note(self) -> bool:
-        """Write a new stamp, and note it in the metadata; return whether that succeeded."""
+        """Write a new stamp, and record it in the metadata; return whether that succeeded."""
         me = self._node.me
         if me is not None:
             with contextlib.suppress(StorageError, RefusedError, UncertainError):
@@ -78,13 +79,13 @@ class Stamps:
         return False
 
     def hold(self, *partition_ids: int) -> None:
-        """Keep partitions from beginning to fetch until a new stamp is noted."""
+        """Delay the partitions' fetching until a new stamp is recorded in the metadata."""
         self.held.update(partition_ids)
         self._truncations += 1
         self._node.stir()
 
     async def look(self) -> float | None:
-        """Note a stamp if partitions wait for one; return the seconds to wait, if any."""
+        """Record a stamp if partitions wait for one; return the seconds to wait, if any."""
         node, truncations = self._node, self._truncations
         if self.held and await self.note() and truncations == self._truncations:
             released, self.held = self.held, set()

@@ -48,11 +48,12 @@ async def be_taken_in(
     brokers' addresses. It may have been killed before it got them from the metadata.
 
     A broker may have been taken out of the quorum before it learnt of its registration. Then only
-    its own log still calls it a member. The quorum adds it again. After that it registers, or reads
-    in the metadata that it was removed.
+    its own log still lists it as a member. The quorum adds it again. After that it registers, or
+    reads in the metadata that it was removed.
 
-    Another cluster may respond at the address by now. A broker with other members logs that and
-    stays with them: they may need its vote. So does a broker of a recovered cluster.
+    Another cluster may respond at the address by now. If the broker's own cluster has other
+    members, the broker logs the mismatch and stays: they may need its vote. So does a broker of a
+    recovered cluster.
 
     Raises:
         JoinError: The data directory belongs to another cluster, and has no other members.

@@ -126,7 +126,7 @@ class MetadataMachine:
             changes = format_1.judge(state, index, command)
             check_changes(changes)
         except RefusedError as error:
-            # The operators of the other brokers should know, too.
+            # Warn the operators of the other brokers, too.
             if isinstance(command, RegisterBroker) and index > self.history_end:
                 self._logger.warning("register", error.detail, category="cluster", sparse=True)
             return [int(error.code), error.detail, None, []]
@@ -590,8 +590,9 @@ class MetadataQuorum:
     def follow_addresses(self) -> None:
         """Connect to every broker at its registered address, and drop removed brokers.
 
-        A broker may have moved since it registered. The address that this broker's settings name
-        counts until it has registered again. While that one fails, both are tried in turn.
+        A broker may have moved since it registered. An address from the local settings is used
+        until that broker registers again. While that address fails, it is tried in turn with the
+        registered address.
         """
         for broker in self.state.brokers.values():
             if broker.epoch < self.transport.learnt_epoch(broker.broker_id):

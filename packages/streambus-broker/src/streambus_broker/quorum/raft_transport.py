@@ -201,7 +201,8 @@ class RaftTransport:
         """Whether a node with this cluster id must not get the messages.
 
         Empty directories with the same ``voters`` bootstrap a new cluster under the old quorum's
-        name. They may have connected to a survivor of the old cluster before their own had an id.
+        name. Their brokers may have connected to a survivor of the old cluster before the new
+        cluster had an id.
         """
         own = self._cluster_id()
         if own or not other:

@@ -81,7 +81,7 @@ class VoteFloor:
             self._write(self._end())
 
     def admits(self, message: PeerMessage) -> bool:
-        """Whether Raft may see a message: not if it could elect a log below the floor."""
+        """Whether to pass a message to Raft; False if it could elect a log below the floor."""
         if self._floor is None or self._end() >= self._floor:
             return True
         candidate: tuple[int, int]

@@ -75,14 +75,14 @@ def _settings_changed(request: Any, state: ClusterState) -> dict[str, Any] | Non
 
 
 def _grants_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
-    """Everything that a user was granted."""
+    """All grants of a user."""
     if not (request.add or request.remove):
         return None
     return {request.user: list(map(str, state.grants.get(request.user, ())))}
 
 
 def _quota_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
-    """The limits of one user, role or everybody."""
+    """The quota of a user or a role, or the default quota."""
     return {request.holder: dict(state.quotas.get(request.holder, {}))} if request.limits else None
 
 

@@ -200,7 +200,7 @@ class Logins:
         connection.principal = principal
         connection.keys = keys
         whole_s = -(-lasts_ms // 1000)
-        # The present tick may be over in a moment: it does not count.
+        # Do not count the current tick, which may be about to end.
         connection.ends_tick = NEVER_TICK if lasts_ms < 0 else server.tick + whole_s + 1
         connection.accept_large_frames()
         server.count_login("accepted")

@@ -62,7 +62,7 @@ class Meter:
         return self.wait_ms(now_s)
 
     def withholds_records(self, now_s: float) -> bool:
-        """Whether the user has read so far ahead of its quota that it gets no records."""
+        """Whether the user is so far over its fetch quota that responses omit records."""
         return self._paid_s.get(BYTES_OUT, now_s) - now_s > _CREDIT_S
 
     def wait_ms(self, now_s: float) -> int:
@@ -92,7 +92,7 @@ class Meters:
         if quotas is not state.quotas:
             self._meters.clear()
             self._made_with = (state.quotas, state.grants)
-        elif grants is not state.grants:  # debts stay: some users can cause such a change
+        elif grants is not state.grants:  # keep debts, or users could clear their own
             self._meters = {
                 name: meter
                 for name, meter in self._meters.items()

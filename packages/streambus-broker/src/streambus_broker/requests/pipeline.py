@@ -365,7 +365,7 @@ class Pipeline:
             if row.changes is not None:
                 meter.spend(CHANGES, sum(1 for _ in row.resources(message)), now_s)
             if row.changes is not None or row.api is ApiKey.PRODUCE:
-                call.rest_ms_max = WRITER_REST_MS_MAX  # members of groups do neither
+                call.rest_ms_max = WRITER_REST_MS_MAX  # group members neither write nor alter
 
     # --- asynchronous handlers -----------------------------------------------------------------
 

@@ -36,7 +36,7 @@ class SchemasApi:
         """
         from urllib.parse import parse_qsl, unquote
 
-        from streambus_broker.schemas.rest import Ask, answer  # most brokers are never asked
+        from streambus_broker.schemas.rest import Ask, answer  # most brokers never need it
 
         async def pay() -> None:
             if call.meter is not None:  # the wait comes with the response, as for every request

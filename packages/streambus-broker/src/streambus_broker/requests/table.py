@@ -210,7 +210,7 @@ def _cluster_rows(node: Node, quorum: MetadataQuorum, control: Control) -> Itera
 
 
 def link_rows(links: LinksApi, node: Node) -> Iterable[Row]:
-    """Return the rows of the link APIs. The source lists only what its caller may read."""
+    """Return the rows of the link APIs. The source lists only readable resources."""
     client, broker, key = Callers.CLIENT, Callers.BROKER, ApiKey
     describe, read, operate = Operation.DESCRIBE, Operation.READ, Operation.OPERATE
     changes = tell_changes(key.ALTER_LINK, node.state)
@@ -293,7 +293,7 @@ def _user(request: Any) -> Iterable[Resource]:
 
 
 def _users_shown(answer: Any, shows: Callable[[Resource], bool]) -> Any:
-    """Those users that the caller may manage."""
+    """Filter a response to the users that the caller may manage."""
     return answer._replace(users=tuple(e for e in answer.users if shows(Resource("user", e.name))))
 
 
@@ -341,12 +341,12 @@ def _names(request: Any) -> Iterator[Resource]:
 
 
 def _topics(request: Any) -> Iterator[Resource]:
-    """Topics that are described by the request."""
+    """The topics that the request describes."""
     return (Resource("topic", topic.name) for topic in request.topics)
 
 
 def _partitions(request: Any) -> Iterator[Resource]:
-    """The topics of partitions."""
+    """The topics of the request's partitions."""
     return (Resource("topic", each.topic) for each in request.partitions)
 
 
@@ -371,7 +371,7 @@ def _groups(request: Any) -> Iterator[Resource]:
 
 
 def _groups_shown(answer: Any, shows: Callable[[Resource], bool]) -> Any:
-    """Those groups that the caller may see, with those of their topics that it may see."""
+    """Filter a response to the groups and topics that the caller may see."""
     is_shown = cache(lambda topic: shows(Resource("topic", topic)))
     seen = (each for each in answer.groups if shows(Resource("group", each.group)))
     return answer._replace(groups=tuple(without_hidden_topics(each, is_shown) for each in seen))

@@ -77,7 +77,7 @@ class TopicsApi:
         """Delete topics.
 
         Raises:
-            RefusedError: There are not as many ids as topics.
+            RefusedError: The numbers of ids and topics differ.
         """
         del call
         ids = request.topic_ids or (b"",) * len(request.topics)

@@ -156,7 +156,7 @@ def _id_of(schemas: Schemas, sent: Sent, digest: bytes) -> int | None:
 
     A digest does not cover those subjects. Readers fetch them, and need permissions on them.
 
-    Cost: one look at each schema, if an equal one with references exists.
+    Cost: a scan of all schemas, if an equal schema with references exists.
     """
     first = schemas.ids.get(digest)
     if first is None or not sent.references:

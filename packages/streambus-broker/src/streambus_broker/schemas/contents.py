@@ -256,7 +256,7 @@ def digest_of(schemas: Schemas, sent: Sent, normal: bytes) -> bytes:
 
 
 def _facts(kind: str, used: list[tuple[str, int]], more: str) -> bytes:
-    """Encode what a digest covers beside the normal form."""
+    """Encode the digest's inputs other than the normal form."""
     return json.dumps([kind, used, more]).encode() + b"\0"
 
 
@@ -272,7 +272,7 @@ def referring(schemas: Schemas, subject: str, number: int, *, deleted: bool) -> 
         number: The number of that version.
         deleted: Whether to include schemas whose versions are all soft-deleted.
 
-    Cost: one look at each schema.
+    Cost: a scan of all schemas.
     """
     return sorted(
         record.schema_id

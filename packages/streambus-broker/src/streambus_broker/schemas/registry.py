@@ -105,7 +105,7 @@ class Author(NamedTuple):
 
 
 class Registry:
-    """Answers requests to the schema registry.
+    """Serves requests to the schema registry.
 
     Args:
         node: This broker.

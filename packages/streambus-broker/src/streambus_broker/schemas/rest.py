@@ -94,7 +94,7 @@ class _Call:
         self._doubt = registry.doubt()
 
     async def run(self) -> Any:
-        """Serve the request. Only a broker that has caught up may say that something is missing.
+        """Serve the request. A broker must catch up before it returns a not-found error.
 
         The permission to read an id comes with its subjects, so a refusal may be outdated as well.
         """

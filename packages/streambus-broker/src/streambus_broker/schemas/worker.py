@@ -1,7 +1,7 @@
 """The subprocess that parses schemas.
 
-A parser of untrusted text may crash, exhaust memory or never finish. Here that costs one request.
-The broker ends the process, and starts another one.
+A parser of untrusted text may crash, exhaust memory or never finish. In a subprocess, that fails
+only one request. The broker ends the process, and starts another one.
 
 Each message is a length in 4 bytes and msgpack: ``[task, ...]`` comes in by standard input, and
 ``[0, answer]``, ``[1, why the schema is refused]`` or ``[2, what is missing]`` goes out.

@@ -62,8 +62,8 @@ class Pair(NamedTuple):
 class Authority:
     """Signs the certificates of one cluster.
 
-    A new CA has the name of the old one and another key. The old one signs it, which makes the
-    *bridge*: a peer that knows only the old CA still trusts what the new one signs.
+    A new CA has the name of the old one and another key. The old CA cross-signs it, which creates
+    the *bridge*: a peer that knows only the old CA still trusts certificates from the new CA.
 
     Args:
         certificate: The CA's own certificate.
@@ -277,8 +277,8 @@ def write_files(folder: Path, files: dict[str, bytes]) -> None:
 def _inherit_access(descriptor: int, replaced: Path) -> None:
     """Give a private file the owner and mode of the file that it replaces.
 
-    So the broker's account can read what root writes for it. A file that replaces none gets only
-    the owner of the folder's ``ca.crt``. A key stays private if everybody could read the old one.
+    This lets the broker's account read files written by root. A new file gets only the owner of the
+    folder's ``ca.crt``. A key stays private if everybody could read the old one.
     """
     is_replacing = replaced.exists()
     with suppress(OSError):  # the folder is new, or this user may not give the file away

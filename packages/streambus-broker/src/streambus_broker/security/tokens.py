@@ -40,7 +40,7 @@ _KINDS = ("RSA", "EC", "OKP")
 _KEYS_BYTES_MAX = 64 * 1024
 _FETCH_S = 5.0
 _FRESH_S, _PAUSE_S = 3600.0, 10.0
-"""Keys are fetched again at this age. Fetches for an unknown key have a pause between them."""
+"""Keys are refetched at this age. Refetches for an unknown key are rate-limited."""
 _CLOCK_SKEW_S = 60
 
 

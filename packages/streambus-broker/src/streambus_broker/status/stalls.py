@@ -1,4 +1,4 @@
-"""Finds partitions that have a leader here, and still make no progress."""
+"""Detects stalls in the partitions that this broker leads."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class Stalls:
         self._since_s: dict[tuple[Replica, str, int], float] = {}
 
     def look(self) -> None:
-        """Note new waits, and forget those that have ended."""
+        """Start tracking new waits, and drop finished waits."""
         now_s, before = self._node.loop.time(), self._since_s
         self._since_s = {wait: before.get(wait, now_s) for wait in self._waits()}
 

@@ -3,8 +3,8 @@
 Rules:
 
 - A connection is two one-way pipes. Bytes keep their order, arrive after a random latency, and may
-  be cut into pieces or glued together, as TCP does. Connections overtake one another.
-- A connection may stall, break behind any byte, or fall silent permanently without telling either
+  be split or coalesced, as TCP does. Connections overtake one another.
+- A connection may stall, break after any byte, or fall silent permanently without telling either
   end.
 - A blocked direction (a partition) holds bytes back, as retransmission does; after it heals they
   arrive. ``cut`` resets connections at once.
@@ -455,7 +455,7 @@ class SimulatedNetwork:
                 transport.fail(ConnectionResetError("simulated cut"))
 
     def set_down(self, host: str, down: bool) -> None:
-        """Take a host from the network, or bring it back."""
+        """Take a host offline, or bring it back online."""
         if down:
             self._down[host] = None
         else:
@@ -491,7 +491,7 @@ class SimulatedNetwork:
     # --- what the loop asks for ----------------------------------------------------------------
 
     def listen(self, factory: Callable[[], Any], host: str, port: int) -> SimulatedServer:
-        """Open a listener; port 0 takes a free one.
+        """Open a listener; port 0 picks a free port.
 
         Raises:
             OSError: The address is taken (EADDRINUSE).

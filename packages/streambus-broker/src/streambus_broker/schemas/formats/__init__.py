@@ -51,7 +51,8 @@ class Format(Protocol):
     def objection(self, parsed: Any) -> str:
         """Explain why a readable schema may not be added; empty if it may.
 
-        Older registries took such schemas, and stored records name them. So they may be imported.
+        Older registries accepted such schemas, and stored records refer to them. So they may be
+        imported.
         """
 
     def normal(self, parsed: Any) -> bytes:

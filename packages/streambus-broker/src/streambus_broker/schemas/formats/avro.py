@@ -33,7 +33,7 @@ _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _VALUES_MAX = 1_000_000
 """The most values in one record: an array of nulls takes no bytes, however long it is."""
 
-warnings.simplefilter("ignore", avro.errors.IgnoredLogicalType)  # the base type counts then
+warnings.simplefilter("ignore", avro.errors.IgnoredLogicalType)  # the base type applies instead
 
 
 class AvroSchema(NamedTuple):
@@ -83,7 +83,7 @@ def _read(text: str, names: _Names) -> AvroSchema:
 
 
 def _respelled(schema: Any) -> Any:
-    """Rewrite two forms that Java takes and the library does not.
+    """Rewrite two forms that Java accepts and the library does not.
 
     ``{"type": "a.Name"}`` is that name. An ``error`` is a record.
     """

@@ -25,7 +25,7 @@ BOUNDS = {
 }  # fmt: skip
 """Each bound's type, and whether a larger (1) or smaller (-1) value is stricter."""
 UNEVALUATED = {"unevaluatedProperties": "additionalProperties", "unevaluatedItems": "items"}
-"""What each keyword equals in a schema that has no keyword of `_COMPOSING`."""
+"""The equivalent of each keyword in a schema without `_COMPOSING` keywords."""
 EVALUATED = "$evaluated"
 """A synthetic keyword that lists the properties and items exempt from `UNEVALUATED` keywords."""
 _COMPOSING = frozenset({

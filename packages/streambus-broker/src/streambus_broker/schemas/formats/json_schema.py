@@ -94,8 +94,8 @@ def _resource(text: str) -> SchemaResource:
 def _specification(dialect: str) -> Specification[Any]:
     """The library's specification of a dialect, with a workaround for one bug.
 
-    Older drafts mix schemas and lists of names in ``dependencies``. The library takes all for
-    schemas if the first is one.
+    Older drafts mix schemas and lists of names in ``dependencies``. The library treats all entries
+    as schemas if the first entry is a schema.
     """
     known = specification_with(dialect)
     return Specification(

@@ -4,10 +4,10 @@ Fields are matched by number, and messages by name: a record says which message 
 is, so that messages may be reordered. Types that have the same form on the wire may be exchanged
 (protobuf.dev, "Updating A Message Type"). These changes are incompatible:
 
-- a type of another form, or a number, enum or flag that is repeated on one side alone;
+- a type with another wire encoding, or a number, enum or flag that is repeated in only one schema;
 - a field that left a ``oneof``, or several that now share one;
 - a required field that was added or removed;
-- a message that is gone, or another package, which renames them all.
+- a removed message, or a changed package, which renames all messages.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Google's Protobuf compiler, run in this process. It sees only the given files and Google's own.
 
-The files have no names: a folder on disk would cost ten times the compiler's time.
+The files are anonymous: creating a folder on disk would take ten times as long as compiling.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _SHARED_MEMORY = "/dev/shm"  # noqa: S108 - `tempfile` makes the files in it
 
 
 def _open_nameless() -> int:
-    """Create a file without a name, in memory where the system can; return its descriptor.
+    """Create an anonymous file, in memory if possible; return its descriptor.
 
     Builds of Python for an old C library, such as conda's, lack `os.memfd_create`. A file on ext4
     adds 0.6 ms to each schema, because a truncated file is written out when it is closed.
@@ -114,7 +114,7 @@ def _run(files: Mapping[str, _File], output: _File, *, has_imports: bool) -> byt
 
 
 def _errors(arguments: list[bytes], file: _File) -> str:
-    """Run the compiler again; return the beginning of what it writes to standard error."""
+    """Run the compiler again; return the beginning of its stderr output."""
     file.write(b"")
     sys.stderr.flush()
     stderr = os.dup(2)
