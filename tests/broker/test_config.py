@@ -138,7 +138,7 @@ def test_a_misspelt_variable_is_warned_about_and_the_clients_are_not() -> None:
 
 @pytest.mark.parametrize("key", ["listen", "kafka_listen"])
 @pytest.mark.parametrize("address", ["0.0.0.0:0", "[::]:0", "[0:0::0]:0"])
-def test_clients_are_never_told_an_address_that_leads_to_themselves(
+def test_advertised_address_never_points_at_the_client(
     tmp_path: Path, key: str, address: str
 ) -> None:
     advertise = "advertise" if key == "listen" else "kafka_advertise"

@@ -38,7 +38,7 @@ def test_a_user_without_monitor_sees_only_own_topics(tmp_path):
     assert "secret" not in str(down)
 
 
-def test_a_certificate_that_nobody_renews_is_a_problem(tmp_path):
+def test_unrenewed_certificate_is_reported(tmp_path):
     certificates = Certificates(tmp_path / "certificates", ago=dt.timedelta(days=89))
     with serving(tmp_path, certificates) as (_, admin):
         health = admin.cluster_health()

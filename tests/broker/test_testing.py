@@ -39,7 +39,7 @@ def transfer(seed: int, *, acks: Literal[1, "all"]) -> str:
     return cluster.simulation.digest
 
 
-def test_a_seed_shows_what_a_weak_acknowledgement_loses() -> None:
+def test_seed_reveals_data_loss_with_weak_acks() -> None:
     found = first_failing_seed(lambda seed: transfer(seed, acks=1), range(30))
     assert found is not None
     seed, error = found

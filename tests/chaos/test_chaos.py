@@ -121,7 +121,7 @@ def test_power_cut_loses_only_unsynced_data(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(bool(tools.no_strace()), reason=tools.no_strace() or "there is strace")
-def test_system_calls_of_a_process_fail_while_asked_for(tmp_path: Path) -> None:
+def test_injected_system_call_failures_last_while_enabled(tmp_path: Path) -> None:
     program = (
         "import os, sys\n"
         "f = os.open(sys.argv[1], os.O_CREAT | os.O_RDWR)\n"

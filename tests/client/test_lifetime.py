@@ -109,7 +109,7 @@ def test_records_submitted_before_fork_are_sent_only_by_parent(
     assert values(address, topic) == [b"once"]
 
 
-def test_a_fork_amid_other_threads_leaves_the_child_no_held_lock(
+def test_multithreaded_fork_leaves_no_lock_held_in_child(
     address: str, new_topic: Callable[..., str]
 ) -> None:
     topic = new_topic()
@@ -176,7 +176,7 @@ def test_exit_without_close_flushes_records(address: str, new_topic: Callable[..
     assert values(address, topic) == [b"%d" % number for number in range(1000)]
 
 
-def test_a_child_of_multiprocessing_sends_what_it_submitted(
+def test_multiprocessing_child_sends_submitted_records(
     address: str, new_topic: Callable[..., str]
 ) -> None:
     topic = new_topic()
@@ -207,7 +207,7 @@ def test_exit_reports_lost_record_count(broker_process: BrokerProcess) -> None:
     assert "call flush() or close()" in done.stderr
 
 
-def test_a_dropped_producer_sends_what_it_has_and_ends_its_threads(
+def test_dropped_producer_flushes_and_stops_its_threads(
     address: str, new_topic: Callable[..., str]
 ) -> None:
     topic = new_topic()

@@ -29,5 +29,5 @@ def test_a_seeded_bug_fails_its_check(message, monkeypatch):
     assert first_failure(FREQUENT[message], message, range(first, 400, 8)) is not None
 
 
-def test_the_rare_bugs_can_be_planted():
+def test_the_rare_bugs_can_be_injected():
     assert all(map(changed_functions, RARE.values()))

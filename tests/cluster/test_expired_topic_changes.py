@@ -60,7 +60,7 @@ def test_expired_change_is_not_applied() -> None:
     cluster.run(script)
 
 
-def test_a_controller_that_was_cut_off_does_not_wait_for_ever() -> None:
+def test_isolated_controller_does_not_wait_forever() -> None:
     """Found by reading: what a leader appended had no end before it heard of another one's log.
 
     That wait blocked all queued work. A controller that was removed meanwhile would never have

@@ -24,7 +24,7 @@ def move(admin: Admin, cluster: Cluster, node_id: int) -> None:
     wait_until(arrived, f"the partition on broker {node_id}")
 
 
-def test_a_partition_that_left_and_came_back_survives_a_restart(cluster: Cluster) -> None:
+def test_a_partition_that_left_and_returned_survives_a_restart(cluster: Cluster) -> None:
     """Simulated seed 604124: going away again, in the past, took what had come back."""
     sent = [b"%d" % number for number in range(20)]
     with Admin(cluster.bootstrap) as admin:

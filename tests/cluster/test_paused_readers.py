@@ -120,7 +120,7 @@ async def read(consumer: Any, count: int) -> list[bytes]:
 
 @pytest.mark.parametrize("shell", ["blocking", "asyncio"])
 @pytest.mark.parametrize("who", ["leader", "closest"])
-def test_a_consumer_goes_on_when_the_broker_that_it_reads_from_is_paused(
+def test_consumer_continues_when_its_read_replica_is_paused(
     who: str, shell: str, brokers: Brokers
 ) -> None:
     topic = f"read-{who}-{shell}"

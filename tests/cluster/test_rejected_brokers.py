@@ -145,7 +145,7 @@ def test_voters_that_formed_another_cluster_are_named(
 # --- nobody there --------------------------------------------------------------------------------
 
 
-def test_an_unreachable_voter_list_is_named_until_they_come(tmp_path: Path) -> None:
+def test_unreachable_voters_are_reported_until_they_start(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, free_ports(3))
     log = io.StringIO()
     first = EmbeddedBroker(cluster.config(1, http="127.0.0.1:0"), log_stream=log)

@@ -61,7 +61,7 @@ def group_of(partitions: int) -> Coordinator:
     return World(0, partitions).coordinator
 
 
-def test_the_loss_of_one_partition_spoils_no_other_commit() -> None:
+def test_losing_one_partition_does_not_affect_other_commits() -> None:
     coordinator = group_of(3)
     one, two, three = joined(coordinator, "me")
     results = commit(coordinator, "me", at(one, 7), at(99, 8), at(three, 9), at(two, -1))

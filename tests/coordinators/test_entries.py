@@ -26,7 +26,7 @@ CLAIM = Entry(
 )
 
 
-def test_the_documented_example_is_what_is_written() -> None:
+def test_output_matches_documented_example() -> None:
     text = DOCUMENT.read_text(encoding="utf-8")
     key, value = (re.search(rf"^{name} +([0-9a-f ]+)$", text, re.M) for name in ("key", "value"))
     assert key is not None

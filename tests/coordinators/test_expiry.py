@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 WAIT_S_MAX = 60.0
 
 
-def test_a_group_whose_offsets_expired_is_told(
+def test_group_is_notified_of_expired_offsets(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(broker, "EXPIRE_S", 0.1)

@@ -109,7 +109,7 @@ def test_entries_do_not_depend_on_deleted_earlier_entries(seed: int) -> None:
     assert state_of(shard) == state_of(coordinator.played())
 
 
-def test_a_coordinator_that_cannot_write_knows_what_its_log_says() -> None:
+def test_coordinator_state_matches_log_after_write_failure() -> None:
     """Its disk is full for a while: a commit that was refused is not there, and the next one is."""
     cluster = SimulatedCluster(brokers=1, seed=4)
     where = TopicPartition("t", 0)

@@ -38,7 +38,7 @@ def test_expelled_member_leaves_no_pending_heartbeat(monkeypatch: pytest.MonkeyP
         wait_until(lambda: not coordinator._heartbeats.find(joining.group, "m"), "its line's end")
 
 
-def test_an_abort_that_its_producer_asked_for_is_forgotten_soon(
+def test_producer_requested_abort_expires_early(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(broker, "EXPIRE_S", 0.5)

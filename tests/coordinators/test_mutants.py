@@ -8,7 +8,7 @@ from streambus_broker.errors import RefusedError
 from tests.cluster.mutant_injection import planted
 from tests.coordinators.test_claims import (
     test_offsets_expire_by_the_time_without_members,
-    test_the_loss_of_one_partition_spoils_no_other_commit,
+    test_losing_one_partition_does_not_affect_other_commits,
 )
 from tests.coordinators.test_groups import random_run
 from tests.coordinators.worker_restarts import Lives
@@ -145,5 +145,5 @@ def test_a_seeded_bug_that_repeats_or_loses_records_is_found(mutant: Mutant) -> 
 @pytest.mark.parametrize("mutant", OF_CLAIMS, ids=lambda mutant: mutant.name)
 def test_a_seeded_bug_of_offsets_is_found(mutant: Mutant) -> None:
     with planted(mutant), pytest.raises((AssertionError, RefusedError)):
-        test_the_loss_of_one_partition_spoils_no_other_commit()
+        test_losing_one_partition_does_not_affect_other_commits()
         test_offsets_expire_by_the_time_without_members()

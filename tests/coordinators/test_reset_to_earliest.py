@@ -10,7 +10,7 @@ from streambus_client import Consumer, Producer
 from tests.broker.kafka.test_kafka_groups import commit, connect, fetch
 
 
-def test_the_offset_comes_back_as_it_was_committed() -> None:
+def test_committed_offset_round_trips() -> None:
     with EmbeddedBroker(kafka=True) as broker, connect(broker) as client:
         client.create("t", 2)
         for offset in (5, -2, -1, -2):

@@ -55,7 +55,7 @@ def test_partitions_have_one_reader_and_records_are_handled(first: int) -> None:
     assert all(outcome.cut for outcome in outcomes)
 
 
-def test_nothing_is_handled_twice_where_nothing_goes_wrong() -> None:
+def test_no_duplicates_without_faults() -> None:
     assert GroupScenario(1, 10.0, troubles=False).run().consumed > 100
 
 

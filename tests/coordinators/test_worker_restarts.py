@@ -8,5 +8,5 @@ from tests.coordinators.worker_restarts import Lives
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_the_next_worker_goes_on_where_the_last_one_stopped(seed: int) -> None:
+def test_next_worker_resumes_where_the_last_stopped(seed: int) -> None:
     assert Lives(seed).run() > 3

@@ -155,7 +155,7 @@ def test_tools_show_transactions_and_the_quorum(site: Site) -> None:
     assert "LeaderId: 1" in " ".join(tool("MetadataQuorumCommand", "describe", "--status").split())
 
 
-def test_kafkas_formatter_reads_committed_offsets(site: Site) -> None:
+def test_kafka_formatter_reads_committed_offsets(site: Site) -> None:
     tools, server = "org.apache.kafka.tools", ("--bootstrap-server", site.kafka)
     reset = ("--group", "shown", "--reset-offsets", "--topic", "input:0", "--to-offset", "1")
     run(*java(), f"{tools}.consumer.group.ConsumerGroupCommand", *server, *reset, "--execute")

@@ -11,7 +11,7 @@ TOOLS = "org.apache.kafka.tools"
 
 
 @pytest.mark.parametrize("protocol", ["classic", "consumer"])
-def test_programs_go_on_without_the_coordinator(cluster: Site, protocol: str) -> None:
+def test_programs_continue_without_the_coordinator(cluster: Site, protocol: str) -> None:
     common = ("--bootstrap-server", cluster.kafka, "--topic", "input")
     seen = cluster.start(
         *java(), f"{TOOLS}.VerifiableConsumer", *common, "--group-id", "g",

@@ -226,7 +226,7 @@ MUTANTS = [
         "_commit_to(node, min(message.commit, verified))",
         "_commit_to(node, min(message.commit, log.last))",
         "a follower commits a divergent tail",
-        "tests/raft/core/test_replication.py::test_18_append_commits_only_what_it_verifies",
+        "tests/raft/core/test_replication.py::test_18_append_commits_only_verified_entries",
     ),
     Mutant(
         "heartbeat-commits-unacknowledged",

@@ -48,7 +48,7 @@ MUTANTS = [
         "",
         "a lease is not checked against the clock",
         "tests/raft/core/test_read_index.py"
-        "::test_09_lease_holds_while_a_quorum_answers_and_ends_by_the_clock",
+        "::test_09_lease_holds_while_a_quorum_responds_and_ends_by_the_clock",
     ),
     Mutant(
         "lease-without-confirmation",

@@ -84,7 +84,7 @@ def test_clients_never_receive_normalized_form(rest: Rest) -> None:
     assert rest.added("text", text.replace("// An order.\n", ""), "PROTOBUF") == number
 
 
-def test_transitive_rules_see_a_field_that_came_back_with_another_type(rest: Rest) -> None:
+def test_transitive_rules_see_a_field_that_returned_with_another_type(rest: Rest) -> None:
     """Checking against the latest version alone misses it."""
 
     def versions(subject: str) -> int:

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-def test_the_old_authority_stays_while_a_broker_is_down(
+def test_the_old_ca_stays_while_a_broker_is_down(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     certificates, cluster = Certificates(tmp_path / "first"), Cluster(tmp_path, free_ports(3))

@@ -198,7 +198,7 @@ def test_a_role_is_neither_removed_nor_listed_as_a_user(target: Target) -> None:
 # --- backups -----------------------------------------------------------------------------------
 
 
-def test_an_operator_does_not_copy_the_records_away(target: Target, tmp_path: Path) -> None:
+def test_operator_cannot_export_records(target: Target, tmp_path: Path) -> None:
     target.grant("operate")
     with (
         Admin(target.address, security=target.bob) as bob,

@@ -48,7 +48,7 @@ def test_intermediate_ca_is_refused_without_its_root(company: Path) -> None:
         found_authority(company / "mid.crt", company / "mid.key")
 
 
-def test_a_rotation_cuts_nobody_off(company: Path) -> None:
+def test_rotation_disconnects_no_client(company: Path) -> None:
     certificates, data = Certificates(company / "certificates"), company / "data"
     certificates.authority = found_authority(company / "chain.crt", company / "mid.key")
     shutil.copytree(certificates.broker(1), data / "security")

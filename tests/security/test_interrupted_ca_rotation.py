@@ -118,7 +118,7 @@ def test_a_repeated_init_keeps_the_profile_of_another_cluster(machine: Path) -> 
     assert (left / "theirs" / "client.key").read_bytes() == key
 
 
-def test_a_repeated_init_keeps_another_profile_of_its_authority(machine: Path) -> None:
+def test_a_repeated_init_keeps_another_profile_of_its_ca(machine: Path) -> None:
     """Every profile under a company's authority passed for that of the killed command."""
     company = machine.with_name("company")
     write_files(company, Authority.found().files())

@@ -50,7 +50,7 @@ def test_removed_brokers_certificate_is_revoked(tmp_path: Path, way: str) -> Non
                 thief.alter_grants("eve", add=["admin"])
 
 
-def test_a_broker_that_was_away_learns_of_its_removal(tmp_path: Path) -> None:
+def test_offline_broker_learns_of_its_removal(tmp_path: Path) -> None:
     """Its revoked certificate lets it ask nothing, so the refusal has to tell."""
     certificates = Certificates(tmp_path / "certificates", ago=dt.timedelta(minutes=1))
     folder = certificates.broker(2)

@@ -153,7 +153,7 @@ def test_refusals_by_coordinators_are_audited(target: Target) -> None:
     }
 
 
-def test_a_command_is_applied_whatever_grants_a_member_knows() -> None:
+def test_command_is_applied_regardless_of_known_grants() -> None:
     command = SetPassword("ann", True, keys_of("a"), b"secret")
     members = ClusterState(), ClusterState(grants={"bob": (parse_grant("manage user:*"),)})
     for state in members:

@@ -96,7 +96,7 @@ def test_a_page_that_follows_a_topic_ends_with_its_callers_access(
                 assert not line.strip(), "the stream goes on"
 
 
-def test_a_dropped_authority_ends_the_connections_that_it_let_in(tmp_path: Path) -> None:
+def test_dropping_a_ca_closes_its_connections(tmp_path: Path) -> None:
     certificates = Certificates(tmp_path)
     forged = certificates.user("admin")
     certificates.authority = certificates.authority.succeeded()

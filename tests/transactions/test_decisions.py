@@ -118,7 +118,7 @@ def test_a_marker_waits_until_the_decision_is_committed() -> None:
     cluster.run(script)
 
 
-def test_markers_arrive_though_the_lease_has_lapsed_for_a_moment() -> None:
+def test_markers_arrive_despite_brief_lease_expiry() -> None:
     """The lease is missing just when the decision is committed, and back before any job looks."""
     cluster = CalmCluster(3)
     hosts = cluster.hosts

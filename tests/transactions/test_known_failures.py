@@ -25,7 +25,7 @@ client = test_serving.client
 WAIT_S_MAX = 60.0
 
 
-def test_a_producer_whose_numbers_run_out_goes_on(
+def test_producer_survives_sequence_exhaustion(
     client: RawClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(client_transactions, "TRANSACTIONS_PER_PRODUCER", 2)

@@ -120,7 +120,7 @@ def test_names_are_limited_in_number_and_length() -> None:
     play(script)
 
 
-def test_room_comes_back_though_one_batch_cannot_name_all(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_space_is_reclaimed_when_cleanup_exceeds_one_batch(monkeypatch: pytest.MonkeyPatch) -> None:
     count = 4200
     monkeypatch.setattr(state, "KEEP_MS", 0)
     monkeypatch.setattr(state, "KEEP_NAME_MS", 0)

@@ -42,7 +42,7 @@ def replica_in(tree: LSMTree, topic: str) -> ReplicaLog:
     [("t", IN_TRANSACTION, True), (COORDINATION_TOPIC, PLAIN, True), ("t", PLAIN, False)],
     ids=["a transaction", "held offsets", "other records cost no sync"],
 )
-def test_a_dropped_batch_stays_away(
+def test_dropped_batch_does_not_reappear(
     topic: str, batch: bytes, is_synced: bool, starts_over: bool
 ) -> None:
     disk = SimulatedFileSystem()

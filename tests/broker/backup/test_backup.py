@@ -180,7 +180,7 @@ def test_an_encrypted_backup_needs_its_key(tmp_path: Path) -> None:
         (("restore", "/", "--as", "new"), "needs --topic"),
     ],
 )
-def test_a_refusal_says_what_to_do(
+def test_refusal_includes_a_remedy(
     broker: EmbeddedBroker, arguments: tuple[str, ...], said: str
 ) -> None:
     done = streambus(*arguments, address=broker.address)

@@ -73,7 +73,7 @@ def test_each_restore_point_has_all_keys(tmp_path: Path) -> None:
     assert set(counts) == {len(KEYS)}
 
 
-def test_compaction_goes_on_behind_the_backup() -> None:
+def test_compaction_continues_behind_the_backup() -> None:
     lag_s = 60.0
     aged = Aged(lag_s)
     assert aged.end(1, 10, 5.0) == 0

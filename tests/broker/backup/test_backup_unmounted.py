@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 @pytest.mark.parametrize("restarted", [False, True], ids=["running", "restarted"])
-def test_a_backup_goes_on_when_its_share_is_mounted_again(tmp_path: Path, restarted: bool) -> None:
+def test_backup_resumes_after_remount(tmp_path: Path, restarted: bool) -> None:
     folder, away = tmp_path / "backup", tmp_path / "away"
     folder.mkdir()
     with EmbeddedBroker(config_for(tmp_path / "old")) as broker:

@@ -85,7 +85,7 @@ def test_restore_point_before_a_topic_deletion_is_kept() -> None:
     assert [each.time_ms for each in manifest.moments] == [1_000, 2_000]
 
 
-def test_a_new_leader_knows_all_commits_once_it_has_committed_what_it_inherited() -> None:
+def test_new_leader_knows_all_commits_after_committing_inherited_log() -> None:
     ledger, elected = Ledger(), {1: Leader(2, 1)}
     ledger.heard([ends(1, 0, 10)])
     assert ledger.knows_commits({1: Leader(1, 0)})

@@ -126,7 +126,7 @@ def test_a_followed_topic_shows_each_new_record_once(page: Page, tmp_path: Path)
         page.goto("about:blank")
 
 
-def test_a_page_says_why_it_follows_no_longer(browser: Browser, tmp_path: Path) -> None:
+def test_live_page_reports_why_it_stopped(browser: Browser, tmp_path: Path) -> None:
     with (
         EmbeddedBroker(config_for(tmp_path, http="127.0.0.1:0")) as broker,
         Admin(broker.address) as admin,
@@ -146,7 +146,7 @@ def test_a_page_says_why_it_follows_no_longer(browser: Browser, tmp_path: Path) 
         expect(page.locator("#live")).to_have_attribute("aria-pressed", "false")
 
 
-def test_a_page_says_when_it_cannot_be_refreshed(browser: Browser, tmp_path: Path) -> None:
+def test_a_page_reports_when_it_cannot_be_refreshed(browser: Browser, tmp_path: Path) -> None:
     with browser.new_context() as context:
         page = context.new_page()
         with EmbeddedBroker(config_for(tmp_path, http="127.0.0.1:0")) as broker:
@@ -183,7 +183,7 @@ def test_every_page_is_accessible(
     context.close()
 
 
-def test_a_topic_is_made_with_the_keyboard_alone(page: Page, tmp_path: Path) -> None:
+def test_a_topic_is_created_with_the_keyboard_alone(page: Page, tmp_path: Path) -> None:
     config = config_for(tmp_path, http="127.0.0.1:0", console_writes=True)
     with EmbeddedBroker(config) as broker:
         assert broker.http_address is not None

@@ -38,7 +38,7 @@ def test_the_command_prints_the_same_records(shop: EmbeddedBroker, site: Site, l
 
 
 @pytest.mark.parametrize("line", ["bob", "offset < 5", "partition = 1 or partition = 2"])
-def test_a_command_that_cannot_search_says_so(site: Site, line: str) -> None:
+def test_a_command_that_cannot_search_reports_it(site: Site, line: str) -> None:
     assert PARTIAL in site.get("topic", name="orders", q=line).text
 
 

@@ -78,7 +78,7 @@ def test_the_record_is_named_before_the_member_is_said_to_hang(
     assert "hangs" not in page.text
 
 
-def test_a_worker_that_hangs_is_named_while_the_others_go_on(broker: EmbeddedBroker) -> None:
+def test_hung_worker_is_reported_while_others_continue(broker: EmbeddedBroker) -> None:
     over = threading.Event()
 
     def handle(record: Record) -> None:

@@ -147,7 +147,7 @@ def next_id(stream: Iterable[bytes]) -> str:
     return line[4:].decode().strip()
 
 
-def test_a_reconnect_continues_behind_records_that_did_not_fit(tmp_path: Path) -> None:
+def test_reconnect_resumes_after_records_that_did_not_fit(tmp_path: Path) -> None:
     """A browser reconnects every ten minutes, and a search for a rare record began again."""
     with EmbeddedBroker(config_for(tmp_path, http="127.0.0.1:0")) as broker:
         with Admin(broker.address) as admin, Producer(broker.address) as producer:
@@ -157,7 +157,7 @@ def test_a_reconnect_continues_behind_records_that_did_not_fit(tmp_path: Path) -
             assert read_positions(next_id(stream)).offsets == {0: 1}
 
 
-def test_a_reconnect_without_positions_says_that_records_may_be_missing(tmp_path: Path) -> None:
+def test_a_reconnect_without_positions_reports_that_records_may_be_missing(tmp_path: Path) -> None:
     with EmbeddedBroker(config_for(tmp_path, http="127.0.0.1:0")) as broker:
         with Admin(broker.address) as admin:
             admin.create_topic("t", partitions=NAMED_MAX + 1)

@@ -70,7 +70,7 @@ def test_a_backlog_of_transactions_counts_only_their_records(broker: EmbeddedBro
     assert "3 records wait" in site.get("group", name="g").text
 
 
-def test_records_behind_an_open_transaction_are_named_by_every_broker(
+def test_records_after_an_open_transaction_are_named_by_every_broker(
     broker: EmbeddedBroker,
 ) -> None:
     confluent = pytest.importorskip("confluent_kafka")

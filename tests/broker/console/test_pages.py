@@ -156,7 +156,7 @@ def test_a_record_of_megabytes_is_shown_in_part(site: Site) -> None:
     assert "The first 65.5 KB of 5.0 MB" in page.text.replace("\u00a0", " ")
 
 
-def test_a_group_says_why_it_is_behind_and_at_which_record(site: Site) -> None:
+def test_lagging_group_reports_cause_and_record(site: Site) -> None:
     page = site.get("group", name="billing")
     assert "70 records wait" in page.text
     links = [link for link in page.links if "at=" in link]

@@ -75,7 +75,7 @@ def town(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Town]:
         yield town
 
 
-def test_everybody_sees_what_they_were_granted(town: Town) -> None:
+def test_users_see_only_granted_resources(town: Town) -> None:
     reader = town.site("reader")
     overview = reader.get("")
     assert "topic?name=orders" in overview.links
@@ -91,7 +91,7 @@ def test_everybody_sees_what_they_were_granted(town: Town) -> None:
     assert reader.get("live", name="payments").status == 404
 
 
-def test_only_a_caller_who_sees_the_brokers_is_told_that_they_work(town: Town) -> None:
+def test_broker_health_requires_permission_to_see_brokers(town: Town) -> None:
     """The page hides a broker that is away from other callers."""
     overview = town.site("reader").get("").text
     assert "No problems in the topics and groups that you may see." in overview
@@ -140,7 +140,7 @@ def test_anonymous_callers_are_asked_to_log_in(town: Town) -> None:
     assert stranger.get("static/console.js").status == 401
 
 
-def test_the_pane_of_a_record_says_why_its_fetch_was_refused(town: Town) -> None:
+def test_the_pane_of_a_record_reports_why_its_fetch_was_refused(town: Town) -> None:
     pane = town.site("writer").get("topic", name="written", at="0-0", only="record")
     assert "streambus grant writer read written" in pane.text
     assert "hidden" not in pane.attributes

@@ -43,7 +43,7 @@ def test_json_folds_and_keeps_every_digit() -> None:
     assert {"details", "summary"} <= found.tags
 
 
-def test_each_form_can_be_asked_for() -> None:
+def test_each_form_can_be_requested() -> None:
     assert show(b'{"a": 1}').forms == (Form.JSON, Form.TEXT, Form.HEX)
     assert "7b 22 61 22" in show(b'{"a": 1}', Form.HEX).markup
     assert show(b'{"a": 1}', Form.TEXT).form is Form.TEXT
@@ -52,7 +52,7 @@ def test_each_form_can_be_asked_for() -> None:
     assert show(b"\x00\x00\x00\x00\x07x", None, '{"from": "a schema"}').form is Form.JSON
 
 
-def test_large_values_are_cut_and_say_so() -> None:
+def test_large_values_are_marked_as_truncated() -> None:
     shown = show(json.dumps({"blob": "x" * 5_000_000}).encode())
     assert (shown.form, shown.shown_bytes) == (Form.TEXT, 65536)
     assert len(shown.markup) < 70_000

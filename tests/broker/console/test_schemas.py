@@ -37,7 +37,7 @@ def avro(schema_id: int, user: str, total: int) -> bytes:
     return b"\0%b%c%b%c" % (schema_id.to_bytes(4, "big"), len(user) * 2, user.encode(), total * 2)
 
 
-def test_values_are_what_their_schema_says(shop: EmbeddedBroker, site: Site) -> None:
+def test_values_match_their_schema(shop: EmbeddedBroker, site: Site) -> None:
     assert shop.http_address is not None
     schema_id = register(shop.http_address)
     with Admin(shop.address) as admin, Producer(shop.address) as producer:
@@ -74,7 +74,9 @@ def test_a_search_decodes_a_batch_whatever_its_first_record_is(
         assert 'data-at="0-1"' in site.get("topic", name=topic, q=line).source, line
 
 
-def test_a_record_says_that_the_registry_lacks_its_schema(shop: EmbeddedBroker, site: Site) -> None:
+def test_a_record_reports_that_the_registry_lacks_its_schema(
+    shop: EmbeddedBroker, site: Site
+) -> None:
     with Admin(shop.address) as admin, Producer(shop.address) as producer:
         admin.create_topic("orphans")
         producer.send("orphans", avro(9999, "alice", 1))

@@ -173,7 +173,7 @@ def test_records_of_megabytes_are_found_one_by_one(tmp_path: Path) -> None:
     asyncio.run(run())
 
 
-def test_records_that_come_while_pages_are_turned_are_left_out(tmp_path: Path) -> None:
+def test_records_appended_during_paging_are_excluded(tmp_path: Path) -> None:
     async def run() -> None:
         async with Broker(config_for(tmp_path)) as broker:
             topic = Topic(broker, partitions=2)
@@ -213,7 +213,7 @@ def test_pages_are_turned_among_records_from_before_1970(tmp_path: Path) -> None
     asyncio.run(run())
 
 
-def test_records_behind_a_large_aborted_transaction_are_listed(tmp_path: Path) -> None:
+def test_records_after_a_large_aborted_transaction_are_listed(tmp_path: Path) -> None:
     """A fetch may bring nothing but the offset behind the aborted batches that it left out."""
     with EmbeddedBroker(config_for(tmp_path, http="127.0.0.1:0")) as broker:
         with Admin(broker.address) as admin, Producer(broker.address) as producer:

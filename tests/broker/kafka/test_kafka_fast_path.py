@@ -215,7 +215,7 @@ def test_a_padded_request_is_not_kept(place: Place) -> None:
         assert len(place.lanes()) == (not behind)
 
 
-def test_a_batch_behind_the_request_is_not_taken_for_its_records(place: Place) -> None:
+def test_batch_after_the_request_is_not_read_as_its_records(place: Place) -> None:
     real, smuggled = batch(b"real"), batch(b"else")
     for behind in (real, smuggled):
         place.client.ask(place.producing(real), 8, len(behind).to_bytes(4) + behind)

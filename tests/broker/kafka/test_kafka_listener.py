@@ -448,12 +448,12 @@ def test_native_client_on_the_wrong_port_is_closed(running: EmbeddedBroker) -> N
 # --- settings ------------------------------------------------------------------------------------
 
 
-def test_listener_is_off_unless_it_is_asked_for(tmp_path: Path) -> None:
+def test_listener_is_disabled_by_default(tmp_path: Path) -> None:
     with EmbeddedBroker(config_for(tmp_path)) as broker:
         assert broker.kafka_address is None
 
 
-def test_kafka_clients_are_told_the_advertised_address(tmp_path: Path) -> None:
+def test_kafka_clients_receive_the_advertised_address(tmp_path: Path) -> None:
     config = config_for(tmp_path, kafka_listen="127.0.0.1:0", kafka_advertise="kafka.example:9094")
     with EmbeddedBroker(config) as broker:
         assert broker.kafka_address is not None

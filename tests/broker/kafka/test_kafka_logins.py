@@ -131,7 +131,7 @@ def upsertion(name: str, password: str, mechanism: int = 2) -> ScramCredentialUp
     return ScramCredentialUpsertion(name, mechanism, 4096, salt, salted)
 
 
-def test_kafkas_tools_see_and_change_users(world: World, client: KafkaClient) -> None:
+def test_kafka_tools_see_and_change_users(world: World, client: KafkaClient) -> None:
     def alter(*upserted: Any, deleted: tuple[Any, ...] = ()) -> list[int]:
         log_in(client, PLAIN)
         results = client.ask(AlterUserScramCredentialsRequest(deleted, upserted), 0).results

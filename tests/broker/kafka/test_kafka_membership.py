@@ -117,7 +117,7 @@ def joined(group: ClassicGroup, now_s: float, *who: Joining) -> list[Joined]:
     return answers
 
 
-def test_member_is_told_its_id_first() -> None:
+def test_member_receives_its_id_first() -> None:
     """Otherwise each lost answer leaves a ghost that the others wait for (KIP-394)."""
     group, answers = ClassicGroup(), list[Joined]()
     group.join(said(), 0, answers.append, new_id="a", asks_twice=True)
@@ -195,7 +195,7 @@ def test_all_members_get_a_response_when_the_coordinator_stops() -> None:
     assert told == ["0", "1"]
 
 
-def test_id_that_is_never_used_blocks_nobody() -> None:
+def test_unused_id_blocks_nothing() -> None:
     """A client asks for an id twice, and joins with the second (librdkafka#5570)."""
     group, answers = ClassicGroup(), list[Joined]()
     joined(group, 0, said())

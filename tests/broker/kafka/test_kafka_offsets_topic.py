@@ -53,7 +53,7 @@ def records(broker: EmbeddedBroker) -> list[tuple[bytes, bytes | None]]:
     return found
 
 
-def test_commits_and_deletions_appear_in_kafkas_format(running: EmbeddedBroker) -> None:
+def test_commits_and_deletions_appear_in_kafka_format(running: EmbeddedBroker) -> None:
     found = records(running)
     assert {key for key, _ in found} == {OFFSET_KEY}
     offsets = [struct.unpack(">hqihq", value)[1] for _, value in found if value]

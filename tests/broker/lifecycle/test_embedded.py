@@ -48,7 +48,7 @@ def test_tests_are_isolated_from_each_other(made: str, streambus_broker: Embedde
 
 
 @pytest.mark.streambus(default_partitions=3)
-def test_a_test_may_ask_for_its_own_settings(streambus_broker: EmbeddedBroker) -> None:
+def test_a_test_may_request_its_own_settings(streambus_broker: EmbeddedBroker) -> None:
     with RawClient(streambus_broker.address) as client:
         client.create_topic("t", partitions=-1)
         assert client.produce("t", b"v", partition=2).error == 0

@@ -225,7 +225,7 @@ def test_replicas_that_clean_at_different_times_end_up_equal(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_retention_by_size_counts_what_compaction_has_left(seed: int) -> None:
+def test_size_retention_uses_compacted_size(seed: int) -> None:
     random = Random(seed)
     leader = Leader(random)
     for _ in range(40):

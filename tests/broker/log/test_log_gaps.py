@@ -223,7 +223,7 @@ def test_a_batch_never_begins_before_the_logs_end() -> None:
     assert run.replica.log.next_offset == 9
 
 
-def test_a_replica_that_has_more_of_an_epoch_than_its_leader_goes_back_over_a_gap() -> None:
+def test_replica_with_longer_epoch_than_leader_truncates_across_gap() -> None:
     """Between the epochs lies nothing: what the other one has there was never committed."""
     leader = Run(0).replica
     leader.follow(batch_of(b"a", base_offset=0, leader_epoch=1))

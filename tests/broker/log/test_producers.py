@@ -38,7 +38,7 @@ def test_consecutive_batches_are_accepted() -> None:
     appended(ProducerStates(), (3, 0), (1, 3), (5, 4))
 
 
-def test_a_repeated_batch_is_answered_with_its_offset() -> None:
+def test_duplicate_batch_returns_original_offset() -> None:
     states = ProducerStates()
     appended(states, (3, 0), (2, 3), (1, 5))
     known = states.check(header_of(2, 7, 0, 3))

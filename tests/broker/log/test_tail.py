@@ -30,7 +30,7 @@ def test_read_stops_at_watermark_and_limit_but_returns_one_batch() -> None:
     assert len(tiny) == 1
 
 
-def test_a_read_from_within_a_gap_begins_with_the_batch_behind_it() -> None:
+def test_read_from_gap_starts_at_next_batch() -> None:
     tail = TailCache(100_000)
     tail.add(1, 10, 20, b"x")
     tail.add(1, 30, 40, b"y")
@@ -41,7 +41,7 @@ def test_a_read_from_within_a_gap_begins_with_the_batch_behind_it() -> None:
     assert tail.read(1, 40, 40, 100) is None
 
 
-def test_a_read_from_a_gap_below_the_watermark_gives_nothing_from_behind_it() -> None:
+def test_read_from_gap_returns_nothing_above_the_watermark() -> None:
     tail = TailCache(100_000)
     tail.add(1, 0, 10, b"x")
     tail.add(1, 30, 40, b"y")
@@ -50,7 +50,7 @@ def test_a_read_from_a_gap_below_the_watermark_gives_nothing_from_behind_it() ->
         assert cut == []
 
 
-def test_any_order_of_operations_keeps_the_limit_and_serves_only_what_was_added() -> None:
+def test_any_operation_order_keeps_limit_and_serves_only_added_items() -> None:
     seed = 20_240_601
     random = Random(seed)
     tail = TailCache(20_000)

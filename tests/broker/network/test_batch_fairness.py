@@ -49,7 +49,7 @@ def test_a_reader_is_served_between_native_batches(
         assert reader.receive().partitions[0].high_watermark < RECORDS * BATCHES
 
 
-def test_kafkas_batches_are_checked_in_turns_and_keep_their_order(running: EmbeddedBroker) -> None:
+def test_kafka_batch_validation_yields_and_preserves_order(running: EmbeddedBroker) -> None:
     def request(*batches: bytes) -> produce.ProduceRequest:
         data = tuple(produce.PartitionProduceData(0, each) for each in batches)
         return produce.ProduceRequest(

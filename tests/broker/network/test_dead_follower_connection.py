@@ -24,7 +24,7 @@ async def send(producer: AsyncProducer, partition: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_a_full_follower_behind_silent_connections_catches_up_with_room(seed: int) -> None:
+def test_full_follower_with_dead_connections_catches_up_once_space_is_freed(seed: int) -> None:
     cluster = CalmCluster(seed)
     bootstrap, loop = cluster.hosts.bootstrap, cluster.simulation.loop
 

@@ -15,7 +15,7 @@ from tests.cluster.hosts import PORT
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_broker_behind_a_silent_connection_is_back_within_seconds(seed: int) -> None:
+def test_broker_recovers_from_dead_connection_within_seconds(seed: int) -> None:
     cluster = CalmCluster(seed)
 
     async def script() -> None:

@@ -46,14 +46,14 @@ def test_native_requests(running: EmbeddedBroker, naming: Callable[[tuple[str, .
         assert client.call(naming(("t",) * 100))[0] == ErrorCode.INVALID_REQUEST
 
 
-def test_kafkas_metadata_names_each_topic_once(running: EmbeddedBroker) -> None:
+def test_kafka_metadata_names_each_topic_once(running: EmbeddedBroker) -> None:
     topics = tuple(metadata.MetadataRequestTopic(bytes([one]) * 16, "t") for one in range(100))
     with KafkaClient(running.kafka_address or "") as client:
         (topic,) = client.ask(metadata.MetadataRequest(topics), 12).topics
     assert (topic.name, topic.error_code) == ("t", 0)
 
 
-def test_kafkas_descriptions(running: EmbeddedBroker) -> None:
+def test_kafka_descriptions(running: EmbeddedBroker) -> None:
     this_broker = describe_configs.DescribeConfigsResource(4, "1")
     with KafkaClient(running.kafka_address or "") as client:
         settings = client.ask(describe_configs.DescribeConfigsRequest((this_broker,) * 100), 4)

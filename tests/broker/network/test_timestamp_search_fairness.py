@@ -34,7 +34,7 @@ def test_another_request_is_answered_first() -> None:
         assert [each.offset for each in client.receive().partitions] == times_ms
 
 
-def test_many_such_requests_share_the_turns() -> None:
+def test_multiple_costly_requests_are_interleaved() -> None:
     """Each had a turn of its own in every round of the loop: a thousand made it last 10 s."""
     deltas, requests = list(range(RECORDS)), 10
     batch = encode_batch([b""] * RECORDS, base_timestamp_ms=0, timestamp_deltas=deltas)

@@ -123,7 +123,7 @@ def test_topic_auto_creation_requires_permission(tried: Tried) -> None:
             assert client.call(request).topics[0].error == error, grant
 
 
-def test_kafka_metadata_does_not_tell_which_topics_exist(tried: Tried) -> None:
+def test_kafka_metadata_does_not_reveal_which_topics_exist(tried: Tried) -> None:
     tried.grant("read mine")
     with RawClient(tried.address, tls=tried.root.context()) as client:
         topic_id = client.call(MetadataRequest(("secret",))).topics[0].topic_id
@@ -141,7 +141,7 @@ def test_kafka_metadata_does_not_tell_which_topics_exist(tried: Tried) -> None:
         assert (gone.error_code, gone.name) == (KafkaErrorCode.UNKNOWN_TOPIC_ID, None)
 
 
-def test_a_broken_batch_does_not_tell_which_topics_exist(tried: Tried) -> None:
+def test_corrupt_batch_does_not_reveal_which_topics_exist(tried: Tried) -> None:
     tried.grant("write mine")
     good = kafka.encode_record_batch([b"value"], base_timestamp_ms=1_000)
     value_length_at = 66

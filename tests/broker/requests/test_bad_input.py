@@ -193,7 +193,7 @@ def test_a_waiting_fetch_is_not_idle(tmp_path: Path) -> None:
         assert time.monotonic() - began_s > 2
 
 
-def test_too_many_connections_are_turned_away(tmp_path: Path) -> None:
+def test_excess_connections_are_rejected(tmp_path: Path) -> None:
     config = config_for(tmp_path, connections_per_address_max=3)
     log = io.StringIO()
     with EmbeddedBroker(config, log_stream=log) as broker:
@@ -314,7 +314,7 @@ def test_an_unknown_format_is_refused(
     assert "format version 99" in str(error)
 
 
-def test_a_directory_that_cannot_be_made_is_refused(tmp_path: Path) -> None:
+def test_a_directory_that_cannot_be_created_is_refused(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("in the way")
     error = refused(tmp_path / "file" / "data")
     assert isinstance(error, DataDirectoryError)

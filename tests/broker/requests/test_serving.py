@@ -85,7 +85,7 @@ def test_validate_only_changes_nothing(client: RawClient) -> None:
     assert len(client.call(MetadataRequest(None)).topics) == 1
 
 
-def test_a_deletion_that_comes_late_leaves_another_topic_of_that_name_alone(
+def test_late_deletion_does_not_affect_recreated_topic(
     client: RawClient,
 ) -> None:
     def topic_id() -> bytes:
@@ -350,7 +350,7 @@ def test_repeated_requests_are_answered_as_the_first_one(client: RawClient) -> N
     assert client.produce_batch("t", good).base_offset == 0
 
 
-def test_a_large_request_is_served_in_turns_and_whole(
+def test_large_request_yields_and_is_served_completely(
     broker: EmbeddedBroker, client: RawClient
 ) -> None:
     """Its batches are appended over several turns of the loop; clients do not notice."""

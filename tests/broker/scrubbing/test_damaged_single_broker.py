@@ -48,7 +48,7 @@ def value_at(address: str, offset: int) -> bytes | None:
         return consumer.poll(timeout=30)[0].value
 
 
-def test_damage_amid_a_log_does_not_prevent_the_start(tmp_path: Path) -> None:
+def test_mid_log_corruption_does_not_prevent_startup(tmp_path: Path) -> None:
     config = config_for(tmp_path)
     damaged(config, 3)
     with EmbeddedBroker(config) as embedded:

@@ -261,7 +261,7 @@ def test_the_commands_list_and_verify(
     assert b"was changed" in done.stdout
 
 
-def test_the_chain_goes_on_after_a_restart_that_tore_a_line(
+def test_chain_continues_after_restart_with_torn_line(
     certificates: Certificates, tmp_path: Path
 ) -> None:
     config = config_for(tmp_path / "data", security=certificates.broker(1))

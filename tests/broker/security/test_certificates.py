@@ -111,7 +111,7 @@ def test_brokers_renew_their_certificates_by_themselves(tmp_path: Path) -> None:
             assert client.call(MetadataRequest(())).cluster_id
 
 
-def test_a_renewed_certificate_names_its_owner_whatever_was_asked(tmp_path: Path) -> None:
+def test_renewed_certificate_names_its_owner_regardless_of_request(tmp_path: Path) -> None:
     certificates = Certificates(tmp_path / "certificates")
     folder = certificates.broker(1)
     write_files(certificates.path / "broker-1", certificates.authority.files())
@@ -139,7 +139,7 @@ def test_a_broker_whose_clock_is_behind_its_certificates_names_the_clock(tmp_pat
         load_credentials(config_for(tmp_path, security=folder))
 
 
-def test_after_four_years_a_broker_with_the_authority_starts_and_others_say_what_to_do(
+def test_after_four_years_broker_with_ca_starts_and_others_report_remedy(
     tmp_path: Path,
 ) -> None:
     certificates = Certificates(tmp_path / "certificates", ago=dt.timedelta(days=4 * 365))
@@ -219,7 +219,7 @@ def test_a_revoked_certificate_ends_its_connections_and_a_later_one_counts(tmp_p
 # --- another authority -------------------------------------------------------------------------
 
 
-def test_a_new_authority_cuts_nobody_off_until_the_old_one_is_dropped(
+def test_old_ca_is_trusted_until_dropped(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     certificates = Certificates(tmp_path / "certificates")

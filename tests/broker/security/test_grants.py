@@ -310,7 +310,7 @@ def test_revocation_applies_to_fast_paths_immediately(secured: Secured) -> None:
         assert client.call(batch).error == ErrorCode.NOT_ALLOWED
 
 
-def test_lists_show_what_the_caller_may_see(secured: Secured) -> None:
+def test_lists_are_filtered_by_permission(secured: Secured) -> None:
     with Admin(secured.address, security=secured.bob) as bob:
         for grants, seen in (((), set()), (("write orders.*",), {"orders.new"})):
             secured.grant(*grants)
@@ -328,7 +328,7 @@ def test_a_group_member_needs_its_group_and_its_topics(secured: Secured) -> None
         assert next(iter(consumer)).value == b"for the group"
 
 
-def test_a_list_of_groups_shows_what_the_caller_may_see(secured: Secured) -> None:
+def test_group_list_is_filtered_by_permission(secured: Secured) -> None:
     secured.grant("read group:*", "read t")
     with RawClient(secured.address, tls=secured.bob.context()) as client:
         client.call(MetadataRequest((COORDINATION_TOPIC,)))  # the first question creates it

@@ -215,13 +215,13 @@ def _check_one_connection(world: World, context: ssl.SSLContext) -> None:
 
 
 @pytest.mark.parametrize("api", list(TABLE), ids=lambda api: api.name.lower())
-def test_nobody_calls_an_api_without_a_login(world: World, api: Any) -> None:
+def test_apis_require_authentication(world: World, api: Any) -> None:
     with world.raw() as client:
         assert client.call(TABLE[api][0]).error == ErrorCode.NOT_AUTHENTICATED
         assert all(part.reason is None for part in client.call(HealthRequest()).components)
 
 
-def test_wrong_names_and_wrong_passwords_are_answered_alike(world: World) -> None:
+def test_wrong_name_and_wrong_password_get_the_same_response(world: World) -> None:
     def attempt(user: str) -> str:
         with world.raw() as client:
             answer = client.log_in(world.security(user, "wrong"))
@@ -468,7 +468,7 @@ def test_ipv6_addresses_are_grouped_by_prefix() -> None:
     assert network_of("fe80::1%eth0") == network_of("fe80::2")
 
 
-def test_refusals_tell_what_is_wrong(world: World) -> None:
+def test_refusals_state_the_cause(world: World) -> None:
     with pytest.raises(BrokerError, match="user ann exists"):
         world.admin.add_user("ann", "x")
     with pytest.raises(BrokerError, match="no user 'zoe'"):

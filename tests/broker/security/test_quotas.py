@@ -164,7 +164,7 @@ def test_kafka_clients_get_the_throttle_time(limited: Limited) -> None:
 # --- everybody else ----------------------------------------------------------------------------
 
 
-def test_a_quota_holds_for_a_name_on_open_connections_and_for_nobody_else(
+def test_quota_applies_to_open_connections_of_its_user_only(
     limited: Limited,
 ) -> None:
     limited.limit()

@@ -183,12 +183,12 @@ def test_an_async_client_sends_and_reads(
     assert anyio.run(talk, backend=backend) == b"v" * 100_000
 
 
-def test_a_client_without_tls_is_told_what_it_lacks(secure: EmbeddedBroker) -> None:
+def test_plaintext_client_reports_that_tls_is_required(secure: EmbeddedBroker) -> None:
     with Admin(secure.address) as admin, pytest.raises(NotAllowedError, match="speaks TLS"):
         admin.list_topics()
 
 
-def test_a_client_of_another_authority_is_refused(secure: EmbeddedBroker, tmp_path: Path) -> None:
+def test_a_client_of_another_ca_is_refused(secure: EmbeddedBroker, tmp_path: Path) -> None:
     stranger = Certificates(tmp_path).user("alice")
     with (
         Admin(secure.address, security=stranger) as admin,
@@ -197,9 +197,7 @@ def test_a_client_of_another_authority_is_refused(secure: EmbeddedBroker, tmp_pa
         admin.list_topics()
 
 
-def test_a_client_with_tls_is_told_that_the_broker_has_none(
-    broker: EmbeddedBroker, alice: Security
-) -> None:
+def test_tls_client_reports_plaintext_broker(broker: EmbeddedBroker, alice: Security) -> None:
     with (
         Admin(broker.address, security=alice, request_timeout_ms=500) as admin,
         pytest.raises(BrokerUnreachableError, match="may not use TLS"),
@@ -378,7 +376,7 @@ def test_clients_without_a_handshake_are_evicted_for_others(
             assert answer.status == 200
 
 
-def test_a_browser_without_tls_is_told_so(secure: EmbeddedBroker) -> None:
+def test_plaintext_browser_gets_tls_required_error(secure: EmbeddedBroker) -> None:
     with pytest.raises(urllib.error.HTTPError) as refused:
         urllib.request.urlopen(f"http://{secure.http_address}/health", timeout=20)
     with refused.value as answer:

@@ -317,9 +317,7 @@ def test_a_client_logs_in_with_a_token(keys_file: Path, tmp_path: Path) -> None:
         assert "eyJ" not in world.log.getvalue() + repr(security)
 
 
-def test_a_token_function_that_fails_for_a_moment_costs_no_record(
-    keys_file: Path, tmp_path: Path
-) -> None:
+def test_transient_token_callback_failure_loses_no_record(keys_file: Path, tmp_path: Path) -> None:
     outages = iter([True, False, True, True])
 
     def ask_provider() -> str:

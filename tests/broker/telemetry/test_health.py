@@ -46,6 +46,6 @@ def test_stalled_loop_is_not_live() -> None:
     assert not health.ready
 
 
-def test_a_failed_disk_says_whether_it_heals() -> None:
+def test_disk_failure_reports_whether_it_is_recoverable() -> None:
     assert "resumes by itself" in str(judged(storage_error="x").components)
     assert "restart" in str(judged(storage_error="x", storage_is_final=True).components)

@@ -89,7 +89,7 @@ def test_a_broker_exports_to_a_collector(tmp_path: Path, monkeypatch: pytest.Mon
     assert "streambus metadata" in {span.name for span in collector.spans}
 
 
-def test_tracing_without_its_packages_is_refused_before_anything_is_made(
+def test_tracing_without_its_packages_is_refused_before_anything_is_created(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(importlib.util, "find_spec", lambda _: None)

@@ -70,7 +70,7 @@ def test_start_and_close_are_enough(
     anyio.run(main, backend=backend)
 
 
-def test_clients_may_be_made_before_there_is_an_event_loop(
+def test_clients_may_be_created_before_there_is_an_event_loop(
     address: str, new_topic: Callable[..., str]
 ) -> None:
     """As modules do at their top."""

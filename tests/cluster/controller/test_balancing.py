@@ -118,7 +118,7 @@ def test_a_rate_begins_at_once_and_ends_with_its_window() -> None:
     assert rate.bytes_per_s(200.0) == 500
 
 
-def test_bytes_of_one_moment_are_counted_together() -> None:
+def test_simultaneous_bytes_are_counted_together() -> None:
     rate = Rate()
     for _ in range(10_000):
         rate.took(1, 7.0)

@@ -15,7 +15,7 @@ from tests.cluster.calm import CalmCluster, calm
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_joining_broker_that_was_killed_early_comes_back(seed: int) -> None:
+def test_broker_killed_while_joining_restarts(seed: int) -> None:
     cluster = CalmCluster(seed, calm(joined=1))
 
     async def script() -> None:

@@ -67,7 +67,7 @@ class Controller:
         self.fences_s = math.inf
 
 
-def test_nobody_is_elected_while_a_lease_holds() -> None:
+def test_no_leader_is_elected_during_a_lease() -> None:
     """One broker, controllers that follow each other and overlap, messages that take any time."""
     seed = random.SystemRandom().getrandbits(32)
     rng = random.Random(seed)

@@ -213,7 +213,7 @@ def test_unreachable_peers_do_not_imply_removal() -> None:
     cluster.run(script)
 
 
-def test_the_error_says_what_to_do() -> None:
+def test_error_includes_a_remedy() -> None:
     assert str(RemovedBrokerError(3)) == (
         "broker 3 was removed from this cluster; to add it again, empty its data directory and"
         " start it with --join, under this node id or another one"

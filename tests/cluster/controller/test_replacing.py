@@ -19,7 +19,7 @@ from tests.cluster.controller.test_state import (
 )
 
 
-def test_the_new_broker_takes_the_place_of_the_old_one() -> None:
+def test_new_broker_replaces_old_one() -> None:
     state = cluster(3)
     apply(state, register(4))
     before = part(state).replicas

@@ -94,7 +94,7 @@ def test_duplicate_id_is_refused_while_the_first_broker_is_alive() -> None:
     assert "another data directory" in apply(state, register(2, b"another disk")).warnings[0]
 
 
-def test_a_restart_raises_the_leader_epoch_of_what_it_led() -> None:
+def test_restart_bumps_leader_epoch_of_led_partitions() -> None:
     state = cluster()
     leader, epoch = part(state).leader, part(state).leader_epoch
     apply(state, register(leader))

@@ -167,7 +167,7 @@ def test_a_vote_that_was_lost_with_a_disk_goes_to_the_successor() -> None:
     assert votes.next_step(state, seen) == Step(changes=(change(ChangeKind.VOTER, 4),))
 
 
-def test_a_replacement_says_that_it_waits_for_an_offline_partition() -> None:
+def test_a_replacement_reports_that_it_waits_for_an_offline_partition() -> None:
     state = cluster(3)
     apply(state, register(4))
     apply(state, c.ReplaceBroker(3, 4))

@@ -19,7 +19,7 @@ MIB = 1 << 20
 
 @pytest.mark.parametrize("brokers", [1, 3])
 @pytest.mark.parametrize("remedy", ["delete", "retention"])
-def test_full_disks_refuse_only_records_until_room_is_made(brokers, remedy):
+def test_full_disks_refuse_only_records_until_space_is_freed(brokers, remedy):
     cluster = CalmCluster(1, calm(voters=brokers))
     hosts, random = cluster.hosts, Random(1)
     for host in hosts.all:

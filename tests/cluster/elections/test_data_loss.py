@@ -60,7 +60,7 @@ def test_truncated_log_waits_for_the_other_member(seed):
     cluster.run(program)
 
 
-def test_a_truncated_epoch_that_comes_back_does_not_lead():
+def test_a_truncated_epoch_that_returns_does_not_lead():
     cluster = SimulatedCluster()
 
     async def write_alone(broker_id, other, value):

@@ -72,7 +72,7 @@ def test_follower_ends_with_a_prefix_of_the_leaders_log(
 
 
 @given(logs, st.integers(0, 20))
-def test_deleting_the_head_keeps_what_is_left(log: list[int], offset: int) -> None:
+def test_deleting_the_head_keeps_the_remainder(log: list[int], offset: int) -> None:
     offset = min(offset, len(log))
     known = epochs_of(log)
     known.delete_before(offset)

@@ -31,7 +31,7 @@ def session_of(*partitions: int) -> FollowerFetchSession:
     return session
 
 
-def test_the_first_request_names_everything_and_later_ones_what_changed() -> None:
+def test_first_request_is_full_and_later_ones_are_incremental() -> None:
     session = FollowerFetchSession()
     session.follow(1, 3, 10, 2, 8)
     session.follow(2, 3, 0, -1, 0)

@@ -218,7 +218,7 @@ def test_records_reach_a_consumer_at_the_end_of_the_log_soon(racked: RackedClust
     run_on("blocking", scenario)
 
 
-def test_followers_serve_only_who_says_where_it_stands(racked: RackedCluster) -> None:
+def test_followers_serve_only_fetches_that_state_their_position(racked: RackedCluster) -> None:
     leader, follower = racked.make_topic("plain")
     with Producer(racked.address) as producer:
         produce(producer, "plain", 0, 10)

@@ -26,7 +26,7 @@ def leader_of(
     )
 
 
-def test_nothing_is_committed_before_everybody_in_sync_has_synced_it() -> None:
+def test_commit_waits_for_fsync_on_all_in_sync_replicas() -> None:
     leader = leader_of()
     leader.appended(5)
     assert leader.synced(5) == 0
@@ -52,7 +52,7 @@ def test_below_the_minimum_nothing_is_committed() -> None:
     assert leader.use_in_sync((1, 2)) == 5
 
 
-def test_a_requested_member_counts_until_the_controller_has_answered() -> None:
+def test_a_requested_member_counts_until_the_controller_has_responded() -> None:
     leader = leader_of(in_sync=(1, 2))
     leader.appended(5)
     leader.fetched(2, 5, 5, 1.0)
@@ -137,7 +137,7 @@ def test_unknown_replica_changes_nothing() -> None:
         max_size=60,
     )
 )  # fmt: skip
-def test_the_watermark_never_falls_nor_passes_what_all_in_sync_hold(
+def test_watermark_is_monotonic_and_bounded_by_isr(
     steps: list[tuple[str, int]],
 ) -> None:
     leader = leader_of()

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from streambus_broker.controller import commands as c
 
 
-def test_the_refusal_commits_what_the_in_sync_set_has() -> None:
+def test_rejected_isr_change_commits_replicated_records() -> None:
     cluster = CalmCluster(1)
     hosts = cluster.hosts
 

@@ -22,7 +22,7 @@ def test_negotiation_with_same_versions_chooses_newest() -> None:
     assert negotiate(supported_ranges()) == {api.key: api.version_max for api in APIS.values()}
 
 
-def test_negotiation_leaves_out_what_only_one_side_knows() -> None:
+def test_negotiation_requires_support_on_both_sides() -> None:
     chosen = negotiate([ApiRange(ApiKey.FETCH, 90, 99), ApiRange(4711, 0, 3)])
     assert chosen == {}
     with pytest.raises(UnsupportedVersionError, match="FETCH"):

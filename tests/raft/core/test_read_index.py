@@ -147,7 +147,7 @@ def test_pending_reads_are_bounded() -> None:
         leader.core.read_index()
 
 
-def test_09_lease_holds_while_a_quorum_answers_and_ends_by_the_clock() -> None:
+def test_09_lease_holds_while_a_quorum_responds_and_ends_by_the_clock() -> None:
     cluster = Cluster()
     leader = cluster.elect(1)
     assert leader.core.read_lease(cluster.now) is None, "no round was answered yet"

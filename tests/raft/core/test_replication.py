@@ -98,7 +98,7 @@ def test_04_truncation_starts_at_conflicting_entry() -> None:
     assert box.core.status().last == 2
 
 
-def test_18_append_commits_only_what_it_verifies() -> None:
+def test_18_append_commits_only_verified_entries() -> None:
     box = Cluster()[2]
     box.step(append(2, 1, 0, 0, [entry(index, 1, b"divergent") for index in range(1, 6)]))
     box.step(append(2, 2, 1, 1, [entry(2, 1, b"divergent")], commit=5))

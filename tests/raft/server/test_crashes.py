@@ -34,7 +34,7 @@ def test_power_cuts_are_determined_by_seed() -> None:
     assert simulate_power_cuts(3, 1.0) == simulate_power_cuts(3, 1.0)
 
 
-def test_the_command_counts_what_was_acknowledged(capsys: pytest.CaptureFixture[str]) -> None:
+def test_command_counts_acknowledged_records(capsys: pytest.CaptureFixture[str]) -> None:
     assert simulate.main(["--servers", "--seeds", "1"]) == 0
     printed = capsys.readouterr().out
     assert "seeds 0 to 0: 1 seeds hold, none fails" in printed

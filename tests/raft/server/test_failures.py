@@ -145,7 +145,7 @@ def test_sync_failure_ends_leadership() -> None:
     run(test)
 
 
-def test_a_node_that_fails_without_a_leader_tells_its_supervisor() -> None:
+def test_a_node_that_fails_without_a_leader_notifies_its_supervisor() -> None:
     async def test() -> None:
         async with running() as cluster:
             one = await cluster.leader()

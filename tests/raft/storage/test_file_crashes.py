@@ -201,7 +201,7 @@ def read_log(storage: FileLogStorage) -> Log:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_power_cut_at_every_call_keeps_what_was_synced(seed: int) -> None:
+def test_power_cut_at_every_call_keeps_synced_data(seed: int) -> None:
     undisturbed = SimulatedFileSystem(Random(seed))
     Workload(seed, undisturbed).run(60)
     assert undisturbed.calls > 100

@@ -44,7 +44,7 @@ def test_choose_reads_none_of_a_thousand_disjoint_tables_of_level_0() -> None:
     assert (len(plan.tables), plan.level) == (1000, DEEPEST)
 
 
-def test_choose_moves_only_what_overlaps_nothing_anywhere() -> None:
+def test_choose_moves_only_non_overlapping_tables() -> None:
     rows = [(0, table(n, 10 * n, 10 * n + 5)) for n in range(1, 20)]
     overlapped = (0, table(30, 12, 13))
     below = (DEEPEST, table(31, 21, 22))
@@ -62,7 +62,7 @@ def test_choose_merges_only_overlapping_level_0_tables() -> None:
     assert plan.level == DEEPEST
 
 
-def test_choose_takes_what_overlaps_the_inputs_of_level_0_too() -> None:
+def test_choose_includes_tables_overlapping_level_0_inputs() -> None:
     plan = choose(
         version(
             (0, table(3, 100, 200)),

@@ -39,7 +39,7 @@ def runs(tree: LSMTree, count: int = 3, keys: int = 40) -> dict[bytes, bytes]:
     return expected
 
 
-def test_range_delete_during_a_merge_removes_what_the_merge_wrote_unread() -> None:
+def test_range_delete_during_merge_drops_merge_output_unread() -> None:
     world = new_world()
     trees: list[LSMTree] = []
 
@@ -209,7 +209,7 @@ def test_failed_tree_stops_background_work_and_reports_first_error() -> None:
     tree.close()
 
 
-def test_durability_callback_may_ask_for_another() -> None:
+def test_durability_callback_may_request_another() -> None:
     world = new_world()
     called: list[str] = []
     with open_tree(world) as tree:

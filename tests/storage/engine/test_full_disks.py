@@ -243,7 +243,7 @@ def test_manifest_that_finds_no_space_for_sweep_uses_reserve() -> None:
         assert tables(world.disk) == []
 
 
-def test_closing_on_a_full_disk_uses_the_reserve_or_says_so() -> None:
+def test_closing_on_a_full_disk_uses_the_reserve_or_reports_it() -> None:
     for reserve_bytes in (20_000, 0):
         world = new_world()
         tree = open_tree(world, reserve_bytes=reserve_bytes)

@@ -417,7 +417,7 @@ def test_worker_exits_if_tree_disappears_mid_job(tmp_path: Path, in_threads: Non
             process.wait(30)
 
 
-def test_worker_is_not_asked_for_segment_that_may_still_grow(tmp_path: Path) -> None:
+def test_worker_is_not_requested_segment_that_may_still_grow(tmp_path: Path) -> None:
     with LSMTree.open(str(tmp_path / "tree")) as tree:
         for number in range(COUNT):
             tree.put(b"%05d" % number, b"v")

@@ -62,7 +62,7 @@ def test_16_deleted_leading_keys_are_skipped_and_reclaimed_without_reads() -> No
     tree.close()
 
 
-def test_16_last_entry_does_not_walk_what_a_truncation_deleted() -> None:
+def test_16_last_entry_skips_truncated_entries() -> None:
     world = new_world()
     tree = open_tree(world, key_partitioner=by_partition, cache_bytes=0, partition_bytes=1)
     for offset in range(2_000):

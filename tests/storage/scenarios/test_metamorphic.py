@@ -144,7 +144,7 @@ def test_25_non_tree_directory_is_rejected_by_name(tmp_path: Path) -> None:
         LSMTree.open(str(tmp_path / "file"))
 
 
-def test_25_read_only_opening_changes_no_byte_and_sees_what_a_crash_left() -> None:
+def test_25_read_only_open_after_crash_changes_no_byte() -> None:
     world = new_world()
     tree = open_tree(world)
     tree.put(b"table", b"1")
