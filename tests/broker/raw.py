@@ -89,7 +89,7 @@ class RawClient:
         return self.receive()
 
     def log_in(self, security: Security) -> Any:
-        """Log in with a password; the last answer, which may be a refusal."""
+        """Log in with a password and return the last response, which may be an error."""
         certificate = self.socket.getpeercert(binary_form=True)  # type: ignore[attr-defined]  # with TLS
         steps = security.log_in(certificate)
         answer, request = None, next(steps)

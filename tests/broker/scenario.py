@@ -2,7 +2,7 @@
 
 One run of one seed: a broker on a simulated disk and network, several producers and a consumer.
 The broker is killed (SIGKILL) or loses its power (and whatever it had not synced) again and again;
-connections are cut and the network partitioned. What must hold then: `tests.support.history`.
+connections are cut and the network partitioned. `tests.support.history` has the invariants.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ PRODUCERS = (Writing(1, 200), Writing("all", 200), Writing("all", 50, records_ma
 
 @dataclass(slots=True)
 class Outcome:
-    """What a run did; for reports and for comparing two runs."""
+    """The statistics of a run, for reports and for comparing two runs."""
 
     seed: int
     acknowledged: int
@@ -110,7 +110,7 @@ class Scenario:
         serving.add_done_callback(self._broker_ended)
 
     def _broker_ended(self, serving: asyncio.Task[None]) -> None:
-        """A broker serves until it is killed; the loop reports what this raises."""
+        """A broker must serve until it is killed; the event loop reports any exception here."""
         if not serving.cancelled():
             serving.result()
 

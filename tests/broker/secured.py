@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 class Certificates:
-    """An authority, and folders with what it has signed."""
+    """A CA, and directories with the certificates that it has signed."""
 
     def __init__(self, path: Path, ago: dt.timedelta = dt.timedelta(0)) -> None:
         self.path = path
@@ -21,7 +21,7 @@ class Certificates:
         self.authority = Authority.found(lambda: dt.datetime.now(dt.UTC) - self.ago)
 
     def broker(self, node_id: int) -> str:
-        """Write what a broker needs; returns the folder."""
+        """Write a broker's certificate files and return their directory."""
         pair = self.authority.issue("broker", str(node_id), ("127.0.0.1", "localhost"))
         return str(self.write(f"broker-{node_id}", "broker", pair))
 

@@ -97,7 +97,7 @@ def test_nothing_is_acknowledged_after_a_failed_sync() -> None:
             world.disk.fail("sync", error=errno.EIO, path="/b/data")
             with pytest.raises(ClientError):
                 await producer.send("t", b"not durable")
-            for _ in range(3):  # the disk works again, but nobody knows what it has lost
+            for _ in range(3):  # the disk works again, but may have lost data
                 with pytest.raises(ClientError):
                     await producer.send("t", b"refused")
         health = world.broker.health()

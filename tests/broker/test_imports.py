@@ -1,4 +1,4 @@
-"""A broker starts with what its first clients need; all else is loaded later, or never."""
+"""At startup a broker imports only the modules that its first clients need."""
 
 from __future__ import annotations
 

@@ -13,7 +13,7 @@ from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer
 
 
 def transfer(seed: int, *, acks: Literal[1, "all"]) -> str:
-    """A program that counts what it was told is stored; returns the trace's checksum."""
+    """A program that counts acknowledged records; returns the trace's checksum."""
     cluster = SimulatedCluster(seed)
 
     async def program() -> None:

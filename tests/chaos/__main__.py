@@ -8,7 +8,7 @@ replicas must be in sync within a minute.
 At the end the log is read as a whole and compared with all that was acknowledged and read. If a
 check fails, the run exits with 8, and keeps the brokers' logs and the clients' history.
 
-SIGINT or SIGTERM ends the run early. The current fault is undone, and the run is judged and
+SIGINT or SIGTERM ends the run early. The current fault is undone, and the run is checked and
 reported as usual. A second one ends it at once.
 """
 
@@ -68,17 +68,17 @@ _SAME_SIGNAL_S = 2.0
 
 
 class Run:
-    """One run of the command; what it found fills while it goes.
+    """One chaos run and the results collected so far.
 
     Attributes:
-        problems: What did not hold.
+        problems: The failed checks.
         times: Kind of fault → for each: seconds from its end until records flowed, until all
             replicas were in sync, and the longest that a producer waited in between.
         seconds: Records acknowledged in each second.
         load: The load, once it has begun.
         crew: The workers of a consumer group, once they have begun.
-        copiers: Those of another one, which work in transactions.
-        interrupted: Whether it was told to end early.
+        copiers: The workers of a second group, which use transactions.
+        interrupted: Whether a signal ended the run early.
     """
 
     def __init__(self, options: argparse.Namespace, directory: Path) -> None:
@@ -142,7 +142,7 @@ class Run:
 
     @property
     def follower_reads(self) -> int:
-        """Answers with records that brokers gave as followers."""
+        """The number of non-empty fetch responses served by followers."""
         return self._followers_served.total()
 
     def stop(self, *_: object) -> None:
@@ -154,7 +154,7 @@ class Run:
         self.interrupted = self.faults.stopping = True
 
     def run(self) -> None:
-        """Form the cluster, make faults for the time given, judge."""
+        """Start the cluster, inject faults for the given time, and check the results."""
         options = self._options
         kinds = [kind for kind in self.faults.kinds() if kind in options.faults]
         if not kinds:
@@ -204,7 +204,7 @@ class Run:
             load.stop()
             for counter in counters:
                 counter.join()
-        # Whatever one of these meets, the others judge, and all of it is reported.
+        # Run and report every check, even if an earlier one fails.
         judges: tuple[Callable[[], list[str]], ...] = (
             lambda: self._wait_whole("at the end"),
             load.problems,
@@ -239,7 +239,7 @@ class Run:
             self._options.json.write_text(json.dumps({**told, "judged": False}, indent=1))
 
     def _thread_failed(self, failure: threading.ExceptHookArgs) -> None:
-        """A part of the load that ended is a problem, whatever it was."""
+        """Report any exception in a load thread as a problem."""
         text = "".join(traceback.format_exception(failure.exc_value))
         self.problems.append(f"a thread of the load failed: {text}")
 
@@ -270,7 +270,7 @@ class Run:
                 self._followers_served[node] += now - before if now >= before else now
 
     def _try_fault(self, load: Load, kind: str) -> None:
-        """If the fault cannot be injected or undone, the run ends and is judged."""
+        """If the fault cannot be injected or undone, end the run and check its results."""
         try:
             self._fault(load, kind)
         except (BrokerDiedError, ClientError, OSError, subprocess.SubprocessError) as error:
@@ -411,7 +411,7 @@ def rack_of(node: int) -> str:
 
 
 def summary(options: argparse.Namespace, run: Run, took_s: float) -> dict[str, Any]:
-    """What happened, for JSON."""
+    """The results in JSON-serializable form."""
     load, promises = run.load, run.faults.promises
     failed = sum(sender.failed for sender in load.senders) if load else 0
     rate = sum(run.seconds) / max(1, len(run.seconds))
@@ -442,7 +442,7 @@ def summary(options: argparse.Namespace, run: Run, took_s: float) -> dict[str, A
 
 
 def report(options: argparse.Namespace, run: Run, took_s: float) -> None:
-    """Print what happened; write it as JSON if wanted."""
+    """Print the results, and write them as JSON if requested."""
     result = summary(options, run, took_s)
     early = ", interrupted" if run.interrupted else ""
     print(

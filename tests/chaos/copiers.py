@@ -1,8 +1,8 @@
-"""Workers that read, write and commit in transactions, under the same faults as everything else.
+"""Transactional workers that consume, produce and commit under the injected faults.
 
-They copy what they read, as the range of its offsets, and abort some transactions of their own
-accord. In the end, each partition's committed ranges must cover its whole log, in order, each
-offset once. No transaction is left open.
+They write the offset range of each batch that they read, and deliberately abort some transactions.
+At the end, each partition's committed ranges must cover its whole log, in order and exactly once.
+No transaction may remain open.
 """
 
 from __future__ import annotations

@@ -31,10 +31,10 @@ def missing() -> str:
 
 
 class SmallDisk:
-    """An ext4 in a file, mounted.
+    """A mounted ext4 file system backed by a file.
 
     Args:
-        directory: Where it is mounted; the file lies beside.
+        directory: The mount point; the backing file is next to it.
         size_bytes: The size of the backing file.
     """
 
@@ -88,7 +88,7 @@ class SmallDisk:
             os.close(handle)
 
     def mount_again(self) -> bool:
-        """Mount it after a cut, when nobody uses it; return whether the cut took the witness."""
+        """Remount the idle disk after a power cut; return whether the witness file was lost."""
         with open("/proc/self/mounts", encoding="utf-8") as mounts:
             [device] = [line.split()[0] for line in mounts if f" {self._directory} " in line]
         subprocess.run(["umount", str(self._directory)], check=True)
@@ -106,6 +106,6 @@ class SmallDisk:
         return not there
 
     def close(self) -> None:
-        """Unmount it; nobody uses it any more."""
+        """Unmount the disk, which must no longer be in use."""
         subprocess.run(["umount", str(self._directory)], check=False)
         self._image.unlink(missing_ok=True)

@@ -64,7 +64,7 @@ _WHOLE_S_MAX = 120.0
 _RESPONSE_S_MAX = 30.0
 _SLICE_S = 0.1
 _LINGER_S = 2.0
-"""How long a client stays with a broker that is back, and could answer what it may not."""
+"""How long a client stays pinned to a recovered broker, to catch invalid responses."""
 _CLOCKS = ("+1h", "-1h", "+1y", "-1y")
 _CLOCKS_WITH_TLS = ("+1h", "-1h")
 """Certificates are valid from an hour before they were made: a year's error rightly stops TLS."""
@@ -90,7 +90,7 @@ class Faults:
 
     Args:
         brokers: The cluster's operator.
-        rng: Decides whom a fault meets, and for how long.
+        rng: Chooses the target and duration of each fault.
         network: Its network; None where links cannot fail.
         disks: The small disks, by node id.
         clocks: The wall clocks, by node id; none where they cannot be set.
@@ -98,10 +98,10 @@ class Faults:
 
     Attributes:
         stopping: Set when the run must end; the current fault is then undone at once.
-        handed_over: How often a broker without room was seen to lead no more than it must.
+        handed_over: How often a broker with a full disk gave up all the leaderships that it could.
         io_errors: System calls that were made to fail.
-        promises: What brokers acknowledged while they could not know whether they still led.
-        problems: What did not go as it has to.
+        promises: The records acknowledged by brokers that may have been deposed.
+        problems: The failed checks.
         crews: The workers of consumer groups.
     """
 
@@ -142,7 +142,7 @@ class Faults:
         return kinds
 
     def make(self, kind: str) -> str:
-        """Make one fault and mend it; return what it was, for people."""
+        """Inject one fault, undo it, and return its description."""
         method: Callable[[], str] = getattr(self, f"_{kind}")
         return method()
 
@@ -511,7 +511,7 @@ class Faults:
             network.heal()
 
     def _last(self, seconds: float) -> None:
-        """Let a fault last, as long as the run goes on."""
+        """Wait for the duration of a fault, or until the run is stopped."""
         ends_s = time.monotonic() + seconds
         while not self.stopping and (left_s := ends_s - time.monotonic()) > 0:
             time.sleep(min(left_s, _SLICE_S))

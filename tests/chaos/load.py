@@ -1,6 +1,6 @@
 """The load during the faults, and the checks of its outcome.
 
-Each producer has a partition to itself and numbers its records. What must hold in the end:
+Each producer has a partition to itself and numbers its records. The final checks are:
 
 - every acknowledged record is in the log, at its acknowledged offset;
 - no record is there twice, and a producer's records are in the order of their numbers;
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 TOPIC = "chaos"
 UNKNOWN = -1
-"""In place of an offset: not acknowledged. In place of a number: a record of somebody else."""
+"""As an offset: not acknowledged. As a record number: another producer's record."""
 
 _BACKLOG_MAX = 2_000
 _TICK_S = 0.01
@@ -123,7 +123,7 @@ class Sender:
         try:
             ranges = future.result()
         except ClientError:
-            self.failed += count  # some may have been written; nobody counts on them
+            self.failed += count  # some may have been written, but none has to be
             return
         for each in ranges:
             self._done(first, each.first_offset, each.record_count)
@@ -208,7 +208,7 @@ class Reader:
                 mine = b"%d-" % columns.partition
                 log.extend(number_of(value, mine) for value in columns.values)
         except ClientError:
-            time.sleep(0.05)  # nobody to read from at the moment
+            time.sleep(0.05)  # no broker is available
 
 
 def number_of(value: bytes | None, mine: bytes) -> int:

@@ -90,13 +90,13 @@ class Network:
         return f"{_SUBNET}.{node}"
 
     def prefix(self, node: int) -> tuple[str, ...]:
-        """What to put before a command that shall run in a broker's namespace."""
+        """The command prefix that runs a program in a broker's namespace."""
         return ("ip", "netns", "exec", self._name(node))
 
     def deafen(self, node: int, to: Iterable[str], percent: int = 100) -> None:
-        """Drop what a broker would receive from some addresses: all of it, or a share.
+        """Drop all or a fraction of a broker's inbound packets from the given addresses.
 
-        It replaces the earlier drop rules there.
+        This replaces the broker's earlier drop rules.
         """
         self.heal(node)
         chance = "" if percent == 100 else f"numgen random mod 100 < {percent} "

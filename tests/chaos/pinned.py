@@ -30,13 +30,13 @@ _PATIENCE_S = 3.0
 
 @dataclass(slots=True)
 class Promises:
-    """What brokers acknowledged to pinned clients; kept over the whole run.
+    """The acknowledgements that pinned clients received during the whole run.
 
     Attributes:
         kept: Value → offset.
         deposed: How often another leader was elected while a client was pinned.
-        refusals: Error codes that were answered, and how often.
-        problems: The answers that should not have been given.
+        refusals: The count of each error code received.
+        problems: The invalid responses.
     """
 
     kept: dict[bytes, int] = field(default_factory=dict)
@@ -59,7 +59,7 @@ class Pinned:
     """One client, pinned while the context is open.
 
     Args:
-        promises: Where what it was promised goes.
+        promises: Collects the client's acknowledgements.
         leader: The broker's address.
         others: The addresses of the other brokers.
         node: The broker's node id.

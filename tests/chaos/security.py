@@ -35,7 +35,7 @@ class Credentials:
     """Certificates and users, made by the commands of the security guide.
 
     Args:
-        directory: Where they are kept: beside the brokers' disks, which faults damage and empty.
+        directory: Their location, outside the brokers' disks, which faults corrupt and wipe.
         addresses: The brokers' addresses, in the order of their node ids.
 
     Attributes:

@@ -58,7 +58,7 @@ def test_interrupted_run_checks_its_partial_results(tmp_path: Path) -> None:
         assert run.stderr is not None
         assert any(line.startswith("seed") for line in iter(run.stderr.readline, ""))
         with suppress(subprocess.TimeoutExpired):
-            run.wait(12)  # until it is in the middle of a fault; judged it is at any time
+            run.wait(12)  # probably mid-fault; the checks run in either case
         run.send_signal(signal.SIGTERM)
         said, complained = run.communicate(timeout=300)
     assert run.returncode == 0, said + complained

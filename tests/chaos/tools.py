@@ -48,9 +48,9 @@ class FailingCalls:
 
     Args:
         pid: The process, with all its threads and children.
-        call: Of `SYSTEM_CALLS`.
-        first: From which call on, counted by thread.
-        output: Where strace writes what it did.
+        call: One of `SYSTEM_CALLS`.
+        first: The number of the first failing call, counted per thread.
+        output: The path of strace's log.
     """
 
     def __init__(self, pid: int, call: str, first: int, output: Path) -> None:
@@ -71,7 +71,7 @@ class FailingCalls:
 
     def __exit__(self, *_: object) -> None:
         assert self._process is not None
-        self._process.terminate()  # strace lets the process go on
+        self._process.terminate()  # strace detaches and the process continues
         self._process.communicate()
 
     def failed(self) -> int:
@@ -97,7 +97,7 @@ class WallClock:
         self.set(RIGHT)
 
     def prefix(self) -> tuple[str, ...]:
-        """What to put before the process's command."""
+        """The prefix for the process's command line."""
         return (
             "env",
             f"LD_PRELOAD={faketime_library()}", f"FAKETIME_TIMESTAMP_FILE={self._path}",

@@ -53,8 +53,8 @@ class Crew:
 
     Args:
         address: The cluster's address.
-        directory: Where they note what they have handled.
-        rng: Decides whom a fault meets.
+        directory: Holds the workers' logs of handled records.
+        rng: Chooses the target of each fault.
         profile: The client profile that the workers log in with.
 
     Attributes:
@@ -81,7 +81,7 @@ class Crew:
             )
 
     def _writes_to(self, number: int) -> str:
-        """Where a worker notes what it has handled."""
+        """The destination to which a worker logs its handled records."""
         return str(self._directory / f"{self.name}-{number}")
 
     # --- faults --------------------------------------------------------------------------------
@@ -105,7 +105,7 @@ class Crew:
             self._workers[number].send_signal(signal.SIGCONT)
         return f"{self.name} {number} paused for {for_s:.1f} s"
 
-    # --- judgement -----------------------------------------------------------------------------
+    # --- checks --------------------------------------------------------------------------------
 
     def problems(self, senders: Sequence[Sender], limit_s: float) -> list[str]:
         """List the violations; call it when the cluster is healthy and writes have ended."""
@@ -129,7 +129,7 @@ class Crew:
         ]  # fmt: skip
 
     def _unfinished(self) -> str | None:
-        """What the group has not done yet."""
+        """Describe the group's remaining work."""
         with suppress(ClientError), Admin(self._address, security=Security.chosen()) as admin:
             group = admin.describe_group(self.group)
             # A partition without a committed offset has no known lag, and adds nothing to the sum.
@@ -162,7 +162,7 @@ def count(notes: Iterable[str]) -> dict[int, bytearray]:
 
 
 def judge(sender: Sender, times: bytearray) -> list[str]:
-    """Say which of the records that were acknowledged to a producer nobody has handled."""
+    """Report the acknowledged records that no worker handled."""
     missed = [
         offset for offset in sender.offsets
         if offset != UNKNOWN and (offset >= len(times) or not times[offset])

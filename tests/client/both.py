@@ -29,7 +29,7 @@ SHELLS = ["blocking", "asyncio", "uvloop", "trio"]
 
 
 class Shell:
-    """Makes clients of one shell, and waits for what they give."""
+    """Creates clients of one variant, blocking or async, and awaits their results."""
 
     def __init__(self, name: str) -> None:
         self.blocking = name == "blocking"

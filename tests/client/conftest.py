@@ -40,9 +40,9 @@ def address(shared_broker: EmbeddedBroker) -> str:
 
 @pytest.fixture
 def new_topic(address: str) -> Callable[..., str]:
-    """Create a topic of a name that no other test has.
+    """Create a topic with a unique name.
 
-    It keeps records for ever: tests write timestamps of 1970.
+    Retention is unlimited, because tests write timestamps from 1970.
     """
 
     def create(partitions: int = 1, **config: object) -> str:
@@ -56,7 +56,7 @@ def new_topic(address: str) -> Callable[..., str]:
 
 
 class BrokerProcess:
-    """``streambus serve``: one port and one data directory through all its lives."""
+    """A ``streambus serve`` process that keeps its port and data directory across restarts."""
 
     def __init__(self, data_dir: Path) -> None:
         (self.port,) = free_ports(1)
@@ -94,7 +94,7 @@ class BrokerProcess:
         return self._process.pid
 
     def revive(self) -> None:
-        """Start it again, or let it go on, whatever a test has done to it."""
+        """Restart or resume the broker if a test killed or paused it."""
         if self._process is None or self._process.poll() is not None:
             self.start()
         else:

@@ -21,7 +21,7 @@ _HOME = str(Path(streambus_client.__file__).parent)
 
 
 class Interruption(Exception):  # noqa: N818 - like KeyboardInterrupt, it is no error of the call
-    """What a handler raises, such as a task queue's soft time limit."""
+    """An exception from a signal handler, such as a task queue's soft time limit."""
 
 
 @cache
@@ -75,10 +75,11 @@ def interrupted(
     Args:
         call: uses a client.
         step: the number of the line, from 1.
-        handler: is called there, and the call goes on; without it, an exception is raised there.
+        handler: called at that line, after which the call continues. By default, an exception is
+            raised instead.
 
     Returns:
-        The line before which that was.
+        The line before which the call was interrupted.
     """
     left = step
     place: list[str] = []

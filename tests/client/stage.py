@@ -22,7 +22,7 @@ both = pytest.mark.parametrize("shell", ["blocking", "asyncio"])
 
 
 class Stage(ExitStack):
-    """The topic "t" with so many records in each partition, and the group "g"."""
+    """The topic "t" with the given number of records per partition, and the group "g"."""
 
     def __init__(self, partitions: int = 1, records: int = 10) -> None:
         super().__init__()
@@ -60,7 +60,7 @@ class Stage(ExitStack):
 
 
 async def take(consumer: Any, count: int) -> list[Record]:
-    """Poll exactly so many records."""
+    """Poll exactly the given number of records."""
     found: list[Record] = []
     while len(found) < count:
         found += await ready(consumer.poll(count - len(found)))

@@ -14,7 +14,7 @@ from streambus_client._backoff import Backoff, BackoffPolicy, wait_before_retry_
 def test_waits_stay_in_bounds_and_reach_maximum(seed: int, failures: int) -> None:
     policy = BackoffPolicy(first_s=0.1, max_s=2.0, factor=2.0, jitter=0.5)
     backoff = Backoff(Random(seed), policy)
-    quick = [0.1, *[0.15] * 20]  # 3 s: what a failover may take
+    quick = [0.1, *[0.15] * 20]  # 3 s, the time allowed for a failover
     for attempt in range(failures):
         grown_s = min(2.0, 0.1 * 2.0 ** max(attempt - len(quick) + 1, 0))
         nominal_s = quick[attempt] if attempt < len(quick) else grown_s

@@ -19,7 +19,7 @@ DEADLINE_S = 40.0
 
 
 async def read(consumer: Any, count: int) -> list[bytes]:
-    """So many records, whatever errors come between."""
+    """Read the given number of records, ignoring errors."""
     seen: list[bytes] = []
     deadline = time.monotonic() + DEADLINE_S
     while len(seen) < count:
@@ -101,7 +101,7 @@ def test_recreated_topic_is_read_from_first_record(
             for number in range(10):
                 await ready(producer.send(topic, b"old %d" % number))
             assert len(await read(consumer, 10)) == 10
-            time.sleep(0.2)  # its last request is answered, so no answer tells it of the deletion
+            time.sleep(0.2)  # let the last fetch complete, so no response reveals the deletion
             make_again(address, topic)
             with caplog.at_level(logging.WARNING, "streambus_client"):
                 sent = [b"new %d" % number for number in range(new_count)]

@@ -31,14 +31,14 @@ CHILD_S_MAX = 60
 
 
 def in_child(work: Callable[[], Any]) -> str:
-    """Fork, and give what ``work`` answers there, as text."""
+    """Run ``work`` in a forked child and return its result as text."""
     reading, writing = os.pipe()
     child = os.fork()
     if not child:
         signal.alarm(CHILD_S_MAX)
         try:
             answer = repr(work())
-        except BaseException as error:  # noqa: BLE001 - whatever it is, the parent has to see it
+        except BaseException as error:  # noqa: BLE001 - report any exception to the parent
             answer = f"{type(error).__name__}: {error}"
         os.write(writing, answer.encode())
         os._exit(0)

@@ -32,7 +32,7 @@ PAIRS = [
     (SendFuture, AsyncSendFuture),
     (SendManyFuture, AsyncSendManyFuture),
 ]
-# what the one has and the other need not: a blocking client belongs to no event loop
+# Allowed differences: a blocking client belongs to no event loop.
 ONE_SIDED = {"start", "next_columns"}  # the second is a former name that only the async one had
 
 

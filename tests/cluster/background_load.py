@@ -33,7 +33,7 @@ class Load(threading.Thread):
             while not self.enough.wait(self._pause_s):
                 try:
                     producer.send(TOPIC, b"%d" % self.sent, partition=self._partition)
-                except Exception as error:  # noqa: BLE001 - each of them is what must not be
+                except Exception as error:  # noqa: BLE001 - any exception is a test failure
                     self.failures.append(error)
                     return
                 self.sent += 1

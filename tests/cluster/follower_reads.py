@@ -1,7 +1,7 @@
 """The invariants of reading from followers.
 
-- Nobody is given a record that is not committed: that lies beyond every high watermark there is.
-- A leader sends consumers only to a follower that holds what they ask for, as far as it knows.
+- No consumer receives an uncommitted record, meaning one above every replica's high watermark.
+- A leader redirects consumers only to a follower known to have the requested offset.
 - A serving follower is at most `STALE_S` behind the latest leader's high watermark. A follower
   without contact refuses reads.
 """
@@ -48,7 +48,7 @@ class FollowerReads:
 
     @property
     def served(self) -> int:
-        """Answers with records that followers gave."""
+        """The number of non-empty fetch responses served by followers."""
         return sum(self._served.values())
 
     def attach(self, host: Host) -> None:

@@ -79,7 +79,7 @@ class _SimulatedBroker(Broker):
 
 
 class Host(Machine):
-    """One broker's machine, and what the tests know of it.
+    """One broker's simulated machine and its fault history.
 
     Attributes:
         flags: Further settings of its broker, from the next start on.
@@ -91,13 +91,12 @@ class Host(Machine):
         wiped: Whether its disk was emptied at some time.
         lost_data: Whether synced data was taken from its disk at some time.
         loss_unnoticed: Whether that happened to its present disk, which the broker may refuse.
-        removed: How often it was told that it was removed; it was emptied then, and joins again.
+        removed: How often the broker learned of its removal, was wiped, and rejoined.
         skew_ms: How far its wall clock is ahead.
-        rate: How fast its steady clock runs, 1 for as time does.
-        lowest: By partition, what its high watermark may not fall below.
-        lapsed_s: Until when its broker's lease lasted, where it was over when it was looked at.
-        read_without_lease: Whether its broker, as a leader, gave records to clients although its
-            lease was over.
+        rate: The speed of its monotonic clock; 1 means no drift.
+        lowest: The lower bound of its high watermark, by partition.
+        lapsed_s: The expiry time of the broker's lease, if a check found it expired.
+        read_without_lease: Whether the broker served reads as a leader with an expired lease.
     """
 
     def __init__(
@@ -131,7 +130,7 @@ class Host(Machine):
 
     @property
     def node(self) -> Node | None:
-        """What its broker knows; None while that does not serve."""
+        """The broker's `Node`, or None while the broker is not serving."""
         return None if self.broker is None or not self.process.alive else self.broker.node
 
 
@@ -154,11 +153,11 @@ class Hosts:
         bucket: The object store for backups.
         hosts: All of them, by node id.
         all: The hosts in order; do not modify.
-        bootstrap: Where clients begin.
-        rebuilding: Whose disk was damaged or emptied, until all is in sync again: one at a time.
-        opened: Told of each broker when it is open.
-        given: Told of a log that clients are about to be given something of, and at which broker.
-        heard: Told what a broker logs: its operation, and the event.
+        bootstrap: The clients' bootstrap addresses.
+        rebuilding: The one host whose disk was damaged or wiped, until all replicas are in sync.
+        opened: Called with each broker once it is open.
+        given: Called with the log and the broker before each client read.
+        heard: Called with the operation and event of each broker log entry.
     """
 
     def __init__(self, simulation: Simulation, shape: Shape, subnet: str = "10.0.0") -> None:
@@ -216,7 +215,7 @@ class Hosts:
             self.kill(host, power_loss=False)
 
     def wipe(self, host: Host, why: str) -> None:
-        """Do what an operator does with a damaged directory: empty it."""
+        """Empty a damaged data directory, as an operator would."""
         self.simulation.happened("rebuilt", host.node_id, why)
         host.disk = SimulatedFileSystem()
         host.damaged = host.loss_unnoticed = False
@@ -254,7 +253,7 @@ class Hosts:
             raise broker.failure
 
     def _watch_reads(self, host: Host, node: Node) -> None:
-        """Tell what clients are given; note where a leader gives it without a lease."""
+        """Report client reads, and record those that a leader serves without a lease."""
         read = node.store.read
 
         def watched(log: PartitionLog, *arguments: Any, **options: Any) -> bytes:
@@ -320,7 +319,7 @@ class Hosts:
     def _start_again(self, host: Host, ended: SimulatedProcess) -> None:
         """Restart a broker, as an operator or a supervisor would."""
         if host.process is not ended:
-            return  # somebody was faster
+            return  # another task has already done it
         if host.damaged:
             self.wipe(host, "it refused to go on")
         self.kill(host, power_loss=False)

@@ -1,23 +1,23 @@
 """The invariants over all brokers, checked during a run.
 
-Looked at every few milliseconds of virtual time, and before a broker is killed:
+Checked every few milliseconds of virtual time, and before a broker is killed:
 
-- A broker's high watermark never goes back while it lives, and never lies beyond its log's end.
-- In one leader epoch at most one broker leads a partition.
-- Every in-sync replica, by the newest metadata that any broker has had, holds all committed
-  records; one that has lost data does once it is proven. So the next leader does, too.
-- What a broker knows beside a log (leader epochs, producers, batches in memory) speaks of nothing
-  beyond the log's end.
+- A running broker's high watermark never decreases and never exceeds its log end offset.
+- A partition has at most one leader per leader epoch.
+- Every in-sync replica, according to the newest metadata on any broker, holds all committed
+  records, and so does the next leader. A replica that lost data is exempt until it is proven.
+- State derived from a log (leader epochs, producers, cached batches) never refers to offsets beyond
+  the log end.
 - Once any broker sees a live broker as fenced, the fenced broker's lease has expired, even if it is
   paused. A leader with an expired lease neither appends nor serves reads.
 
-When a record is acknowledged by all: it is on as many disks as it must be, as far as the brokers
-that live believe.
+Checked at each ``acks=all`` acknowledgement: according to the running brokers, the record is on the
+required number of disks.
 
-And at chosen moments, with a look at every disk as a loss of power would leave it:
+Checked at selected times, against each disk as a power cut would leave it:
 
-- What a broker believes to be durable, its own records or its followers', is: also where a sync
-  has failed.
+- Records that a broker considers durable, locally or on its followers, are on disk, even after a
+  failed sync.
 - Committed records are on at least min_insync_replicas disks.
 """
 
@@ -58,8 +58,8 @@ class Watch:
 
     Attributes:
         epochs: The highest leader epoch seen, by partition.
-        suspicious: How many times more the disks are looked at, each time.
-        reads: Looks at what consumers are given.
+        suspicious: The number of upcoming checks that also inspect the disks.
+        reads: Checks the records served to consumers.
     """
 
     def __init__(self, hosts: Hosts, history: History) -> None:
@@ -150,9 +150,9 @@ class Watch:
         self.reads.attach(host)
 
     def _heard(self, host: Host, operation: str, event: str) -> None:
-        """On a broker's log event, check its latest truncation and whether it is in trouble.
+        """On a broker's log event, check its latest truncation and any replication error.
 
-        It is in need where its leader sends what does not fit, and nobody's disk was damaged.
+        Unless a disk was damaged, records from the leader must match the follower's log.
         """
         node = host.node
         if node is None or self._metadata.problem is not None:
@@ -220,7 +220,7 @@ class Watch:
 
     @staticmethod
     def _look_beside(host: Host, replica: Replica) -> None:
-        """The state beside a log must not refer to truncated records."""
+        """State derived from a log must not refer to truncated records."""
         stored = replica.stored
         end = stored.log.next_offset
         starts = stored.epochs.starts
@@ -256,12 +256,12 @@ class Watch:
     # --- disks ---------------------------------------------------------------------------------
 
     def look_at_disks(self) -> None:
-        """Compare what leaders believe with what the disks hold.
+        """Check that the records that leaders consider durable are on disk.
 
         Cost: some milliseconds for each broker.
 
         Raises:
-            CheckFailedError: They do not hold it.
+            CheckFailedError: A disk lacks such a record.
         """
         ends: dict[int, dict[int, int]] = {}
         for host in self._hosts.all:
@@ -282,7 +282,7 @@ class Watch:
                     self._check_leader(host, replica, ends)
 
     def _is_last(self, replica: Replica) -> bool:
-        """Whether nobody was seen to lead in a later epoch."""
+        """Whether no leader of a later epoch has been observed."""
         return replica.stored.log.leader_epoch >= self.epochs.get(replica.partition, 0)
 
     def _check_leader(self, host: Host, replica: Replica, ends: dict[int, dict[int, int]]) -> None:

@@ -15,10 +15,10 @@ _FAILOVER_S = 3.0
 
 
 async def check_outage(admin, producer, importer):
-    """While the faults stay as they are, writing and reading succeed, or health says they do not.
+    """Check that under the current faults, reads and writes succeed or health reports the outage.
 
     Returns:
-        The answers that health has rightly denied.
+        The health checks that correctly reported a failure.
     """
 
     async def write():

@@ -22,7 +22,7 @@ def look_at_followers(hosts: Hosts, host: Host, replica: Replica) -> None:
     """Compare a leader's log with those of its followers.
 
     Raises:
-        CheckFailedError: A follower's log is no beginning of it, and was taken for one.
+        CheckFailedError: A follower's log was wrongly accepted as a prefix of the leader's.
     """
     leading, mine = replica.leading, replica.stored
     assert leading is not None
@@ -63,10 +63,10 @@ def _epochs(known: LeaderEpochs, begin: int, end: int) -> list[tuple[int, int]]:
 
 
 def look_at_sessions(host: Host, node: Node) -> None:
-    """See that nobody has two sessions.
+    """Check that no follower has two sessions.
 
     Raises:
-        CheckFailedError: Somebody has.
+        CheckFailedError: A follower has more than one session.
     """
     sessions = node.fetch_sessions._sessions
     if len(sessions) < 2:

@@ -98,7 +98,7 @@ def judge(
     brokers: Mapping[int, BrokerRecord],
     older: Collection[int] = (),
 ) -> str | None:
-    """Judge one partition's step, in which ``older`` came back with older copies of their disks."""
+    """Check one partition change; the brokers in ``older`` restarted with stale disks."""
     leader = brokers.get(after.leader)
     if not set(after.in_sync) <= set(after.replicas):
         return "who is in sync is no replica"

@@ -23,11 +23,11 @@ if TYPE_CHECKING:
     from tests.support.seeded_bugs import Mutant
 
 PYTEST_OPTIONS = ("-q", "-W", "ignore::pytest.PytestAssertRewriteWarning")
-"""Planting imports modules that pytest would rewrite."""
+"""Injecting a mutant imports modules that pytest would rewrite."""
 
 
 def _named(module: str) -> ModuleType:
-    """A module of the broker, or one that is named in full."""
+    """Resolve a module name that is either relative to the broker package or fully qualified."""
     whole = module if module.startswith("streambus_") else f"streambus_broker.{module}"
     return importlib.import_module(whole)
 

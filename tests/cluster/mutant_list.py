@@ -1,4 +1,4 @@
-"""The seeded bugs of replication and failover: what `mutants cluster` hunts."""
+"""The replication and failover mutants that `mutants cluster` must detect."""
 
 from __future__ import annotations
 

@@ -1,9 +1,8 @@
-"""Independent tries to find a seeded bug, and the record of them.
+"""Independent trials to detect a mutant, and their recorded results.
 
-Each try is a process, forked after all imports. It plants the bug and simulates its own range of
-seeds, until a check fails or its CPU time is used up. The time is the process's own, so how busy
-the machine is does not matter. The record is written after each try, so an interrupted run resumes
-where it stopped.
+Each trial is a process, forked after all imports. It injects the bug and simulates its own range of
+seeds until a check fails or its CPU time runs out, so machine load does not affect the result.
+Results are saved after each trial, so an interrupted run can resume.
 """
 
 from __future__ import annotations
@@ -138,17 +137,17 @@ class Record:
 
 
 def change_of(mutant: Mutant) -> str:
-    """A short name for what exactly a mutant changes."""
+    """A short identifier for a mutant's source change."""
     told = f"{mutant.module}\0{mutant.function}\0{mutant.old}\0{mutant.new}"
     return hashlib.sha256(told.encode()).hexdigest()[:12]
 
 
 def attempt(mutant: Mutant, number: int, cpu_s: float) -> Try:
-    """Make one try in a process of its own.
+    """Run one trial in a separate process.
 
     Args:
-        mutant: What to plant.
-        number: The try's number.
+        mutant: The bug to inject.
+        number: The trial number.
         cpu_s: How much CPU time it may use.
     """
     reading, writing = os.pipe()
@@ -157,7 +156,7 @@ def attempt(mutant: Mutant, number: int, cpu_s: float) -> Try:
         os.close(reading)
         try:
             _hunt(mutant, number, cpu_s, writing)
-        except BaseException:  # noqa: BLE001 - the simulator never raises: it is the planting
+        except BaseException:  # noqa: BLE001 - only the injection can raise here
             traceback.print_exc()
         finally:
             os._exit(1)
@@ -171,7 +170,7 @@ def attempt(mutant: Mutant, number: int, cpu_s: float) -> Try:
 
 
 def _hunt(mutant: Mutant, number: int, cpu_s: float, answer: int) -> NoReturn:
-    """In the child: run seed after seed, and end with an answer."""
+    """In the child process, run successive seeds and report the result."""
     logging.disable(logging.CRITICAL)
     apply(mutant)
     gc.disable()
@@ -190,7 +189,7 @@ def _hunt(mutant: Mutant, number: int, cpu_s: float, answer: int) -> NoReturn:
     while True:
         try:
             Scenario(seed).run()
-        except Exception as found:  # noqa: BLE001 - whatever goes wrong is what is looked for
+        except Exception as found:  # noqa: BLE001 - any exception counts as a detection
             signal.setitimer(signal.ITIMER_PROF, 0)
             seed += 1
             end(f"seed {seed - 1}: {_first_line(found)}")

@@ -2,14 +2,14 @@
 
 Each mutant is the broker with one change to one module's source, made while scenarios run in a
 process of its own. The simulator, running seed after seed, has to notice it within 60 CPU seconds.
-It may find a broken guarantee, a cluster that cannot settle, or an error that nobody handles. The
+It may find a broken guarantee, a cluster that cannot settle, or an unhandled error. The
 list is in ``mutant_list``. A mutant that needs a rarer coincidence names a test instead, which has
 to fail with it.
 
 With ``--tries K`` there are K independent tries of each, including recorded tries. A mutant is
-given up as soon as it cannot come to 95 % any more. Each try goes into the record,
+abandoned once its detection rate cannot reach 95 %. Each try goes into the record,
 ``docs/testing/cluster-mutants.json``, at once. After an interruption the same command goes on.
-Several may work at the same time, each at its ``--part``. ``--table`` prints the record.
+Several can run concurrently, each with its own ``--part``. ``--table`` prints the record.
 Without ``--tries``, each is tried once and nothing is written.
 """
 
@@ -34,7 +34,7 @@ RECORD = Path(__file__).resolve().parents[2] / "docs/testing/cluster-mutants.jso
 
 
 def misses_max(tries: int) -> int:
-    """How many of so many tries may find nothing."""
+    """The number of misses allowed in the given number of trials."""
     return int(tries * (1 - SHARE_MIN) + 1e-9)
 
 
@@ -62,7 +62,7 @@ def table(record: Record) -> str:
 
 
 def is_good(tried: Tried) -> bool:
-    """Whether so many tries found it that the share is known."""
+    """Whether enough trials detected the mutant to establish its detection rate."""
     return len(tried.tries) >= 20 and tried.share >= SHARE_MIN
 
 
@@ -112,7 +112,7 @@ def main(arguments: list[str]) -> int:
 
 
 def _try(mutant: Mutant, record: Record, options: argparse.Namespace) -> Tried:
-    """Go on with a mutant until it was tried often enough, or missed too often."""
+    """Run trials of a mutant until there are enough, or too many have missed it."""
     tried = record.tried[mutant.name]
     while len(tried.tries) < options.tries and tried.misses <= misses_max(options.tries):
         number = options.first + len(tried.tries)

@@ -50,10 +50,10 @@ class Nemesis(Operators, AimedTroubles):
     Args:
         simulation: The world.
         hosts: The machines.
-        shape: Which troubles, how often.
-        clients: Whose acknowledgements are waited for.
-        process: Where the clients live.
-        watch: Looks at a broker before it dies.
+        shape: The kinds and frequency of faults.
+        clients: The clients whose acknowledgements some faults wait for.
+        process: The clients' process.
+        watch: Checks a broker's invariants before it is killed.
     """
 
     def __init__(
@@ -73,7 +73,7 @@ class Nemesis(Operators, AimedTroubles):
         clients.acknowledged = self._note
 
     async def run(self) -> None:
-        """Make trouble for the time that the shape gives."""
+        """Inject faults for the shape's duration."""
         random, loop, shape = self._random, self.simulation.loop, self.shape
         kinds, weights = list(shape.troubles), list(shape.troubles.values())
         end_s = loop.time() + shape.duration_s
@@ -113,7 +113,7 @@ class Nemesis(Operators, AimedTroubles):
         self.hosts.kill(host, power_loss=power_loss, mode=mode)
 
     async def _again(self, host: Host, within_s: float | None = None) -> None:
-        """Start a broker that was killed, unless somebody was faster."""
+        """Restart a killed broker, unless it is already running."""
         dead = host.process
         if within_s is None:
             within_s = self._random.choice((0.0, 0.3, 2.0))
@@ -192,7 +192,7 @@ class Nemesis(Operators, AimedTroubles):
             waiting.set_result(record)
 
     def _leader(self, partition: int) -> Host | None:
-        """Who leads a partition, in the highest epoch."""
+        """The partition's leader in the highest epoch."""
         leaders = [
             (replica.stored.log.leader_epoch, host.node_id)
             for host in self.hosts.all if host.node is not None
@@ -278,7 +278,7 @@ class Nemesis(Operators, AimedTroubles):
         self.simulation.network.slow(one, other, self._random.choice((0.02, 0.2, 0.6)))
 
     async def _tail(self) -> None:
-        """A leader that only clients reach: it takes what nobody else has, and is deposed."""
+        """Isolate a leader from its peers: it appends unreplicated records and is deposed."""
         found = self._some_leader()
         if found is None:
             return

@@ -1,4 +1,4 @@
-"""What the operators of a simulated cluster do while everything else goes wrong."""
+"""Administrative operations that run on a simulated cluster during faults."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ class Operators:
         self.asking = 0
 
     def _later(self, trouble: Coroutine[Any, Any, None]) -> None:
-        """Let a trouble go on while the next one may begin."""
+        """Run a fault in the background, so that the next one can overlap it."""
         task = asyncio.ensure_future(trouble)
         task.add_done_callback(lambda done: done.cancelled() or done.result())
         self._tasks.append(task)

@@ -34,7 +34,7 @@ _LIMIT_S = 180.0
 
 @dataclass(slots=True)
 class Outcome:
-    """What a run did; for reports and for comparing two runs."""
+    """The statistics of a run, for reports and for comparing two runs."""
 
     seed: int
     brokers: int
@@ -124,7 +124,7 @@ class Scenario:
         logs: list[list[bytes]] = await process.start(clients.read_everything)
         watching.cancel()
         for host in self.hosts.all:
-            host.process.kill()  # a shutdown in good order is one of the troubles
+            host.process.kill()  # graceful shutdown is tested as a separate fault
         await asyncio.sleep(0)
         return logs
 
@@ -229,6 +229,6 @@ class Scenario:
 
 
 def report(task: asyncio.Task[Any]) -> None:
-    """What ends a client, or the watch, ends the run: at once."""
+    """Fail the run immediately if a client or the invariant checker raises."""
     if not task.cancelled():
         task.result()

@@ -1,4 +1,4 @@
-"""What one simulated run looks like: how many brokers, clients and faults, drawn from its seed.
+"""The parameters of a simulated run, drawn from its seed: brokers, clients and faults.
 
 Most runs are short and dense with faults, some are long. Each run disables half or most of the
 kinds of fault, so that the rest coincide more often (swarm testing).
@@ -52,7 +52,7 @@ SOMETIMES = {
     "no route": 1.0,
     "late send": 1.0,
 }
-"""Kind of trouble → how often, compared with the others; `Nemesis` has a method for each."""
+"""Fault kind → relative weight; `Nemesis` has a method for each kind."""
 
 _COMBINED = {
     "data loss": 3.0,
@@ -65,9 +65,9 @@ _NOT_COMBINED = ("vote", "replace", "remove", "damage", *_COMBINED)
 """Combined runs keep their voters, so that a broker may lose data at any time."""
 
 _FEW = 0.4
-"""Share of the runs with three kinds of trouble at most: they come often, and after each other."""
+"""The fraction of runs with at most three fault kinds, which then recur in close succession."""
 _PAIRS = 0.2
-"""Share of the runs with two replicas: either may have what the other has not, and nobody else."""
+"""The fraction of runs with two replicas, where either may hold the only copy of a record."""
 STEADY_S = 120.0
 """Virtual seconds of a `steady` run."""
 
@@ -82,18 +82,18 @@ class Shape:
         replication_factor: The topic's replication factor.
         partitions: The topic's number of partitions.
         writers: The producers.
-        client_racks: Where each consumer stands; None reads from leaders.
+        client_racks: Each consumer's rack; None reads from leaders.
         duration_s: Virtual seconds of trouble.
-        spacing_s: Mean time between troubles.
-        patience: How often the next trouble waits until the cluster works again.
-        looks: How often the disks are looked at before a trouble.
-        troubles: Kind → weight.
+        spacing_s: Mean time between faults.
+        patience: The probability that the next fault waits for the cluster to recover.
+        looks: The probability of checking the disks before a fault.
+        troubles: Fault kind → weight.
         faults: The network's random faults.
         sync_s_max: How long a disk takes to sync, at most.
         session_ms: The brokers' broker_timeout_ms.
         lag_ms_max: The brokers' replica_lag_ms_max.
         memtable_bytes: The memtable size of the brokers' data trees.
-        drift: By what share of the time brokers' clocks run fast or slow, at most.
+        drift: The maximum relative drift of the brokers' clocks.
         scrub_interval_ms: The brokers' pause between two rounds of scrubbing.
         transaction_timeout_ms: How long a transaction may be open.
     """
@@ -180,7 +180,7 @@ def draw(random: Random, duration_s: float | None = None) -> Shape:
 
 
 def steady(random: Random, duration_s: float | None = None) -> Shape:
-    """Draw a long run under load: about 200 records written or read a second, seldom a trouble."""
+    """Draw a long run with about 200 records written or read per second, and few faults."""
     drawn = draw(random, duration_s or STEADY_S)
     return replace(
         drawn,

@@ -3,7 +3,7 @@
 ``--combined`` adds transactions, compaction, a link and a backup, and concentrates on disk faults.
 
 ``--steady`` has each seed run for two virtual minutes under a load of about 200 operations a
-second, with a trouble every five seconds. Without it, most seeds are short and full of troubles.
+second, with a fault every five seconds. Without it, most seeds are short and dense with faults.
 """
 
 from __future__ import annotations

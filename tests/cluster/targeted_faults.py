@@ -49,7 +49,7 @@ class AimedTroubles:
         return self.shape.session_ms / 1000
 
     def _controller(self) -> tuple[Host, Control] | None:
-        """The broker that leads the metadata group in the latest term, and what it does there."""
+        """The leader of the metadata group in the latest term, and its controller state."""
         found = [
             (host.broker.quorum.term, host.node_id)
             for host in self.hosts.all
@@ -64,7 +64,7 @@ class AimedTroubles:
         return host, host.broker.control
 
     def _subject(self) -> tuple[Host, Control, Host] | None:
-        """The controller, what it does, and another broker whose process runs."""
+        """The controller, its state, and another running broker."""
         found = self._controller()
         if found is None:
             return None
@@ -112,7 +112,7 @@ class AimedTroubles:
             network.slow(controller.name, each.name, 0.0)
 
     async def _late_grant(self) -> None:
-        """The controller's answers come late to one broker; then nothing passes between the two."""
+        """Delay the controller's responses to one broker, then partition the two."""
         found = self._subject()
         if found is None:
             return
@@ -130,7 +130,7 @@ class AimedTroubles:
         self._later(delay())
 
     async def _handover(self) -> None:
-        """The office of the controller passes on, once or twice, and one of the brokers sleeps."""
+        """Transfer controller leadership once or twice, and pause one of the brokers."""
         self._later(self._hand_over())
 
     async def _hand_over(self) -> None:
@@ -188,7 +188,7 @@ class AimedTroubles:
         network, session_s = self.simulation.network, self.shape.session_ms / 1000
         others = [each for each in self._names() if each not in (first.name, second.name)]
         crowded = self.shape.replication_factor > 2
-        if crowded:  # nobody else follows: the two are the last of the in-sync set, and stay in it
+        if crowded:  # no other followers: these two remain as the last in-sync replicas
             aside = _ways([first.name, second.name], others)
             await self._block(aside, self.shape.lag_ms_max / 1000 + session_s)
         alone = _ways([first.name], [second.name, *others])
@@ -216,7 +216,7 @@ class AimedTroubles:
     # --- clients -------------------------------------------------------------------------------
 
     async def _late_send(self) -> None:
-        """What clients send to a leader arrives when they have given it up, and sent other things.
+        """Delay requests to a leader until the clients have abandoned them and sent others.
 
         One route is briefly slow, so later messages overtake the delayed ones.
         """

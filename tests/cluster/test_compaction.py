@@ -24,7 +24,7 @@ SETTINGS = {"cleanup_policy": "compact", "delete_retention_ms": 3_000}
 
 
 class Compacted:
-    """The cluster, and what its clients were promised."""
+    """The cluster and the records acknowledged to its clients."""
 
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
@@ -103,7 +103,7 @@ def test_replicas_are_equal_and_hold_each_keys_last_value(seed: int) -> None:
 
 
 def compacted_topic_survives(world: Compacted, every: int) -> None:
-    """Write to a compacted topic through troubles, one after so many rounds, and check it."""
+    """Write to a compacted topic with a fault every few rounds, and check its contents."""
     cluster = world.cluster
     seed = cluster.simulation.seed
 

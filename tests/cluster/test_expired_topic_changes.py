@@ -61,7 +61,7 @@ def test_expired_change_is_not_applied() -> None:
 
 
 def test_isolated_controller_does_not_wait_forever() -> None:
-    """Found by reading: what a leader appended had no end before it heard of another one's log.
+    """An isolated leader's proposal stayed pending until it received another leader's log.
 
     That wait blocked all queued work. A controller that was removed meanwhile would never have
     learned of its removal.

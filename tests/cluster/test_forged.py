@@ -86,7 +86,7 @@ def target(cluster: Cluster) -> Iterator[Target]:
     made = Target(cluster)
     made.unmoved()
     yield made
-    time.sleep(0.3)  # time for what a leader asks for now and then: another in-sync set, say
+    time.sleep(0.3)  # allow for a leader's periodic requests, such as ISR changes
     made.unmoved()
 
 
@@ -94,7 +94,7 @@ def test_a_forged_follower_moves_nothing(target: Target) -> None:
     brokers = target.node.state.brokers
     gone, outsider = brokers[target.follower], brokers[target.outsider]
     for broker_id, epoch, incarnation in (
-        (99, 1, b"x" * 16),  # nobody
+        (99, 1, b"x" * 16),  # an unknown broker
         (target.follower, gone.epoch, gone.incarnation),  # a session that is over
         (target.follower, gone.epoch + 1, b"x" * 16),  # a guess
         (target.outsider, outsider.epoch - 1, outsider.incarnation),  # an earlier session

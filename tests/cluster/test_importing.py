@@ -23,7 +23,7 @@ STEPS = 120
 
 
 class Step(NamedTuple):
-    """What one request of the copier carries."""
+    """The contents of one request from the copier."""
 
     start: int
     end: int
@@ -143,7 +143,7 @@ def replica_of(cluster: CalmCluster, node_id: int) -> ReplicaLog | None:
 
 
 def in_step(cluster: CalmCluster) -> bool:
-    """Whether every broker has what its leader has, and knows that it is in sync."""
+    """Whether every broker has caught up with its leader and knows that it is in sync."""
     found = [replica_of(cluster, host.node_id) for host in cluster.hosts.all]
     nodes = [host.node for host in cluster.hosts.all]
     return (

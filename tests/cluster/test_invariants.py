@@ -15,7 +15,7 @@ TOPIC = "t"
 
 
 def test_delivered_record_counts_as_committed_after_its_broker_is_gone() -> None:
-    """A move ended, or the leader died, while the answer was on its way: none knows it any more."""
+    """A reassignment or leader crash loses the high watermark while a response is in flight."""
     cluster = CalmCluster(4)
     bootstrap, hosts = cluster.hosts.bootstrap, cluster.hosts
     watch = Watch(hosts, cluster.history)  # not running: it sees only served records

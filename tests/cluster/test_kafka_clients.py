@@ -150,7 +150,7 @@ def coordinator(cluster: Cluster, asked: int) -> int:
 
 
 def ask_coordinator(cluster: Cluster, request: tuple[Any, ...], version: int) -> Any:
-    """Send a request to the coordinator of group g until it has an answer for good."""
+    """Retry a request to the coordinator of group g until the response is final."""
     answers: list[Any] = []
 
     def is_answered() -> bool:

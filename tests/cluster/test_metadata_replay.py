@@ -25,7 +25,7 @@ def move(admin: Admin, cluster: Cluster, node_id: int) -> None:
 
 
 def test_a_partition_that_left_and_returned_survives_a_restart(cluster: Cluster) -> None:
-    """Simulated seed 604124: going away again, in the past, took what had come back."""
+    """Replaying an old removal deleted a replica that had since been re-added (seed 604124)."""
     sent = [b"%d" % number for number in range(20)]
     with Admin(cluster.bootstrap) as admin:
         admin.create_topic("t", partitions=1, replication_factor=1)

@@ -1,4 +1,4 @@
-"""Every seeded bug can still be planted: its place is there, once, and inside a function."""
+"""Every mutant still applies: its source text occurs exactly once, inside a function."""
 
 from __future__ import annotations
 

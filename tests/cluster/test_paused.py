@@ -53,7 +53,7 @@ def test_resumed_leader_acknowledges_no_pending_request(tmp_path: Path) -> None:
         addresses = cluster.address.split(",")
         others = ",".join(each for i, each in enumerate(addresses, 1) if i != leader)
         clients = [stack.enter_context(RawClient(addresses[leader - 1])) for _ in range(8)]
-        # Each of them has asked the same before: what it remembers of that must not serve it then.
+        # Each client has sent the same request before; the broker must not reuse cached state.
         part = ProducePartition("t", 0, encode_batch([b"late"], base_timestamp_ms=1))
         asked = [ProduceRequest(acks, 5000, (part,)) for acks in (1, 1, -1, -1)]
         for offset, (client, request) in enumerate(zip(clients[:4], asked, strict=True)):
@@ -78,7 +78,7 @@ def test_resumed_leader_acknowledges_no_pending_request(tmp_path: Path) -> None:
         for client in clients[:6]:
             answer = client.receive().partitions[0]
             assert answer.error == ErrorCode.NOT_LEADER, answer
-        told = clients[6].receive()  # it learns who leads, or says that it does not know
+        told = clients[6].receive()  # the broker learns the new leader, or reports it as unknown
         if hasattr(told, "topics"):
             assert told.topics[0].partitions[0].leader != leader
         else:

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 IN_ALL_S = 3.0
 LATE_S = 1.6
-"""Shortly before others know that the broker is silent: what begins now is overdue last."""
+"""Shortly before the pause is detected: a request sent now is the last to become overdue."""
 NEVER_MS = 120_000
 PATIENT: dict[str, Any] = {"request_timeout_ms": NEVER_MS, "connect_timeout_ms": NEVER_MS}
 
@@ -42,7 +42,7 @@ class Paused:
         self._paused_s = 0.0
 
     def run(self) -> dict[str, float]:
-        """Pause the leader; give what each client waited for its first success after it."""
+        """Pause the leader; return each client's time to its first successful request."""
         self.cluster.run(self._script)
         return self.waited_s
 

@@ -109,7 +109,7 @@ def send(address: str, topic: str, *values: bytes) -> None:
 
 
 async def read(consumer: Any, count: int) -> list[bytes]:
-    """Read so many records, within the test's patience."""
+    """Read the given number of records within the test's timeout."""
     found: list[bytes] = []
     ends_s = time.monotonic() + WAIT_S_MAX
     while len(found) < count:
@@ -170,7 +170,7 @@ def test_metadata_and_offset_requests_avoid_a_paused_broker(shell: str, brokers:
 
 @pytest.mark.parametrize("shell", ["blocking", "asyncio"])
 def test_producer_retries_on_the_successor_of_a_paused_leader(shell: str, brokers: Brokers) -> None:
-    """Alone or in a batch, on a connection that goes on to look alive; each is written once."""
+    """Single and batched records are written once, although the old connection stays open."""
     topic = f"write-{shell}"
     leader = brokers.make_topic(topic)
 

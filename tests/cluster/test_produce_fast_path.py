@@ -27,7 +27,7 @@ MAX_BYTES = 100_000
 
 
 def ask(client: RawClient, topic: str, acks: int, batch: bytes) -> Any:
-    """Produce one batch; with acks 0 an answer to something else shows that it was taken."""
+    """Produce one batch; with acks=0, the response to a later request confirms its receipt."""
     request = ProduceRequest(acks, 10_000, (ProducePartition(topic, 0, batch),))
     if acks:
         return client.call(request).partitions[0]
@@ -84,7 +84,7 @@ def test_fast_path_responds_like_the_general_path(tmp_path: Path) -> None:
             used += again_has_lane(cluster, acks)
             with RawClient(cluster.bootstrap) as new:
                 answers = ask(again, "again", acks, batch), ask(new, "anew", acks, batch)
-                if not acks:  # the answer to the next request of a connection comes behind it
+                if not acks:  # requests on one connection are handled in order
                     answers = tuple(each.fetch("anew", 0).error for each in (again, new))
                 assert answers[0] == answers[1]
         assert used >= 10, "the lane was there to be used"

@@ -142,7 +142,7 @@ def test_voters_that_formed_another_cluster_are_named(
     assert "empty its data directory and start it with --join" in log.getvalue()
 
 
-# --- nobody there --------------------------------------------------------------------------------
+# --- unreachable brokers -------------------------------------------------------------------------
 
 
 def test_unreachable_voters_are_reported_until_they_start(tmp_path: Path) -> None:

@@ -74,7 +74,7 @@ def test_topic_requests_without_a_quorum_wait_in_a_bounded_queue() -> None:
 
 
 def test_broker_without_a_quorum_reports_it_despite_concurrent_requests() -> None:
-    """Found by reading: requests that overlapped wrote over what the others were to be told."""
+    """Concurrent requests overwrote each other's results."""
     cluster = _creating(9)
     hosts = cluster.hosts
 

@@ -40,7 +40,7 @@ def test_leader_steps_down_until_it_has_its_producer_state() -> None:
             node, replica = at(heir)
             stored = replica.stored
             fault = hosts[heir].disk.fail("read", times=None, path="/broker/data")
-            stored._forget(stored.log.next_offset)  # what a truncation ends with
+            stored._forget(stored.log.next_offset)  # the last step of a truncation
             assert fault.hits
             assert not stored.knows_producers
             began_s = cluster.simulation.loop.time()

@@ -25,13 +25,13 @@ class Pace:
 
     Attributes:
         durations_s: Virtual seconds of trouble; a seed draws one of them.
-        spacing_s: Mean time between two troubles.
-        lasts_s: How long a trouble lasts at most; each trouble draws one of them.
-        scale: The factor for the programs' own times: their pauses, lives and restarts.
-        rests: Whether the workers end, and the cluster rests, before its replicas are compared.
-        family: So many consecutive seeds share the start of their runs, up to the first trouble.
+        spacing_s: Mean time between faults.
+        lasts_s: Maximum fault durations; each fault draws one of them.
+        scale: The factor for the workers' pause times, lifetimes and restart delays.
+        rests: Whether the workers stop and the cluster settles before replicas are compared.
+        family: The number of consecutive seeds that share a run up to its first fault.
         fetch_wait_ms: How long a broker may hold a consumer's fetch.
-        workers_max: A run has from 2 to so many workers.
+        workers_max: The maximum number of workers; the minimum is 2.
         burst: Records that the producer sends together.
         partitions: Partitions of each topic.
         coordinators: Partitions of the coordination log.

@@ -1,6 +1,6 @@
 """A group of workers on a simulated cluster: members and coordinators die, pause and are cut off.
 
-While a run goes on, no two workers that run may hand out records of one partition. At the end all
+No two running workers may deliver records of the same partition at the same time. At the end all
 faults are healed. Every acknowledged record must have been handled, and the group's offsets must
 reach the end of the log. A run without faults must handle no record twice.
 """
@@ -45,7 +45,7 @@ _TIMEOUTS: dict[str, Any] = {"request_timeout_ms": 1_500, "connect_timeout_ms": 
 _PROGRESS_S = 40.0
 """A dead member is silent for a session, its partitions move, and a broker may just be electing."""
 _AGREEMENT_S = 5.0
-"""A broker that came back is given its share of leaderships, and takes office at its next look."""
+"""Time for a restarted broker to regain its leaderships and start its coordinators."""
 _LOOK_S = 0.02
 _BLACKOUTS = 0.2
 _COUNTED = {
@@ -53,12 +53,12 @@ _COUNTED = {
     "a transaction timed out": "transactions that timed out",
     "replica truncated to match its leader": "truncated replicas",
 }
-"""Events in the brokers' logs that show what the troubles brought about, and their names here."""
+"""Broker log events that show the effects of faults, and their names in the report."""
 
 
 @dataclass(slots=True)
 class Outcome:
-    """What a run did."""
+    """The statistics of a run."""
 
     seed: int
     acknowledged: int
@@ -105,7 +105,7 @@ class Worker:
     async def _work(self, random: Random) -> None:
         scenario = self._scenario
         while not scenario.stopping:
-            with contextlib.suppress(ClientError):  # it says so, and goes on
+            with contextlib.suppress(ClientError):  # the client reports the error and continues
                 async with AsyncConsumer(
                     scenario.hosts.bootstrap, TOPIC, group=GROUP, start="earliest",
                     fetch_wait_ms=scenario.pace.fetch_wait_ms, random=random,
@@ -160,7 +160,7 @@ class GroupScenario:
         seed: Decides everything.
         duration_s: Virtual seconds of trouble.
         short: Whether it is a run of the short kind; see `pace`.
-        troubles: Whether there is any.
+        troubles: Whether to inject faults.
         default_timing: Whether the brokers keep their default timeouts; otherwise these are short.
         keep_trace: Keep the trace as text.
     """
@@ -266,7 +266,7 @@ class GroupScenario:
             self.work.clear()
 
     async def _await_agreement(self) -> None:
-        """Compare once nobody works any more, and while leaders change, a little later again."""
+        """Compare replicas once the workers have stopped; retry while leaders change."""
         await asyncio.sleep(3.0 if self.pace.rests else _LOOK_S)
         ends_s = self.simulation.loop.time() + _AGREEMENT_S
         while True:
@@ -352,7 +352,7 @@ class GroupScenario:
                         done = await delivery
                         self.acknowledged.add((done.partition, done.offset))
 
-    # --- trouble -------------------------------------------------------------------------------
+    # --- faults --------------------------------------------------------------------------------
 
     async def _trouble(self) -> None:
         random, loop = self.simulation.random, self.simulation.loop
@@ -442,7 +442,7 @@ class GroupScenario:
         await self._isolate(self._some_broker().name)
 
     async def _tail(self) -> None:
-        """A coordinator that only workers reach: it knows what nobody else has, and is deposed."""
+        """Isolate a coordinator from its peers: it gains unreplicated state and is deposed."""
         number = coordination_partition(GROUP)
         for host in self.hosts.all:
             log = host.node and host.node.logs.get((COORDINATION_TOPIC, number))
@@ -476,7 +476,7 @@ class GroupScenario:
             if not worker.process.alive:
                 worker.start()
 
-    # --- what must hold ------------------------------------------------------------------------
+    # --- invariants ----------------------------------------------------------------------------
 
     async def _watch(self) -> None:
         """Two workers never hand out records of one partition."""
@@ -510,7 +510,7 @@ class GroupScenario:
                         )
 
     async def _await_progress(self) -> None:
-        """Everything is handled and committed within a bounded time after the last trouble."""
+        """All records are handled and committed within a bounded time after the last fault."""
         loop = self.simulation.loop
         ends_s = loop.time() + _PROGRESS_S
         async with AsyncAdmin(self.hosts.bootstrap, random=Random(2), **_TIMEOUTS) as admin:

@@ -1,4 +1,4 @@
-"""Offsets of groups: who may move them, what operators may do, when they expire."""
+"""Group offsets: commit fencing, administrative changes and expiry."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def beat(member_id: str, *, joining: bool = True, name: str | None = None) -> Gr
 
 
 def joined(coordinator: Coordinator, member_id: str, name: str | None = None) -> list[int]:
-    """Let a member join; give the epochs of what it gets."""
+    """Join a member and return the epochs of its claims."""
     answer = coordinator.heartbeat(beat(member_id, name=name), 0.0)
     assert isinstance(answer, GroupHeartbeatResponse)
     return [claim.epoch for claim in answer.gained]
@@ -179,7 +179,7 @@ def test_static_member_regains_its_assignment() -> None:
     coordinator.sessions.present["one"].broken_s = 1.0
     again = joined(coordinator, "two", "left")
     assert len(mine) == 4
-    assert len(again) == 2  # the other half is for the other one, who waited for it
+    assert len(again) == 2  # the other half goes to the waiting member
     assert not set(again) & set(mine)
     assert commit(coordinator, "two", at(again[0], 5)) == [ErrorCode.NONE]
     with pytest.raises(RefusedError):
@@ -191,7 +191,7 @@ def test_duplicate_live_static_member_is_refused() -> None:
     joined(coordinator, "one", "left")
     assert coordinator.heartbeat(beat("two", name="left"), 1.0) is ErrorCode.DUPLICATE_MEMBER
     assert list(coordinator.group.members) == ["one"]
-    coordinator.replaced(2.0)  # the next coordinator does not know yet whether it lives
+    coordinator.replaced(2.0)  # the new coordinator does not yet know if the member is alive
     assert coordinator.heartbeat(beat("two", name="left"), 3.0) is ErrorCode.OFFSET_NOT_AVAILABLE
     coordinator.heartbeat(beat("one", joining=False, name="left"), 4.0)
     assert coordinator.heartbeat(beat("two", name="left"), 5.0) is ErrorCode.DUPLICATE_MEMBER

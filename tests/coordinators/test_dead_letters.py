@@ -19,7 +19,7 @@ _BAD = (3, 4, 7)
 
 
 class Burials:
-    """One run: a first worker dies after so many seconds, a second one goes on."""
+    """One run: the first worker dies after the given time, and a second one takes over."""
 
     def __init__(self, seed: int, lives_s: float | None) -> None:
         self._cluster = SimulatedCluster(brokers=1, seed=seed, transaction_timeout_ms=5_000)

@@ -1,4 +1,4 @@
-"""The entries of the coordination log: as they are documented, and readable for ever."""
+"""Coordination log entries match their documentation and stay readable in later releases."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A group that comes back after its offsets have expired is told so, and does not start over."""
+"""A group that returns after its offsets have expired is notified, and does not start over."""
 
 from __future__ import annotations
 

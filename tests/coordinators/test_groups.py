@@ -14,14 +14,14 @@ if TYPE_CHECKING:
 
 
 def joined(members: int, partitions: int) -> World:
-    """A group in which everybody has what he should."""
+    """A group in which every member has its target assignment."""
     world = World(members, partitions)
     world.calm_down()
     return world
 
 
 def settled(world: World) -> None:
-    """After the last fault every partition is read, and nobody has two more than another."""
+    """After the last fault all partitions are read, and assignment sizes differ by at most one."""
     world.calm_down()
     shares = world.shares()
     if not shares:
@@ -32,7 +32,7 @@ def settled(world: World) -> None:
 
 
 def orders(world: World, depth: int) -> Iterator[World]:
-    """Every world that so many events can lead to, each state once."""
+    """Every distinct state reachable within the given number of events."""
     front, seen = [world], set()
     for _ in range(depth):
         behind = []

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 def test_joining_costs_the_same_in_a_large_group(tmp_path: Path) -> None:
     def join(client: RawClient, group: str, members: int) -> float:
-        """Processor seconds until all have an answer."""
+        """CPU seconds until every member has a response."""
         began = time.process_time()
         for number in range(members):
             client.send(beat(f"{group}-{number}")._replace(group=group, wait_max_ms=50))

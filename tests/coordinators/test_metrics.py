@@ -1,4 +1,4 @@
-"""What dashboards for kafka_exporter see of groups."""
+"""The group metrics that kafka_exporter dashboards use."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Bugs planted in the cores of groups: the random runs find each of them."""
+"""Random runs detect every mutant of the group state machines."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How long a partition waits for its next reader, in virtual time: what the design costs.
+"""The time that a partition waits for its next consumer, in virtual time.
 
 Records are written every 50 ms, so that a wait cannot be measured more closely.
 """
@@ -38,7 +38,7 @@ class Crew:
         self._handled: dict[int, list[float]] = {number: [] for number in range(PARTITIONS)}
 
     def run(self, trouble: Callable[[Crew], Awaitable[None]], after_s: float) -> float:
-        """Make trouble, wait, and give the longest time that a partition waited since."""
+        """Inject a fault and return the longest time that any partition then waited."""
         longest_s = 0.0
 
         async def program() -> None:

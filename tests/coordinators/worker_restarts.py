@@ -22,7 +22,7 @@ RECORDS = 60
 
 
 class HandlerError(Exception):
-    """What a handler raises."""
+    """The exception raised by a failing handler."""
 
 
 class Lives:
@@ -32,11 +32,11 @@ class Lives:
         self._random = Random(seed)
         self._cluster = SimulatedCluster(brokers=1, seed=seed)
         self._next = 0  # the record that has to come now
-        self._is_in_hand = False  # for good: its worker will be killed
+        self._is_in_hand = False  # never completes: its worker will be killed
         self._may_repeat = False
 
     def run(self) -> int:
-        """Run until everything is finished; say how many lives that took."""
+        """Run until all records are finished, and return the number of worker starts."""
         lives = 0
 
         async def program() -> None:

@@ -1,7 +1,7 @@
 """The pure cores of a coordinator and its members, with message delivery under test control.
 
-Nothing runs by itself: a test chooses the next event, and after each of them `check` looks at what
-must always hold. A copy of a world is cheap enough to try every order of events.
+Nothing runs by itself: a test chooses the next event, and after each of them `check` verifies the
+invariants. A copy of a world is cheap enough to try every order of events.
 """
 
 from __future__ import annotations
@@ -105,7 +105,7 @@ class Coordinator:
 
 
 class Sent(NamedTuple):
-    """A heartbeat on its way, and when it left; with its answer once it was served."""
+    """An in-flight heartbeat with its send time and, once served, its response."""
 
     request: GroupHeartbeatRequest
     at: float
@@ -140,7 +140,7 @@ class World:
         self.finished: dict[int, set[int]] = {number: set() for number in range(partitions)}
 
     def new_member(self) -> Membership:
-        """Somebody who has not joined yet."""
+        """Create a member that has not joined yet."""
         member = Membership(
             GROUP, name=None, client_id="c", rack=None, draw_id=self.draw_id,
             handler_timeout_s=600.0,
@@ -154,13 +154,13 @@ class World:
         return f"m{self.ids}"
 
     def copy(self) -> World:
-        """A world that goes on by itself."""
+        """Return an independent copy."""
         return copy.deepcopy(self)
 
     # --- events -------------------------------------------------------------------------------
 
     def events(self) -> list[tuple[str, int]]:
-        """What may happen next."""
+        """The possible next events."""
         found = [("time", 4), ("replaced", 0)]
         for number, member in enumerate(self.members):
             if not self.alive[number]:
@@ -310,7 +310,7 @@ class World:
             assert by == (stored.owner, stored.epoch), f"{commit} moved the offset of {stored}"
             commit.claim.progress.committed(commit.ready)
 
-    # --- what must hold -----------------------------------------------------------------------
+    # --- invariants ---------------------------------------------------------------------------
 
     def check(self) -> None:
         """The invariants of groups, after any event."""
@@ -359,7 +359,7 @@ class World:
         )
 
     def calm_down(self) -> None:
-        """No more faults: everybody who lives talks until nothing changes."""
+        """Stop the faults, and let live members exchange messages until the state is stable."""
         for _ in range(12):
             self.now += 3
             for number, member in enumerate(self.members):

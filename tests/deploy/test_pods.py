@@ -77,7 +77,7 @@ class Pods:
             process.wait()
 
     def passes(self, ordinal: int, probe: str) -> bool:
-        """Ask what a probe of the container asks."""
+        """Send the request of a container probe."""
         asked = self._container[probe]["httpGet"]
         context = None
         if asked["scheme"] == "HTTPS":  # Kubernetes does not check the certificate

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class PlayedRegistry:
-    """What it holds: versions by subject and number, the deleted ones, modes and rules."""
+    """A fake schema registry: versions by subject and number, deleted versions, modes and rules."""
 
     def __init__(self) -> None:
         self.versions: dict[str, dict[int, dict[str, Any]]] = {}
@@ -30,7 +30,7 @@ class PlayedRegistry:
         self.versions.setdefault(subject, {})[version] = one
 
     def answer(self, method: str, path: list[str], query: dict[str, Any], body: Any) -> Any:
-        """Give what the API answers; None is 404, an int another code."""
+        """Return the API's response; None means 404, and an int is another status code."""
         every = "deleted" in query
         match method, path:
             case "GET", ["subjects"]:

@@ -82,7 +82,7 @@ def test_both_clusters_get_each_record_with_either_primary(
 def test_an_idempotent_producer_keeps_its_id_over_a_cutover(
     source: EmbeddedBroker, target: EmbeddedBroker, planned: Move
 ) -> None:
-    """StreamBus may have given the same id to somebody else, whose records must not hide these."""
+    """Another producer may have the same id in StreamBus; its records must not hide these."""
     with KafkaClient(target.kafka_address or "") as client:
         theirs = client.ask(InitProducerIdRequest(None, 60_000), 4).producer_id
     numbered = {"producer": ProducerStamp(theirs, 0, 0)}

@@ -17,7 +17,7 @@ GUARDS = re.findall(r"^#define (\w+) +\d+ /\* (.+) \*/$", MODEL.read_text(), re.
 
 
 def search(without: str) -> tuple[bool, int]:
-    """Search all states of the model; return whether the promise is broken, and their number."""
+    """Explore the model; return whether the invariant is violated, and the number of states."""
     with tempfile.TemporaryDirectory() as folder:
         for command in (
             ["spin", f"-DWITHOUT={without}", "-a", str(MODEL)],

@@ -1,9 +1,9 @@
-"""Transactions go on while partitions and coordinators move, and one broker hears of it late.
+"""Transactions run while partitions and coordinators move, and one broker has stale metadata.
 
-The controller cannot reach that broker for a moment. Its lease lasts, so it leads, follows and
-coordinates by old metadata. Leaders also move away and back, while brokers hear of it at different
-times or cannot reach each other. At the end no transaction is open, and each counts as
-its producer was told.
+The controller briefly cannot reach that broker. Its lease is still valid, so it leads, follows and
+coordinates using stale metadata. Leadership also moves away and back while brokers learn of it at
+different times or cannot reach each other. At the end no transaction is open, and each outcome
+matches the one reported to its producer.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class _GivenUpError(Exception):
 
 @dataclass
 class Outcome:
-    """What a run did."""
+    """The statistics of a run."""
 
     acknowledged: int
     consumed: int

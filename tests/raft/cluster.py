@@ -114,7 +114,7 @@ class Box:
 
     @property
     def commands(self) -> list[bytes]:
-        """What the state machine has been given."""
+        """The commands applied to the state machine."""
         return [entry.data for entry in self.applied if entry.kind == EntryKind.COMMAND]
 
     @property
@@ -173,7 +173,7 @@ class Cluster:
         self.drop = lambda _: False
 
     def settle(self, *, rounds_max: int = 10_000) -> None:
-        """Deliver and persist until nobody has anything to do."""
+        """Deliver and persist until all nodes are idle."""
         for _ in range(rounds_max):
             for box in self.boxes.values():
                 box.work()
@@ -202,7 +202,7 @@ class Cluster:
         return self[node]
 
     def leaders(self) -> list[int]:
-        """Who leads, of all terms."""
+        """The nodes that consider themselves leader, in any term."""
         return [node for node, box in self.boxes.items() if box.role == Role.LEADER]
 
     def tick_until_leader(self, ticks_max: int = 100, among: Iterable[int] | None = None) -> Box:

@@ -83,7 +83,7 @@ def hunt(mutant: Mutant) -> int:
     while time.process_time() < CPU_SECONDS_MAX:
         try:
             Simulation(plan_of(seed)).run()
-        except Exception as exc:  # noqa: BLE001  # whatever goes wrong is what is looked for
+        except Exception as exc:  # noqa: BLE001  # any exception counts as a detection
             print(f"seed {seed}: {type(exc).__name__}: {str(exc).splitlines()[0][:110]}")
             return 1
         seed += 1

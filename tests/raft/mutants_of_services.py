@@ -208,7 +208,7 @@ MUTANTS = [
         "progress.accepted(node.log.last)",
         "an installed snapshot counts as the whole log",
     ),
-    # What no rule of safety covers, and directed tests do
+    # Bugs that violate no safety property, and are caught by directed tests
     Mutant(
         "pre-vote-raises-term",
         "_core.dispatch",

@@ -110,7 +110,7 @@ class CrashingCluster(Cluster):
 
 
 class Trial:
-    """One cluster, its disks, its clients and the one who pulls the plugs."""
+    """One cluster with its disks, clients and power-cut injector."""
 
     def __init__(self, seed: int, cluster: Cluster, *, virtual: bool) -> None:
         self.random = Random(seed)
@@ -131,7 +131,7 @@ class Trial:
         return SlowlySynced(random, node_id=node, segment_bytes=4096, files=disk)
 
     async def ask(self, command: bytes, request: SessionRequest) -> Any:
-        """Ask one server after the other until there is an answer."""
+        """Try each server in turn until one responds."""
         while True:
             servers = list(self.cluster.servers.values())
             if servers:
@@ -191,7 +191,7 @@ class Trial:
                 plugs.deadline = anyio.current_time() + seconds
                 await self.pull_plugs()
             self.cluster.network.heal()
-            for node in NODES:  # all come back, whatever state the plugs left them in
+            for node in NODES:  # restart every node, in whichever state the power cuts left it
                 await self.restart(node)
             goal = len(self.acknowledged) + MORE_ACKNOWLEDGED
             await until(lambda: len(self.acknowledged) >= goal)
@@ -230,7 +230,7 @@ async def play(seed: int, seconds: float, *, virtual: bool) -> Trial:
 
 
 class PowerReport(NamedTuple):
-    """What happened in a trial that held."""
+    """The statistics of a successful trial."""
 
     seconds: float
     """Virtual."""

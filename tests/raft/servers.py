@@ -30,11 +30,11 @@ T = TypeVar("T")
 BACKENDS = ["asyncio", "uvloop", "trio"]
 TICK_SECONDS = 0.01
 DISK_TICK_SECONDS = 0.05
-"""Where syncs of a real disk, perhaps a busy one, must not cost a leader its office."""
+"""For tests in which slow syncs on a real disk must not cause a leader change."""
 
 
 class Register:
-    """Commands are msgpack'ed (key, value); the answer is (how many commands before, old value)."""
+    """Commands are (key, value) in msgpack; the result is (earlier command count, old value)."""
 
     def __init__(self) -> None:
         self.values: dict[str, Any] = {}
@@ -85,7 +85,7 @@ class Cluster:
         self.make_transport: Callable[[int], Transport] | None = None
 
     def make(self, node: int, peers: Sequence[int] = (1, 2, 3), **options: Any) -> RaftServer:
-        """Make a server; a node's first one founds the cluster, a later one goes on."""
+        """Create a server. A node's first server bootstraps the cluster; later ones recover."""
         if self.make_storage is not None:
             self.storages[node] = self.make_storage(node)
         storage = self.storages.setdefault(node, MemoryLogStorage(100 + node))

@@ -1,8 +1,8 @@
 """``hatch run simulate raft [--seeds N] [--first S] [--minutes M] | --seed S [--trace]``.
 
-Runs one simulation for each seed and prints how much was simulated, how fast, and what went wrong
-on the way. A seed that breaks a rule is run again and printed as a conversation; the exit code is 1
-then. With ``--servers`` it plays whole servers, on disks that lose power at any call.
+Runs one simulation for each seed and prints how much was simulated, how fast, and which faults
+occurred. A seed that breaks a rule is run again and printed as a conversation; the exit code is 1
+then. With ``--servers`` it simulates complete servers, on disks that lose power at any call.
 """
 
 from __future__ import annotations
@@ -117,7 +117,7 @@ def run_servers(seeds: Sequence[int], minutes: float | None) -> int:
     for seed in seeds:
         try:
             report = simulate_power_cuts(seed)
-        except Exception as exc:  # noqa: BLE001  # whatever goes wrong is what is looked for
+        except Exception as exc:  # noqa: BLE001  # any exception is a failure to report
             failed.append(seed)
             print(f"seed {seed} fails: {type(exc).__name__}: {exc}", flush=True)
             continue

@@ -61,7 +61,7 @@ def example_machine() -> Any:
 
 
 def draw_command(random: Random) -> bytes:
-    """Few locks, few owners, and clocks that disagree: what a lock service has to bear."""
+    """Draw commands with few locks, few owners and skewed clocks, to force conflicts."""
     name, token = random.choice("ab"), random.randint(1, 40)
     operation = random.choice(
         [

@@ -37,7 +37,7 @@ SIGNS = {"+": ChangeKind.VOTER, "~": ChangeKind.LEARNER, "-": ChangeKind.REMOVE}
 
 
 class Transcript:
-    """Runs commands and writes down what follows from them."""
+    """Runs commands and records their effects."""
 
     def __init__(self) -> None:
         self.cluster: Cluster
@@ -59,7 +59,7 @@ class Transcript:
         return "\n".join(self.output)
 
     def _watch(self, message: Message) -> bool:
-        # Heartbeats and their answers say nothing while time merely passes.
+        # Omit heartbeats and their responses while only time advances.
         if not (self._quiet and isinstance(message, Heartbeat | HeartbeatReply)):
             self._note_changes()
             self.output.append(format_message(message))

@@ -18,7 +18,7 @@ RELEASES = sorted(each.parent.name for each in FOLDER.glob(f"*/{SAMPLES}"))
 
 
 def expected_of(release):
-    """Sample → what the release itself read from it."""
+    """Sample name → the contents that the release itself read from it."""
     return json.loads((FOLDER / release / EXPECTED).read_text())
 
 

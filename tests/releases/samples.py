@@ -281,7 +281,7 @@ def records_of(brokers, topic):
 
 
 def read_brokers(brokers, has_format_2=HAS_FORMAT_2):
-    """Everything that clients can see, without what a restore changes."""
+    """Read all state visible to clients, except the parts that a restore changes."""
     with brokers.admin() as admin:
         names = sorted(each.name for each in admin.list_topics() if each.name[:2] != "__")
         found = {"topics": {name: _read_topic(brokers, admin, name) for name in names}}

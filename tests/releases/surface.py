@@ -1,4 +1,4 @@
-"""Records the public surface of a release, and finds what today's code has lost of it.
+"""Records the public surface of a release, and finds the parts missing from the current code.
 
 A surface has sections: python, calls, settings, commands, routes, metrics and json. Each maps a
 name to a list of facts, such as a class's members or a command's flags. Today's code may add names

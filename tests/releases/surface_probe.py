@@ -73,7 +73,7 @@ def constructor(kind):
 
 
 def python_names():
-    """Each public name, with what only the running code shows. Griffe adds the rest."""
+    """Each public name with the facts that are only visible at run time. Griffe adds the rest."""
     found = {}
     for module in public_modules():
         own = [

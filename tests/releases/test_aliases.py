@@ -1,4 +1,4 @@
-"""Former names do what they did in the release that had them."""
+"""Former names behave as they did in the release that had them."""
 
 import asyncio
 import dataclasses

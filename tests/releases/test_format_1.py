@@ -1,4 +1,4 @@
-"""What only release d22ac96 needs: its rules of replay, its single brokers, and a full stop."""
+"""Compatibility with release d22ac96: its replay rules, single brokers and offline upgrade."""
 
 import contextlib
 import itertools
@@ -95,7 +95,7 @@ def test_the_migration_finds_the_leader_epochs_of_each_log(single):
 
 
 def open_and_migrate(world):
-    """Do what a starting broker does; return the metadata and the records that it finds."""
+    """Open the data as a starting broker does; return the metadata and the records."""
     meta, data = (LSMTree.open(f"/{name}", world.options()) for name in ("meta", "data"))
     if stored_format(meta, "/", 1) == Format.SINGLE_1:
         migrate(meta, data, BrokerConfig(), world.random)

@@ -18,7 +18,7 @@ def error_types(package: str) -> list[type[Exception]]:
 
 @pytest.mark.parametrize("distribution", DISTRIBUTIONS)
 def test_errors_survive_pickling(distribution: str) -> None:
-    """Whatever their constructors ask for: pickle calls these with the message alone."""
+    """By default, pickle calls a constructor with only the message, whatever its signature."""
     kinds = error_types(distribution.replace("-", "_"))
     assert len(kinds) > 5
     for kind in kinds:

@@ -33,7 +33,7 @@ def untyped(module: ModuleType) -> list[str]:
 
 
 def _missing(function: object) -> list[str]:
-    """List what one function leaves out; things that are no Python function leave out nothing."""
+    """List a function's missing annotations; objects other than Python functions have none."""
     if not inspect.isfunction(function) or function.__module__.partition(".")[0] not in LIBRARIES:
         return []
     signature = inspect.signature(function)

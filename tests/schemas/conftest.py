@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class Told(NamedTuple):
-    """What the registry answers."""
+    """A response from the registry."""
 
     status: int
     body: Any
@@ -50,7 +50,7 @@ class Rest:
                 return Told(error.code, json.loads(error.read()))
 
     def get(self, path: str) -> Any:
-        """Get a resource; an answer with an error fails the test."""
+        """Get a resource; an error response fails the test."""
         status, body = self.call("GET", path)
         assert status == 200, body
         return body

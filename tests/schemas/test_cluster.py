@@ -30,7 +30,7 @@ WAIT_S_MAX = 100.0
 
 
 class Writer:
-    """Registers schemas at one broker after the other, and again where no answer came."""
+    """Registers schemas at each broker in turn, and retries requests that get no response."""
 
     def __init__(self, name: str, brokers: list[Rest]) -> None:
         self.ids: dict[str, int] = {}
@@ -47,7 +47,7 @@ class Writer:
                 self.ids[field] = self._register(field, number)
 
     def _register(self, field: str, first: int) -> int:
-        """Ask until somebody answers; a client would do no less."""
+        """Retry until a broker responds, as a client would."""
         for number in range(first, first + 200):
             broker = self._brokers[number % len(self._brokers)]
             try:

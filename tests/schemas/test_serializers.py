@@ -36,7 +36,7 @@ def value_of(topic: str) -> Any:
 
 
 def decoded(broker: EmbeddedBroker, data: bytes) -> Any:
-    """What the broker itself makes of a record."""
+    """A record as decoded by the broker."""
     import base64
 
     with Admin(broker.address) as admin:
@@ -81,7 +81,7 @@ def test_json_schema_with_a_reference(registry: Any, broker: EmbeddedBroker) -> 
 
 
 def messages() -> tuple[Any, Any]:
-    """Two generated modules would be two files; this is what they contain."""
+    """The contents of two generated modules, built without files."""
     money = descriptor_pb2.FileDescriptorProto(name="acme/money.proto", package="acme")
     money.syntax = "proto3"
     money.message_type.add(name="Money").field.add(name="cents", number=1, type=3, label=1)

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 def run_frequent_jobs(broker: Broker) -> None:
-    """Do now what a broker does for its certificates within ten seconds."""
+    """Immediately run the certificate jobs that a broker runs within ten seconds."""
 
     async def run() -> None:
         for job in broker.jobs.jobs:

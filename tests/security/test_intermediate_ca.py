@@ -1,7 +1,7 @@
-"""A company's intermediate authority counts only beside its root certificate.
+"""An intermediate CA is only valid together with its root certificate.
 
-``init`` took it without the root, and no broker started. ``rotate`` left the root out, and cut off
-every other broker and every user. Brokers warned of the root's end only.
+``init`` accepted it without the root, and no broker started. ``rotate`` omitted the root, and
+disconnected all other brokers and users. Brokers only warned about the root's expiry.
 """
 
 from __future__ import annotations

@@ -45,7 +45,7 @@ def _without_quota(target: Target) -> Iterator[None]:
 
 
 def owed_ms(target: Target) -> int:
-    """How long bob is told to wait."""
+    """The throttle time reported to bob."""
     with target.raw() as client:
         found: int = client.call(FetchRequest(0, 0, 0, ())).throttle_ms
     return found

@@ -1,4 +1,4 @@
-"""A second ``rotate`` dropped the first authority unasked, and cut off all who still had it."""
+"""A second ``rotate`` silently dropped the first CA, and disconnected its remaining users."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Planted secrets are in no output, and real ones are handled with care."""
+"""Canary secrets appear in no output, and real secrets are protected."""
 
 from __future__ import annotations
 

@@ -9,7 +9,7 @@ After the kill, the parent opens the tree and compares every entry with the oper
 gives. All returned operations must be there, begun operations may be, and nothing else may.
 A reader that was open all the while catches up before that opening, and must see the same entries.
 
-In every other life the writers are tasks of an `AsyncLSMTree`. One more writer has entries with a
+In every other run the writers are tasks of an `AsyncLSMTree`. One more writer has entries with a
 time to live (`crash_expiry`). After each kill a copy of the tree is repaired (`crash_repair`).
 
 A write that has returned survives the death of its process without any sync; that is the
@@ -98,7 +98,7 @@ def under(prefix: bytes, operation: Operation) -> Operation:
 
 
 def operations(seed: int, life: int, thread: int) -> Iterator[tuple[Operation, bool]]:
-    """What a thread writes in one life of the process, without end: (operation, sync?)."""
+    """Yield a thread's endless (operation, sync) pairs for one run of the process."""
     draw = random_source(seed, f"life {life} thread {thread}")
     serial = 0
     while True:
@@ -273,7 +273,7 @@ async def _apply(tree: AsyncLSMTree, operation: Operation, *, sync: bool) -> Non
 
 @dataclass(slots=True)
 class Loop:
-    """Lives, kills and verdicts on one directory."""
+    """Repeatedly starts, kills and verifies a writer process on one directory."""
 
     directory: Path
     seed: int
@@ -396,7 +396,7 @@ def _difference(found: dict[bytes, bytes], expected: dict[bytes, bytes]) -> str:
 
 
 def main(arguments: list[str]) -> int:
-    """Kill for so many minutes, print kills per hour; a broken promise keeps the directory."""
+    """Run for the given minutes and print kills per hour; keep the directory on failure."""
     parser = argparse.ArgumentParser(prog="hatch run crash-storage", description=__doc__)
     parser.add_argument("--minutes", type=float, default=1.0)
     parser.add_argument("--kills", type=int, default=sys.maxsize, help="stop after so many")

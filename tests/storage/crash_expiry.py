@@ -35,7 +35,7 @@ class Step(NamedTuple):
 
 
 def steps(seed: int, life: int, began: int) -> Iterator[Step]:
-    """What the writer does in a life that begins at this time, without end."""
+    """Yield the writer's endless steps for a run that starts at the given time."""
     draw = random_source(seed, f"life {life} expiry")
     for now in count(began + 1):
         value = random_value(draw, _SHAPE, now) if draw.random() < 0.9 else None

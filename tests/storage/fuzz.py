@@ -1,6 +1,6 @@
 """``hatch run fuzz storage [wal|table|manifest|tree] [--seconds N]``: coverage-guided fuzzing.
 
-Each target feeds a stored format whatever the fuzzer finds, behind checksums that are right, so
+Each target wraps the fuzzer's input in a storage format with valid checksums, so
 that the decoders themselves are reached. Anything but the package's own typed errors, more than
 a second or one allocation above 64 MiB for one input is a finding. The fuzzer stops at the first
 one and writes the input to a file that it names; keep it as a regression test.

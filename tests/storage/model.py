@@ -119,12 +119,12 @@ def add_parts(batch: WriteBatch | Transaction, parts: Iterable[Put | Delete | De
 
 @dataclass(frozen=True, slots=True)
 class Shape:
-    """What random operations look like.
+    """The parameters of random operations.
 
     Attributes:
-        keys: how many different keys there are; few, so that they meet each other often.
+        keys: the number of distinct keys; small, so that operations often collide.
         value_bytes_max: the longest value; lengths are drawn so that short ones prevail.
-        prefixes: under how many prefixes the keys lie.
+        prefixes: the number of key prefixes.
     """
 
     keys: int = 40

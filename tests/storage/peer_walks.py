@@ -47,7 +47,7 @@ def cache_steps() -> Iterator[tuple[int, bytes, int | None, bytes]]:
 
 
 def shown(count: int, entries: Iterable[Any]) -> str:
-    """An answer as text: the number of keys, and some entries."""
+    """Format a result as the number of keys and some entries."""
     return " ".join([str(count), *(b"=".join(entry).decode() for entry in entries)])
 
 

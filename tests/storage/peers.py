@@ -1,6 +1,6 @@
-"""What LevelDB (plyvel) and LMDB answer to a list of calls: ``python -m tests.storage.peers``.
+"""Record the results of LevelDB (plyvel) and LMDB calls: ``python -m tests.storage.peers``.
 
-Writes peers.json, with which `test_peers` compares our answers. Needs ``pip install plyvel lmdb``,
+Writes peers.json, with which `test_peers` compares our results. Needs ``pip install plyvel lmdb``,
 and is run again only to change the list of calls. Keys are letters, so that JSON can hold them.
 """
 
@@ -15,7 +15,7 @@ from typing import Any
 RECORD = Path(__file__).with_name("peers.json")
 
 Call = list[Any]
-"""Its name, its arguments, and at last the answer."""
+"""A call's name and arguments, followed by its result."""
 
 
 def some_key(source: random.Random) -> str:
@@ -23,7 +23,7 @@ def some_key(source: random.Random) -> str:
 
 
 def calls(count: int) -> list[Call]:
-    """A list of calls, without answers."""
+    """A list of calls, without results."""
     source = random.Random(1)
     found: list[Call] = []
     while len(found) < count:
@@ -55,7 +55,7 @@ def calls(count: int) -> list[Call]:
 
 
 class Peers:
-    """Both, side by side: where both can answer, they must agree."""
+    """LevelDB and LMDB side by side; they must agree on calls that both support."""
 
     def __init__(self, folder: str) -> None:
         import lmdb
@@ -122,14 +122,14 @@ class Peers:
         if name == "seek":
             there = self.cursor.set_range(arguments[0].encode())
         elif name in ("next", "prev") and not self.cursor.key():
-            return "nowhere"  # their answers differ: we do not ask ours
+            return "nowhere"  # their results differ, so ours is not compared
         else:
             there = getattr(self.cursor, name)()
         return self.cursor.key().decode() if there else None
 
 
 def main() -> None:
-    """Ask the peers, and write their answers down."""
+    """Run the calls on both libraries and save the results."""
     with tempfile.TemporaryDirectory() as folder:
         peers = Peers(folder)
         answered = [[*call, peers.answer(*call)] for call in calls(700)]

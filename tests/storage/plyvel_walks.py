@@ -1,11 +1,11 @@
-"""What plyvel's iterators answer to random walks: ``python -m tests.storage.plyvel_walks``.
+"""Record random walks of plyvel's iterators: ``python -m tests.storage.plyvel_walks``.
 
 Writes plyvel_walks.json, with which `test_plyvel` compares ours. Needs ``pip install plyvel``, and
 is run again only to change the walks. Keys are letters, so that JSON can hold them.
 
 Against its documentation, plyvel 1.5 may return a key outside a range, or lose the last key. That
 happens with non-default inclusion of the range's ends, or after a seek beyond them. `by_the_book`
-tells: such walks are left out.
+detects such walks, which are omitted.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ def arguments_of(source: random.Random) -> dict[str, Any]:
 
 
 def walk(database: Any, given: dict[str, Any], steps: list[list[str]]) -> list[str | None]:
-    """Return the key that each step answers; "-" at an end, None where there is no answer."""
+    """Return each step's key: "-" at either end, None for a step without a result."""
     encoded = {k: v.encode() if isinstance(v, str) else v for k, v in given.items()}
     iterator = database.iterator(include_value=False, **encoded)
     answers: list[str | None] = []
@@ -59,7 +59,7 @@ def walk(database: Any, given: dict[str, Any], steps: list[list[str]]) -> list[s
 
 
 def by_the_book(given: dict[str, Any], steps: list[list[str]]) -> list[str | None]:
-    """Return the answers that plyvel's documentation gives: an iterator is between two keys."""
+    """Return the results that plyvel documents: an iterator is positioned between two keys."""
     start, stop = given.get("start", ""), given.get("stop", "~")
     keys = [
         key
@@ -87,7 +87,7 @@ def by_the_book(given: dict[str, Any], steps: list[list[str]]) -> list[str | Non
 
 
 def main() -> None:
-    """Let plyvel walk, and write its answers down."""
+    """Run the walks on plyvel and save the results."""
     import plyvel
 
     source = random.Random(1)

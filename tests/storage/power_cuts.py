@@ -1,11 +1,11 @@
-"""One random run of a tree, with the power cut at its file-system calls, and what must hold.
+"""One random run of a tree, with a simulated power cut at each file-system call.
 
 Theory of operation. A run writes random operations to a tree on a simulated disk. Before each call
 that reaches the disk, the disk as a power cut would leave it is cloned. A second tree is opened on
 the clone, while the first one is in the middle of its operation. So one run of n calls gives n
 power cuts for little more than the price of n recoveries.
 
-What must hold after each cut (scenario 1 and more):
+The invariants after each cut (scenario 1 and more):
 
 1. The tree opens.
 2. The tree equals the model after the first p operations: a prefix in commit order. That prefix
@@ -39,7 +39,7 @@ Entries = dict[bytes, bytes]
 
 
 class BrokenPromiseError(AssertionError):
-    """A promise was broken; the message holds everything that is needed to repeat it."""
+    """An invariant was violated; the message has the details needed to reproduce it."""
 
 
 @dataclass(slots=True)
@@ -96,10 +96,10 @@ class Run:
         self._inside = False
 
     def execute(self) -> int:
-        """Do it all, and return the number of power cuts.
+        """Execute the run and return the number of power cuts.
 
         Raises:
-            BrokenPromiseError: if a promise was broken.
+            BrokenPromiseError: if an invariant was violated.
         """
         disk = self._world.disk
         disk.make_directory("/data")

@@ -17,7 +17,7 @@ TARGET_CUTS_PER_CPU_HOUR = 100_000
 
 
 def main(arguments: list[str]) -> int:
-    """Run the seeds, print cuts, seeds and cuts per CPU-hour; 1 if a promise was broken."""
+    """Run the seeds and print cuts, seeds and cuts per CPU-hour; return 1 on a violation."""
     parser = argparse.ArgumentParser(prog="hatch run simulate storage", description=__doc__)
     parser.add_argument("--seeds", type=int, default=50, help="how many seeds to run")
     parser.add_argument("--first", type=int, default=1, help="the first seed")

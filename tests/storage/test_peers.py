@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class Ours:
-    """Does by a tree what `Peers` does by theirs."""
+    """Runs the calls of `Peers` on our tree."""
 
     def __init__(self, tree: LSMTree) -> None:
         self.tree = tree

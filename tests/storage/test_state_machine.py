@@ -55,7 +55,7 @@ BATCHES = st.lists(st.one_of(PUTS, DELETES, RANGES), max_size=6).map(
 
 
 class HeldScan(NamedTuple):
-    """A scan in the middle, and what it must still give; void when the tree was reopened."""
+    """An open scan and its remaining expected entries; invalid once the tree is reopened."""
 
     generation: int
     scan: Iterator[Pair]
@@ -63,7 +63,7 @@ class HeldScan(NamedTuple):
 
 
 class TreeEqualsModel(RuleBasedStateMachine):
-    """A tree on a simulated disk beside a `Model`; snapshots and scans beside copies of it."""
+    """Compares a tree on a simulated disk with a `Model`, and snapshots and scans with copies."""
 
     snapshots: Bundle[tuple[Snapshot, Model]] = Bundle("snapshots")
     scans: Bundle[HeldScan] = Bundle("scans")
@@ -177,7 +177,7 @@ class TreeEqualsModel(RuleBasedStateMachine):
 
     @rule()
     def follow(self) -> None:
-        """A reader beside the writer, which catches up after each few steps."""
+        """A secondary instance that catches up every few steps."""
         if self.follower is None:
             options = self.world.options(**self.options)
             self.follower = LSMTree.open(PATH, options, read_only=True)

@@ -97,7 +97,7 @@ def test_compaction_copies_values_out_of_mostly_dead_segment(tmp_path: Path) -> 
         tree.flush()
         tree.delete_range(b"b", b"c")  # three quarters of the segment
         tree.flush()
-        tree.compact(b"z")  # returns when the worker has done what it wants to do
+        tree.compact(b"z")  # returns once the worker is idle
         scheduler = tree._store.scheduler
         assert scheduler.wait(lambda: not files(tmp_path / "tree", ".wal").get("000001.wal"), 30)
         place = tree.locate(b"a000")

@@ -65,7 +65,7 @@ class Clients:
         """Create the topic, however often that takes."""
 
         async def create() -> None:
-            with contextlib.suppress(TopicExistsError):  # an earlier try's answer was lost
+            with contextlib.suppress(TopicExistsError):  # an earlier response was lost
                 await admin.create_topic(TOPIC, partitions=self.history.partitions, **settings)
 
         async with AsyncAdmin(self.bootstrap, random=Random(1), **_TIMEOUTS) as admin:

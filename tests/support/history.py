@@ -1,17 +1,17 @@
 """The history of a simulation's clients, and the checks of the final log against it.
 
-Pure: the clients take notes during a run (`Sent`, `History.read`, `History.latest`). At the end
-`History.check` compares the notes with the whole log as it was read last. The promises:
+Clients record their operations during a run (`Sent`, `History.read`, `History.latest`). At the end,
+`History.check` compares them with the final log. This module does no I/O. The invariants are:
 
-1. A record acknowledged with ``acks=all`` is at the offset that was answered. So is one with
-   ``acks=1`` where nothing happened that may take it.
-2. No record is there twice; none is there that nobody sent.
+1. A record acknowledged with ``acks=all`` is at its acknowledged offset. So is one with ``acks=1``,
+   unless a fault occurred that is allowed to lose it.
+2. The log has no duplicates, and only records that were sent.
 3. Records of one producer in one partition keep their order. (A producer with ``acks=1`` has no
    sequence numbers, so an abandoned record may arrive after later records.)
 4. Every record that a consumer read is in the log, so no consumer read an uncommitted record. Each
-   consumer read offset after offset, without a gap.
-5. The log reaches at least to every high watermark that any broker ever had, and to every end that
-   a client was told. (A leader that does not know yet that it was deposed may name an older end.)
+   consumer read consecutive offsets.
+5. The log reaches every high watermark that any broker ever had, and every end offset reported to a
+   client. (A deposed leader may briefly report an older end offset.)
 """
 
 from __future__ import annotations
@@ -61,8 +61,8 @@ class Reader:
     """One consumer.
 
     Attributes:
-        next_offsets: Where it stands, by partition.
-        power_cuts: How many losses of power there had been when it asked for what it reads.
+        next_offsets: Its position, by partition.
+        power_cuts: The number of power cuts before its current fetch was sent.
     """
 
     name: str
@@ -162,7 +162,7 @@ class History:
     # --- the check -----------------------------------------------------------------------------
 
     def check(self, logs: list[list[bytes]]) -> None:
-        """Compare the notes with the names of all records in the log, partition by partition.
+        """Compare the history with the names of all records in the log, partition by partition.
 
         Raises:
             CheckFailedError: A promise is broken.

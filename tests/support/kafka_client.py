@@ -77,14 +77,14 @@ class KafkaClient:
         return self._frames.popleft()
 
     def receive(self) -> Any:
-        """Give the answer to the oldest request that has none yet."""
+        """Return the response to the oldest pending request."""
         message, version, number = self._asked.popleft()
         correlation_id, response = kafka.decode_response(message, self.receive_frame(), version)
         assert correlation_id == number, "answers come in the order of the requests"
         return response
 
     def ask(self, request: tuple[Any, ...], version: int, behind: bytes = b"") -> Any:
-        """Send a request and give its answer."""
+        """Send a request and return its response."""
         self.send(request, version, behind)
         return self.receive()
 

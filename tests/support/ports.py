@@ -6,5 +6,5 @@ from streambus_broker.demo.cluster import local_addresses
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports that nobody listens on."""
+    """Return unused ports."""
     return [int(address.rpartition(":")[2]) for address in local_addresses(count)]

@@ -25,15 +25,14 @@ def simulate(
     arguments: list[str],
     run: Callable[[int, float | None], Any] | None = None,
 ) -> int:
-    """Run seeds; 0 if all of them held, 8 if one did not. Every seed is run, whatever fails.
+    """Run all seeds, even after a failure; return 0 if all pass, and 8 otherwise.
 
     Args:
-        subject: as the command calls it.
-        scenario: makes one: ``scenario(seed, duration_s, keep_trace=...)``.
-        duration_s: virtual seconds of trouble, where the command line does not say; None where
-            each seed decides.
+        subject: the suite's name on the command line.
+        scenario: the factory, called as ``scenario(seed, duration_s, keep_trace=...)``.
+        duration_s: the default virtual seconds of fault injection; None lets each seed decide.
         arguments: the command line's arguments.
-        run: gives the outcome of a seed and a duration, where many seeds have a cheaper way.
+        run: a faster way to run many seeds; returns the outcome for a seed and a duration.
     """
     parser = argparse.ArgumentParser(prog=f"simulate {subject}")
     parser.add_argument("--seeds", type=int, default=100, help="how many seeds to run")

@@ -77,7 +77,7 @@ class Transactor:
 
 
 def read(client: RawClient, topic: str, *, committed: bool, partition: int = 0) -> list[bytes]:
-    """Everything that a reader gets up to the end; it goes on where it is told to."""
+    """Read all records up to the log end, continuing at the offset that each response gives."""
     position, found = 0, []
     while True:
         wanted = FetchPartition(topic, partition, position, -1, 1 << 20)

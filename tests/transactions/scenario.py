@@ -1,9 +1,9 @@
 """Workers copy records in transactions, on a simulated cluster in which everything may fail.
 
-Each input record is in the output once, in the order of its partition. A reader that goes on
-through all trouble gets just that. At the end no partition holds a transaction that is open, and
-the markers of each transaction say the same everywhere. Besides, each worker transfers amounts
-between two topics, in transactions without a consumer (`transfers`).
+Each input record is in the output once, in the order of its partition. A reader that runs through
+all faults sees exactly that output. At the end no partition holds a transaction that is open, and
+the markers of each transaction agree on all partitions. Each worker also transfers amounts between
+two topics, in transactions without a consumer (`transfers`).
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ OUTPUT = "copies"
 
 
 class Copier(Worker):
-    """A program that copies what it reads, in transactions; some of these it aborts."""
+    """A worker that copies records in transactions, and aborts some of them."""
 
     async def _read(self, consumer: AsyncConsumer, random: Random) -> None:
         scenario = self._scenario

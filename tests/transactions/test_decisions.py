@@ -148,7 +148,7 @@ def test_markers_arrive_despite_brief_lease_expiry() -> None:
 
 
 async def _coordinator(cluster: CalmCluster) -> Host:
-    """Who coordinates the transaction that is open."""
+    """The coordinator of the open transaction."""
     found: list[int] = []
 
     def is_open() -> bool:

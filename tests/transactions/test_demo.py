@@ -1,4 +1,4 @@
-"""What the demo's workers have counted, added up."""
+"""The totals of the demo workers' counts."""
 
 from __future__ import annotations
 

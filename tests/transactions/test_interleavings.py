@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 def orders(world: World, depth: int) -> Iterator[World]:
-    """Every world that so many events can lead to, each state once."""
+    """Every distinct state reachable within the given number of events."""
     front, seen = [world], set()
     for _ in range(depth):
         behind = []

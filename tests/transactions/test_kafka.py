@@ -58,7 +58,7 @@ def consumer(broker: EmbeddedBroker, topic: str, **options: Any) -> Any:
 
 
 def values(broker: EmbeddedBroker, topic: str, isolation: Any = "committed") -> list[bytes]:
-    """What a native reader gets."""
+    """The values that a native consumer reads."""
     with Consumer(broker.address, topic, start="earliest", isolation=isolation) as reader:
         found: list[bytes] = []
         ends, positions = reader.latest(), reader.positions()

@@ -102,7 +102,7 @@ class Run:
     def checkpoint(self) -> None:
         self.replica.checkpoint()
 
-    # --- what must hold ------------------------------------------------------------------------
+    # --- invariants ----------------------------------------------------------------------------
 
     def expected(self) -> tuple[int, list[int]]:
         """The stable offset, and the offsets that a reader of committed records gets."""

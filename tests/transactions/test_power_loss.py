@@ -1,6 +1,7 @@
-"""A follower truncated a transaction's batch, said so, and had it again after a power cut.
+"""A follower confirmed truncating a transactional batch, which reappeared after a power cut.
 
-Its leader had confirmed the marker meanwhile. Once elected, it held the transaction open for good.
+Its leader had meanwhile confirmed the marker. Once elected, the follower kept the transaction open
+forever.
 """
 
 from __future__ import annotations

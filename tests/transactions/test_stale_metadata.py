@@ -1,4 +1,4 @@
-"""A transaction hung for good because one broker had its lease, and old metadata.
+"""A transaction hung permanently because one broker had a valid lease but stale metadata.
 
 That broker answered from memory in a role that had moved to another one. As a coordinator it
 admitted a batch of an aborted transaction. As a leader it confirmed a marker, as nothing was open.

@@ -44,7 +44,7 @@ class Transfer:
 
 
 class Ledger:
-    """All transfers of a run, and the legs that one reader got while the run went on."""
+    """All transfers of a run, and the legs that one reader received during the run."""
 
     def __init__(self, partitions: int) -> None:
         self._partitions = partitions
@@ -89,7 +89,7 @@ class Ledger:
         self._read[leg], self._last_offsets[where] = (*where, record.offset), record.offset
 
     def problem(self, records: Iterable[Record]) -> str | None:
-        """Judge the history, given all committed records as a second reader gets them."""
+        """Check the history against all committed records, as read by a second reader."""
         found = {each.value: (each.topic, each.partition, each.offset) for each in records}
         if found != self._read:
             return f"two readers differ: {len(found)} and {len(self._read)} legs"

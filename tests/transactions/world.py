@@ -1,7 +1,7 @@
 """A producer, two partitions and a coordinator as their pure cores, joined by messages.
 
 Nothing runs by itself: a test chooses the next event. Messages arrive in any order, some twice;
-leaders and the coordinator are replaced. After each event `check` looks at what must always hold.
+leaders and the coordinator are replaced. After each event `check` verifies the invariants.
 """
 
 from __future__ import annotations
@@ -113,7 +113,7 @@ class World:
         self._begin()
 
     def copy(self) -> World:
-        """A world that goes on by itself."""
+        """Return an independent copy."""
         return copy.deepcopy(self)
 
     # --- the producer -------------------------------------------------------------------------
@@ -241,7 +241,7 @@ class World:
     # --- events -------------------------------------------------------------------------------
 
     def events(self) -> list[tuple[str, int]]:
-        """What may happen next."""
+        """The possible next events."""
         found = [("deliver", place) for place in range(len(self.messages))]
         if self.repeats:
             found += [("repeat", place) for place in range(len(self.messages))]
@@ -289,7 +289,7 @@ class World:
         self._tell(list(self.shard.transactions.unsettled))
 
     def _forget(self, _: int) -> None:
-        """A week passes. Only who was refused may still ask, and it asks for no commit any more."""
+        """Advance a week. Only a rejected producer may still send requests, but no commit."""
         entries = transactions.forget(self.shard.transactions, transactions.KEEP_ABORTED_MS)
         refused = [each for each in entries if self.decided[int(each.key.part)] is State.ABORTED]
         self.write(refused)
@@ -308,7 +308,7 @@ class World:
         if not self.ending:
             self._end(commit=False)
 
-    # --- what must hold -----------------------------------------------------------------------
+    # --- invariants ---------------------------------------------------------------------------
 
     def check(self) -> None:
         """The invariants of transactions, after any event."""

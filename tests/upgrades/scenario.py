@@ -1,4 +1,4 @@
-"""An upgrade under load and faults: forward and back at random, then forward for good.
+"""An upgrade under load and faults: random upgrades and rollbacks, then a final upgrade.
 
 It must hold that:
 

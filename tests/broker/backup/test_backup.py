@@ -78,7 +78,7 @@ def batches(broker: EmbeddedBroker, topic: str, partitions: int) -> list[bytes]:
 
 
 def fill(broker: EmbeddedBroker) -> None:
-    """Make a topic, with a transaction that counts and one that does not, and a group."""
+    """Create a topic with one committed and one aborted transaction, and a group."""
     with Admin(broker.address) as admin, Producer(broker.address) as producer:
         admin.create_topic("orders", partitions=3, config={"retention_ms": "9d"})
         producer.submit_many("orders", [b"%d" % number for number in range(500)])
@@ -139,7 +139,7 @@ def test_topic_is_restored_beside_the_existing_topic(tmp_path: Path) -> None:
 
 
 def values(broker: EmbeddedBroker, topic: str) -> dict[tuple[int, int], bytes | None]:
-    """What readers of committed records get."""
+    """The values visible to read-committed consumers."""
     found: dict[tuple[int, int], bytes | None] = {}
     with Consumer(broker.address, topic, start="earliest") as consumer:
         while len(found) < 501:

@@ -74,7 +74,7 @@ def test_damage_is_reported_until_the_object_is_whole_again() -> None:
 
 @pytest.mark.parametrize("folder", [OWNER, MANIFESTS])
 def test_the_brokers_check_notices_a_bucket_that_loses_objects(folder: str) -> None:
-    """An expiry rule deletes the oldest object first; saving goes on all the same."""
+    """A lifecycle rule deletes the oldest object first, while uploads still succeed."""
     cluster = SimulatedCluster(1, brokers=1)
     objects = cluster.bucket.objects
 

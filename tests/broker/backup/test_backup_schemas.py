@@ -1,4 +1,4 @@
-"""A schema's id stands for one schema for ever, across a restore too."""
+"""A schema id is never reused for another schema, even after a restore."""
 
 from __future__ import annotations
 

@@ -96,7 +96,7 @@ def test_faults_of_the_network_leave_no_gap(proxy: Proxy, tmp_path: Path) -> Non
             write_and_save()
         before = batches(old, "orders", 3)
     with EmbeddedBroker(config_for(tmp_path / "new")) as new:
-        for _ in range(ATTEMPTS_MAX):  # a restore that was cut off goes on
+        for _ in range(ATTEMPTS_MAX):  # an interrupted restore resumes
             done = streambus("restore", proxy.url, "--yes", address=new.address)
             assert b"Traceback" not in done.stderr
             if done.returncode == 0:

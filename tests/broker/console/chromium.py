@@ -10,4 +10,4 @@ CHROMIUM = os.environ.get("STREAMBUS_TEST_CHROMIUM") or next(
 )
 """Its path; empty where there is none. The environment can name one."""
 FLAGS = ("--no-sandbox", "--disable-dev-shm-usage")
-"""It visits nobody but the broker beside it, often as root and in a container."""
+"""The browser only visits the local broker, and often runs as root in a container."""

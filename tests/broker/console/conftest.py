@@ -26,7 +26,7 @@ LONG_NAME = "a-name." * 35
 
 
 class Page(HTMLParser):
-    """What a browser without JavaScript sees."""
+    """A page as seen by a browser without JavaScript."""
 
     def __init__(self, status: int, headers: dict[str, str], text: str) -> None:
         super().__init__()

@@ -186,7 +186,7 @@ def test_a_group_that_was_stopped_before_its_records_came_is_not_stalled(
         consumer.commit()
     with Producer(broker.address) as producer:
         producer.send("t", b"late")
-    time.sleep(groups.STALLED_MS / 1000)  # the record is now as old as one that a member hangs on
+    time.sleep(groups.STALLED_MS / 1000)  # the record is now old enough to count as stalled
     assert "The group has no members, and" in site.get("group", name="g").text
     assert "no action is needed" in site.get("").text
 

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 LIVE = b"GET /health/live HTTP/1.1\r\nHost: localhost\r\n"
 DECODE = b"POST /decode HTTP/1.1\r\nHost: localhost\r\n"
-"""Answers with as many nulls as the body has records: so it shows which body arrived."""
+"""Responds with one null per record in the body, which identifies the body received."""
 CHUNKED = DECODE + b"Transfer-Encoding: chunked\r\n\r\n"
 UPGRADE = b"Connection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\nHTTP2-Settings: AAEAAEAA\r\n"
 FLOOD_BYTES = 64 * 1024 * 1024
@@ -35,14 +35,14 @@ FLOOD_BYTES = 64 * 1024 * 1024
 
 
 class _Kept(io.BufferedReader):
-    """A reader that stays open from one answer to the next."""
+    """A reader that stays open between responses."""
 
     def close(self) -> None:
         pass
 
 
 class Client:
-    """Sends any bytes, and reads answers by the standard library."""
+    """Sends arbitrary bytes, and parses responses with the standard library."""
 
     def __init__(self, connection: socket.socket) -> None:
         self.socket = connection
@@ -75,7 +75,7 @@ def client(broker: EmbeddedBroker) -> Iterator[Client]:
 
 
 def decode_request(count: int, rng: random.Random) -> bytes:
-    """A request with so many records, in any of the ways in which it may be written."""
+    """A request with the given number of records, in any valid encoding."""
     blank = rng.choice((b"", b"\r\n\r\n", b"\r\n" * 500, b" " * 100_000))
     body = json.dumps({"records": [None] * count}).encode() + blank
     head = rng.choice((b"", b"\r\n")) + DECODE + rng.choice((b"", UPGRADE))

@@ -36,7 +36,7 @@ def test_the_rest_comes_with_the_next_fetches() -> None:
             found += more
         assert found == list(range(BATCHES))
 
-        # An answer that is cut short may not lead behind the aborted records at the log's end.
+        # A truncated response must not skip past the aborted records at the end of the log.
         aborted = Transactor(writer).begin()
         assert not aborted.send("t", b"aborted").error
         assert not aborted.end(commit=False)

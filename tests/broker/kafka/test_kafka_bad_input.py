@@ -40,7 +40,7 @@ def senseless(rng: random.Random, key: int) -> tuple[Any, int]:
     if hasattr(request, "max_wait_ms"):
         request = request._replace(max_wait_ms=10)
     if hasattr(request, "acks"):
-        request = request._replace(acks=1)  # without there is no answer
+        request = request._replace(acks=1)  # acks=0 gets no response
     return request, version
 
 

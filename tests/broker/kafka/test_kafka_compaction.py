@@ -1,6 +1,6 @@
-"""Compaction met records that Kafka's format holds, and StreamBus's columns do not.
+"""Compaction failed on records that Kafka's format can represent but the native format cannot.
 
-It wrote a batch that nobody could read, or it failed and left all later topics uncompacted.
+It wrote an unreadable batch, or raised and left all later topics uncompacted.
 """
 
 from __future__ import annotations

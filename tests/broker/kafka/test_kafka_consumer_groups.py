@@ -166,7 +166,7 @@ def test_partitions_by_range(client: KafkaClient) -> None:
 
 
 def test_static_member_rejoins(client: KafkaClient) -> None:
-    """KIP-345: what it read is its own again, at once."""
+    """KIP-345: a static member immediately regains its previous assignment."""
     first = Member(client, "one", instance_id="fixed")
     assert Member(client, "two", instance_id="fixed").error == Code.UNRELEASED_INSTANCE_ID
     other = Member(client, "other")

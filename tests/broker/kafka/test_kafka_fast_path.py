@@ -49,7 +49,7 @@ class Place:
         return request._replace(**{limit: getattr(request, limit) - next(self._changes)})
 
     def lanes(self) -> list[Any]:
-        """The lanes of the client that stays. The general way replaces a lane."""
+        """The fast paths of the connected client. The general path replaces them."""
         mine = self.client.socket.getsockname()
         [found] = (
             each

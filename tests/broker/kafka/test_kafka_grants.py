@@ -95,7 +95,7 @@ def filled(kind: Any, topic_id: bytes, name: str = "") -> Any:
 
 
 def in_version(request: Any, version: int) -> Any:
-    """Leave out what a version of the request cannot say."""
+    """Omit the fields that this version of the request does not support."""
     while True:
         try:
             kafka.encode_request(request, version, 1, "streambus")

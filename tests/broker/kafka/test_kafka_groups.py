@@ -90,7 +90,7 @@ def synced(
 
 
 def beat(client: KafkaClient, member: Any) -> int:
-    """Say that a member lives."""
+    """Send a heartbeat."""
     request = heartbeat.HeartbeatRequest("g", member.generation_id, member.member_id)
     return int(client.ask(request, 4).error_code)
 
@@ -105,7 +105,7 @@ def commit(client: KafkaClient, offset: int, member: Any = None, metadata: str =
 
 
 def fetch(client: KafkaClient) -> list[Any]:
-    """What the group has committed of both partitions of topic t, with a group's error."""
+    """The group's committed offsets for both partitions of topic t, and the group-level error."""
     topics = (offset_fetch.OffsetFetchRequestTopics("t", partition_indexes=(0, 1)),)
     groups = (offset_fetch.OffsetFetchRequestGroup("g", topics=topics),)
     (group,) = client.ask(offset_fetch.OffsetFetchRequest(groups=groups), 8).groups

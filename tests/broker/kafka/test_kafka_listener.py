@@ -91,7 +91,7 @@ def test_every_offered_version_is_served(client: KafkaClient, topic: str) -> Non
         for version in range(max(low, api.version_min), high + 1):
             request: Any = api.request()
             if api.name == "Produce":
-                request = request._replace(acks=1)  # without, there is no answer
+                request = request._replace(acks=1)  # acks=0 gets no response
             assert type(client.ask(request, version)) is api.response
 
 
@@ -410,7 +410,7 @@ def test_records_before_an_offset_are_deleted(client: KafkaClient, topic: str) -
     assert client.produce(topic, batch(b"c")).base_offset == 10
 
 
-# --- strangers -----------------------------------------------------------------------------------
+# --- other protocols -----------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -469,7 +469,7 @@ def test_kafka_clients_receive_the_advertised_address(tmp_path: Path) -> None:
 
 
 def test_compacted_topic_is_read_to_its_end(tmp_path: Path) -> None:
-    """Kafka's clients step over what compaction has removed, and over its marks."""
+    """Kafka clients skip compaction gaps and compaction marks."""
     config = config_for(
         tmp_path,
         kafka_listen="127.0.0.1:0",

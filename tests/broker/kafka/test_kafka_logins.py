@@ -61,7 +61,7 @@ def client(world: World) -> Iterator[KafkaClient]:
 
 
 def log_in(client: KafkaClient, mechanism: str, password: str = PASSWORD, user: str = "ann") -> Any:
-    """Log in; the last answer, which may be a refusal."""
+    """Log in and return the last response, which may be an error."""
     assert client.ask(SaslHandshakeRequest(mechanism), 1).error_code == 0
     if mechanism == PLAIN:
         return client.ask(SaslAuthenticateRequest(write_plain(user, password)), 2)

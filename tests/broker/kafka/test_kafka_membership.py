@@ -37,7 +37,7 @@ class Client:
         self.alive = True
 
     def step(self, now_s: float) -> None:
-        """Do what a client does next."""
+        """Perform the client's next action."""
         if self.waits or not self.alive:
             return
         if self.generation < 0:
@@ -91,7 +91,7 @@ def test_live_members_share_a_generation_within_a_session(seed: int | None) -> N
     for _ in range(rng.randint(2, 12)):
         match rng.randrange(3):
             case 0 if clients:
-                rng.choice(clients).alive = False  # it dies at whatever it is
+                rng.choice(clients).alive = False  # the client may die in any state
             case 1 if clients:
                 client = rng.choice(clients)
                 if client.alive and not client.waits and client.id in group.members:
@@ -109,7 +109,7 @@ def test_live_members_share_a_generation_within_a_session(seed: int | None) -> N
 
 
 def joined(group: ClassicGroup, now_s: float, *who: Joining) -> list[Joined]:
-    """Have members join together, and give their answers."""
+    """Join the members concurrently and return their responses."""
     answers: list[Joined] = []
     for number, each in enumerate(who):
         group.join(each, now_s, answers.append, new_id=f"id-{number}", asks_twice=False)
@@ -118,7 +118,7 @@ def joined(group: ClassicGroup, now_s: float, *who: Joining) -> list[Joined]:
 
 
 def test_member_receives_its_id_first() -> None:
-    """Otherwise each lost answer leaves a ghost that the others wait for (KIP-394)."""
+    """Otherwise each lost response leaves a stale member that delays rebalances (KIP-394)."""
     group, answers = ClassicGroup(), list[Joined]()
     group.join(said(), 0, answers.append, new_id="a", asks_twice=True)
     assert answers == [Joined(Code.MEMBER_ID_REQUIRED, "a")]

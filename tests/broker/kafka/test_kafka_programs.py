@@ -110,7 +110,7 @@ def test_kafka_python(address: str) -> None:
     assert consumer.end_offsets([partition]) == {partition: COUNT}
     assert consumer.offsets_for_times({partition: 0})[partition].offset == 0
     consumer.close()
-    for count in (COUNT, 0):  # the second goes on where the first was
+    for count in (COUNT, 0):  # the second run resumes where the first stopped
         member = library.KafkaConsumer(
             "kafka-python", group_id="readers", bootstrap_servers=address,
             auto_offset_reset="earliest", consumer_timeout_ms=30_000 if count else 3000,

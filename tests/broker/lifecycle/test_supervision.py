@@ -68,7 +68,7 @@ def test_a_broker_serves_although_its_output_is_on_a_full_disk(tmp_path: Path) -
 
 
 def hear_hangups() -> None:
-    """Undo what nohup did, if the tests run under it."""
+    """Restore SIGHUP handling if the tests run under nohup."""
     signal.signal(signal.SIGHUP, signal.SIG_DFL)
 
 

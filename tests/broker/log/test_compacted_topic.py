@@ -54,7 +54,7 @@ def test_a_topic_shrinks_to_each_keys_last_record_though_its_broker_is_killed(
                     last[key] = random.randbytes(VALUE_BYTES)
                     producer.submit("t", last[key], key=key)
                 producer.flush()
-        process.end(signal.SIGKILL)  # at whatever it was cleaning
+        process.end(signal.SIGKILL)  # at an arbitrary point in the cleaning
         process = Process(tmp_path, *flags)
 
     def size_bytes() -> float:

@@ -156,7 +156,7 @@ class Leader(Disk):
         self.log.advance_high_watermark(self.log.next_offset)
 
     def expected(self) -> Rows:
-        """What a compacted log holds, by the last mark alone."""
+        """The expected contents of the compacted log, computed from the last mark alone."""
         mark = self.marks[-1]
         last = {key: at for at, (key, _) in self.written.items() if at < mark.clean_to}
         return {
@@ -168,7 +168,7 @@ class Leader(Disk):
 
 
 def knows_producers(disk: Disk, leader: Leader) -> bool:
-    """Whether a replica could lead: it knows what each producer sends next."""
+    """Whether a replica knows each producer's next sequence number, as a leader must."""
     return all(
         disk.replica.producers.check(header_of(1, number, 0, sequence)) is None
         for number, sequence in enumerate(leader.sequences)
@@ -205,7 +205,7 @@ def test_replicas_that_clean_at_different_times_end_up_equal(seed: int) -> None:
     for number in list(leader.open_rows):
         leader.end(number)
     leader.order(0)
-    late = Disk(random)  # copies what others have cleaned
+    late = Disk(random)  # copies an already compacted log
     leader.clean()
     for disk in (*followers, late):
         while disk.log.next_offset < leader.log.next_offset:

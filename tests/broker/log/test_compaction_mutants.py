@@ -1,4 +1,4 @@
-"""Bugs planted in the compaction of logs: replicas that lag, crash and clean find each of them."""
+"""Runs with lagging, crashing and cleaning replicas detect every log compaction mutant."""
 
 from __future__ import annotations
 

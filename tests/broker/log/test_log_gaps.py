@@ -39,7 +39,7 @@ class Stored(NamedTuple):
 
 @dataclass
 class Model:
-    """What a log should hold."""
+    """The expected contents of a log."""
 
     batches: list[Stored] = field(default_factory=list)
     start: int = 0
@@ -140,10 +140,10 @@ class Run:
         model.end = base + count
 
     def commit(self) -> None:
-        """Commit to a batch's end, or into the gap behind it.
+        """Commit up to the end of a batch, or into the gap after it.
 
-        A broker knows an older high watermark after a restart. What lay below it may be compacted
-        away by then.
+        A restarted broker has an older high watermark, and compaction may have removed the records
+        below it.
         """
         beyond = [each for each in self.model.batches if each.end > self.model.watermark]
         bounds = [each.end for each in beyond] + [each.base for each in beyond]
@@ -224,7 +224,7 @@ def test_a_batch_never_begins_before_the_logs_end() -> None:
 
 
 def test_replica_with_longer_epoch_than_leader_truncates_across_gap() -> None:
-    """Between the epochs lies nothing: what the other one has there was never committed."""
+    """A gap separates the epochs: the other replica's records there were never committed."""
     leader = Run(0).replica
     leader.follow(batch_of(b"a", base_offset=0, leader_epoch=1))
     leader.follow(batch_of(b"b", base_offset=100, leader_epoch=2))

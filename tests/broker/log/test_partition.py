@@ -84,7 +84,7 @@ def test_a_timestamp_from_the_future_counts_as_the_time_of_its_arrival() -> None
     log.clock_ms = lambda: now_ms
     append(log, 1, now_ms - 5)
     assert log.max_timestamp_ms == now_ms - 5
-    _, value = append(log, 1, now_ms * 1_000)  # somebody sends microseconds
+    _, value = append(log, 1, now_ms * 1_000)  # a timestamp in microseconds
     assert TOTALS.unpack_from(value)[1] == log.max_timestamp_ms == now_ms
     assert decode_columns(value[TOTALS_BYTES:]).timestamps_ms[0] == now_ms * 1_000
     append(log, 1, now_ms + 10)

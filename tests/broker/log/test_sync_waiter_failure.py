@@ -1,4 +1,4 @@
-"""An exception of one waiter for a sync left all later acknowledgements waiting for ever."""
+"""An exception in one sync waiter blocked all later acknowledgements."""
 
 from __future__ import annotations
 

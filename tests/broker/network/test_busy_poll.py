@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 class Turns:
-    """A loop by hand, and a clock that goes on by 10 a turn."""
+    """A manually stepped event loop whose clock advances by 10 per iteration."""
 
     def __init__(self) -> None:
         self.now_ns = 1000

@@ -1,4 +1,4 @@
-"""Fetches that waited were all answered in full, whatever their connection had queued already.
+"""Delayed fetches got full responses regardless of the bytes queued on their connection.
 
 A few kilobytes of requests made the broker hold gigabytes for a client that read nothing.
 """

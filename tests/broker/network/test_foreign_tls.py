@@ -1,4 +1,4 @@
-"""What openssl and sslscan find out about each port with TLS."""
+"""Each TLS port is checked with openssl and sslscan."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def test_openssl_connects_only_with_tls_1_3(ports: dict[str, str], port: str) ->
     assert shakes_hands(address, folder, "-groups", "X25519:P-256"), "as most clients begin"
     for options in (
         ("-tls1_2",),
-        ("-groups", "ffdhe8192"),  # a hundred times the work of a handshake, for a stranger
+        ("-groups", "ffdhe8192"),  # 100 times the handshake cost, before authentication
         ("-groups", "ffdhe2048"),
     ):
         assert not shakes_hands(address, folder, *options), options

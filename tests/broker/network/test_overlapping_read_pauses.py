@@ -1,6 +1,6 @@
-"""Room in ``queued_bytes_max`` resumed a connection that was paused for another reason, too.
+"""Free space in ``queued_bytes_max`` resumed a connection that was also paused for another reason.
 
-Nothing paused it again, so a client that read no answers could queue requests without a limit.
+It was never paused again, so a client that read no responses could queue unlimited requests.
 """
 
 from __future__ import annotations

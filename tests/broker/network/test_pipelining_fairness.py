@@ -7,11 +7,11 @@ from streambus_protocol import MetadataRequest
 from tests.broker.raw import RawClient
 
 NEEDS_A_TURN = MetadataRequest(("unknown",))
-"""A task of the broker answers it."""
+"""The broker handles this request in a separate task."""
 
 
 def place_of(client: RawClient, place: int, requests: list[MetadataRequest]) -> int:
-    """Send requests in one write; return how many answers come before that of one of them."""
+    """Send requests in one write; return the position of the given request's response."""
     client.socket.sendall(b"".join(map(client.encode, requests)))
     order = [client.receive_frame().correlation_id for _ in requests]
     return order.index(min(order) + place)

@@ -27,7 +27,7 @@ def question(
 
 
 def ask(client: RawClient, request: FetchRequest, offset: int, version: int = 1) -> Any:
-    """Ask with an offset of eight bytes, as the client does who repeats its question."""
+    """Fetch with an eight-byte offset, as the client does for repeated fetches."""
     client.socket.sendall(FetchTemplate(request, version).frame(7, offset))
     return client.receive()
 

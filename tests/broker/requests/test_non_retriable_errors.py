@@ -33,7 +33,7 @@ CASES = {
 
 @pytest.fixture(scope="module")
 def callers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Security | str]]:
-    """Everybody who will never get in, and the address of a broker."""
+    """The callers that are always rejected, and a broker's address."""
     certificates = Certificates(tmp_path_factory.mktemp("certificates"))
     stranger = Certificates(tmp_path_factory.mktemp("other")).user("admin")
     root = certificates.user("admin")
@@ -104,7 +104,7 @@ def test_permanent_refusal_fails_immediately(
 def test_wrong_login_is_reported_despite_a_late_response(
     callers: dict[str, Security | str],
 ) -> None:
-    """After some guesses that is later than a client waits for other answers."""
+    """After several failed logins, the delay exceeds the client's usual response timeout."""
     address = callers["address"]
     assert isinstance(address, str)
 

@@ -41,7 +41,7 @@ BROKERS_ONLY = {key for key in ApiKey if key >= 100}
 
 
 class Stage:
-    """Rules that refuse at one stage, and note who was seen there."""
+    """Rules that reject requests at one stage, and record the callers seen there."""
 
     def __init__(self, refuses_at: str) -> None:
         self.refuses_at = refuses_at

@@ -329,7 +329,7 @@ def test_health_is_answered_over_the_protocol(client: RawClient) -> None:
 
 
 def test_repeated_requests_are_answered_as_the_first_one(client: RawClient) -> None:
-    """The second request of a kind takes a shortcut; its answers must not differ."""
+    """A repeated request takes the fast path, which must return the same response."""
     client.create_topic("t", 2)
     for size in (0, 1, 100, 170, 200, 255, 256, 60_000, 70_000):
         for acks in (1, -1):

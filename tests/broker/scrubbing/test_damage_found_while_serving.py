@@ -45,7 +45,7 @@ def test_broker_that_finds_corruption_is_rebuilt_and_in_sync_again() -> None:
 
 
 def test_corrupt_records_found_by_merges_are_repaired() -> None:
-    """It went on, merged in vain, and took no records any more (steady simulated seed 101)."""
+    """The broker kept retrying the merge and stopped accepting records (steady seed 101)."""
     cluster = CalmCluster(1)
 
     async def script() -> None:
@@ -60,7 +60,7 @@ def test_corrupt_records_found_by_merges_are_repaired() -> None:
         assert scrubber is not None
         tree.flush()
         tables = [path for path in host.disk.files() if "data" in path and path.endswith(".sst")]
-        table = max(tables)  # nobody has read it yet: no block of it is in memory
+        table = max(tables)  # never read, so none of its blocks is cached
         host.disk.flip_bit(table, host.disk.files()[table] // 2)
         tree.put(b"\x00", b"")
         tree.put(b"\xff", b"")  # now there is something to merge it with

@@ -85,12 +85,12 @@ def audited(certificates: Certificates, tmp_path: Path) -> Iterator[Audited]:
 
 
 def refuse(client: RawClient) -> None:
-    """Ask for what nobody has granted."""
+    """Send an unauthorized request."""
     request = ProduceRequest(1, 100, (ProducePartition("t", 0, b""),))
     assert client.call(request).error == ErrorCode.NOT_ALLOWED
 
 
-# --- what is in it -----------------------------------------------------------------------------
+# --- contents ----------------------------------------------------------------------------------
 
 
 def test_logins_refusals_and_changes_are_audited(audited: Audited) -> None:

@@ -310,4 +310,4 @@ def test_external_ca_files_are_accepted(tmp_path: Path) -> None:
     config = config_for(tmp_path / "data", security=str(folder))
     with EmbeddedBroker(config) as broker, Admin(broker.address, security=root) as admin:
         admin.create_topic("t")
-        look(broker)  # nobody can sign here, and that is fine
+        look(broker)  # no signer is available, which is not an error

@@ -171,7 +171,7 @@ FREE = {
     ApiKey.LINK_TOPICS,
     ApiKey.LINK_GROUPS,
 }
-"""They name nothing: everybody may call them, or everybody who has logged in."""
+"""These APIs name no resource, and are open to all callers or to all authenticated ones."""
 EVERY_GRANT = {
     "read t", "write t", "manage t", "read t2", "write t2", "manage t2", "read group:g",
     "manage group:g", "read group:*", "read group:t", "monitor", "operate", "admin", "audit",
@@ -182,7 +182,7 @@ ALSO = {
     "read t": {"write t", "manage t", "monitor", "operate"},
     "read group:g": {"read group:*", "manage group:g", "monitor", "operate"},
 }
-"""Where a request only describes, other rights show as much."""
+"""For describe requests, other permissions grant the same access."""
 DESCRIBING = {
     ApiKey.METADATA, ApiKey.LIST_OFFSETS, ApiKey.OFFSET_FOR_LEADER_EPOCH, ApiKey.DESCRIBE_TOPICS,
     ApiKey.DESCRIBE_GROUPS, ApiKey.DESCRIBE_CLUSTER, ApiKey.DESCRIBE_REPLICAS,
@@ -265,7 +265,7 @@ def test_each_api_is_refused_without_authentication(secured: Secured, api: ApiKe
 
 
 def test_a_set_of_grants_changes_at_once(secured: Secured) -> None:
-    """A producer is never refused while its grant is replaced by one that allows as much."""
+    """A producer is never refused while its grant is replaced by an equivalent one."""
     kinds = ("write orders.new", "write orders.*")
     secured.grant(kinds[0])
     with Producer(secured.address, security=secured.bob, retries_max=0) as producer:

@@ -97,7 +97,7 @@ def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
 
 @pytest.fixture(autouse=True)
 def _forgiven(world: World) -> None:
-    """Wrong logins of earlier tests make nobody wait."""
+    """Clear the delays caused by failed logins in earlier tests."""
     assert world.running.broker is not None
     world.running.broker.logins.attempts = Attempts()
 
@@ -247,7 +247,7 @@ def test_login_costs_the_same_for_unknown_users(world: World) -> None:
 
 
 def test_messages_before_a_login_stay_small(world: World) -> None:
-    # whatever TLS makes of a closed connection
+    # TLS reports a closed connection in several ways
     with world.raw() as client, pytest.raises(OSError):  # noqa: PT011 - see above
         client.call(AuthenticateRequest(PLAIN, b"x" * 100_000))
 
@@ -354,7 +354,7 @@ def test_a_login_that_spans_a_change_of_the_password_fails(world: World) -> None
         assert client.call(proof).error == ErrorCode.NOT_AUTHENTICATED
 
 
-# --- what nobody gets to know ------------------------------------------------------------------
+# --- information disclosure --------------------------------------------------------------------
 
 
 def test_no_password_is_in_a_log_or_a_representation(world: World, tmp_path: Path) -> None:

@@ -80,7 +80,7 @@ def at_least(seconds: float) -> Iterator[None]:
     assert time.monotonic() - began_s >= seconds
 
 
-# --- those who are over ------------------------------------------------------------------------
+# --- clients over their quota ------------------------------------------------------------------
 
 
 def test_a_blocking_producer_waits(limited: Limited) -> None:
@@ -161,7 +161,7 @@ def test_kafka_clients_get_the_throttle_time(limited: Limited) -> None:
             client.ask(KafkaProduceRequest(None, -1, 30_000, ()), 9)
 
 
-# --- everybody else ----------------------------------------------------------------------------
+# --- other clients -----------------------------------------------------------------------------
 
 
 def test_quota_applies_to_open_connections_of_its_user_only(
@@ -172,7 +172,7 @@ def test_quota_applies_to_open_connections_of_its_user_only(
         RawClient(limited.address, tls=limited.bob.context()) as bob,
         RawClient(limited.address, tls=limited.root.context()) as root,
     ):
-        for _ in range(3):  # from the second one on by the fast lane
+        for _ in range(3):  # all but the first take the fast path
             assert bob.produce("t", b"v").error == 0
         limited.limit(bytes_in_per_s=100)
         batch = encode_batch([bytes(200)], base_timestamp_ms=1_000)

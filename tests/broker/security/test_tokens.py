@@ -88,7 +88,7 @@ def tokens(keys_file: Path) -> Tokens:
     return Tokens(config, lambda: int(time.time() * 1000))
 
 
-# --- what is taken -----------------------------------------------------------------------------
+# --- accepted tokens ---------------------------------------------------------------------------
 
 
 def test_valid_token_identifies_the_user_until_it_expires(tokens: Tokens) -> None:
@@ -135,7 +135,7 @@ def test_token_from_another_library_is_accepted(tokens: Tokens) -> None:
         assert tokens.judge(signed).user == "shop"
 
 
-# --- what is not -------------------------------------------------------------------------------
+# --- rejected tokens ---------------------------------------------------------------------------
 
 PUBLIC = KEY.public_key().public_bytes(
     serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo
@@ -230,7 +230,7 @@ def test_clock_four_years_ahead_refuses_an_old_token(keys_file: Path) -> None:
 
 
 class Issuer(http.server.BaseHTTPRequestHandler):
-    """Shows its keys, or whatever a test wants."""
+    """Serves the issuer's keys, or a response chosen by the test."""
 
     def do_GET(self) -> None:
         if self.path == "/moved":

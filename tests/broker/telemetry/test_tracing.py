@@ -39,7 +39,7 @@ def test_trace_reaches_the_collector_and_the_reader(tmp_path: Path, collector: C
     with EmbeddedBroker(config_for(tmp_path / "data", tracing="otlp")) as broker:
         running = broker.broker
         assert running is not None
-        wait_until(lambda: running.node.server.tracer is not None)  # loaded beside serving
+        wait_until(lambda: running.node.server.tracer is not None)  # loaded in the background
         with Admin(broker.address) as admin:
             admin.create_topic("orders")
         with (

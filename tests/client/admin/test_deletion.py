@@ -81,6 +81,6 @@ def test_unknown_topic_after_lost_response_counts_as_deleted() -> None:
 
 @pytest.mark.parametrize("answers", [(UNKNOWN,), (LOST, UNKNOWN)])
 def test_nonexistent_topic_is_not_deleted(answers: tuple[Any, ...]) -> None:
-    """Found by reading: a connection that could not be made was taken for a lost answer."""
+    """A failure to connect was mistaken for a lost response."""
     with pytest.raises(TopicNotFoundError):
         delete(NOTHING, *answers)

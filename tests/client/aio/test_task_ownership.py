@@ -52,7 +52,7 @@ def test_a_fixture_may_open_and_close_in_different_tasks(
 def test_start_and_close_are_enough(
     backend: str, address: str, new_topic: Callable[..., str]
 ) -> None:
-    """As a web framework's hooks do; several clients end in whatever order."""
+    """Several clients close in arbitrary order, as in a web framework's lifecycle hooks."""
     topic = new_topic()
 
     async def main() -> None:
@@ -161,7 +161,7 @@ def test_timeouts_below_round_trip_time_still_make_progress(
 
 
 def test_member_resumes_with_timeouts_below_round_trip_time() -> None:
-    """It has to ask for the leader, and whether the log still has what the group had read."""
+    """The member must look up the leader and validate the group's position against the log."""
 
     async def main(link: str) -> None:
         async with AsyncConsumer(link, "t", group="g") as consumer:

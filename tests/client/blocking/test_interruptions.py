@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from streambus_client import Record
     from tests.client.conftest import BrokerProcess
 
-# The interpreter swallows what a handler raises amid a finalizer, and says so.
+# The interpreter reports and ignores a signal handler's exception inside a finalizer.
 pytestmark = pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 FAST: dict[str, Any] = {"linger_ms": 0, "delivery_timeout_ms": 20_000, "request_timeout_ms": 5_000}
 
@@ -137,7 +137,7 @@ def test_admin_survives_exception_at_each_line() -> None:
 def test_close_from_a_signal_handler_at_each_moment(
     submitting: bool, address: str, new_topic: Callable[..., str]
 ) -> None:
-    """The interrupted call goes on, or says that the producer is closed; nothing is lost."""
+    """The interrupted call continues or reports a closed producer; no record is lost."""
     topic = new_topic()
     sent = 0
     for round_number in range(60):
@@ -161,7 +161,7 @@ def test_close_from_a_signal_handler_at_each_moment(
 
 
 def steps(stride: int) -> Iterator[int]:
-    """One in so many lines, each time others."""
+    """Every n-th line, with a different selection each time."""
     begin = Random().randrange(1, stride + 1)
     print("begins with line", begin)
     return count(begin, stride)
@@ -295,7 +295,7 @@ def test_async_client_survives_exception_in_event_loop(
 def test_async_client_leaves_no_socket_open_after_an_exception_while_it_connects(
     address: str,
 ) -> None:
-    gc.collect()  # what earlier tests have left
+    gc.collect()  # garbage from earlier tests
     with warnings.catch_warnings(record=True, action="always") as warned:
         for step in range(1, 200):
             admin = AsyncAdmin(address)

@@ -28,7 +28,7 @@ TIMEOUT_S = 60
 
 
 class Done(NamedTuple):
-    """How a command ended, and what it wrote."""
+    """A command's exit code and output."""
 
     returncode: int
     stdout: bytes

@@ -22,7 +22,7 @@ TYPER_TARGETS = {
 }
 
 OURS = {*BUILT_IN, "migrate"}
-"""Commands whose options name what they take; others show the option's own name."""
+"""Commands whose options have explicit metavars; the others show the option's name."""
 
 
 def commands(name: str, command: Any) -> Iterator[tuple[str, Any]]:

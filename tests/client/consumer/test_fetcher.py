@@ -221,7 +221,7 @@ def test_fetch_stops_before_corrupt_batch() -> None:
 @settings(max_examples=80, deadline=None)
 @given(data=st.data(), seed=st.integers(0, 2**32))
 def test_every_record_comes_once_and_in_order(data: st.DataObject, seed: int) -> None:
-    """Random answers, cuts, pauses, losses and ways of taking: each offset once, ascending."""
+    """Random responses, cuts, pauses, losses and poll methods yield each offset once, in order."""
     random = Random(seed)
     fetcher = make(2)
     seen: dict[int, list[int]] = {0: [], 1: []}

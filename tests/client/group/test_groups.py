@@ -54,7 +54,7 @@ async def some(consumer: Any) -> list[Any]:
 
 
 async def gather(consumer: Any, count: int) -> list[int]:
-    """Poll until so many records have come."""
+    """Poll until the given number of records has arrived."""
     found: list[int] = []
     with anyio.fail_after(WAIT_S_MAX):
         while len(found) < count:

@@ -19,7 +19,7 @@ from streambus_protocol import (
 
 
 def test_a_busy_coordinator_is_given_more_time_after_each_failure() -> None:
-    """Else a thousand members that come at once would all ask again, for ever."""
+    """Otherwise a thousand members that join at once would retry forever."""
     options = ClientOptions.make(
         "broker:1", client_id="c", connect_timeout_ms=1, request_timeout_ms=1, retry_backoff_ms=1,
         retry_backoff_ms_max=1, metadata_age_ms_max=1e9, random=Random(1),

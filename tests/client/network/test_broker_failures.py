@@ -36,7 +36,7 @@ FAST: dict[str, Any] = {"retry_backoff_ms": 10, "retry_backoff_ms_max": 100}
 
 @pytest.mark.parametrize("name", PROCESS_SHELLS)
 def test_clients_survive_broker_kill(name: str, broker_process: BrokerProcess) -> None:
-    """Everything acknowledged is there, in order; whatever is doubled follows its first copy."""
+    """All acknowledged records are present and in order; duplicates follow their originals."""
     broker = broker_process
     topic = broker.new_topic()
 
@@ -273,7 +273,7 @@ def test_any_of_the_bootstrap_servers_is_enough(
 def test_interrupted_poll_and_send_leave_usable_clients(
     address: str, new_topic: Callable[..., str]
 ) -> None:
-    """Ctrl-C in the middle of a wait; afterwards everything goes on."""
+    """The client still works after Ctrl-C interrupts a wait."""
     topic = new_topic()
     with Consumer(address, topic, start="earliest", fetch_wait_ms=5000) as consumer:
         consumer.positions()
@@ -319,7 +319,7 @@ def test_fork_after_import_is_safe(address: str, new_topic: Callable[..., str]) 
             with Producer(address, acks=1) as producer:
                 producer.submit(topic, b"child").result(timeout=40)
             os._exit(0)
-        except BaseException:  # noqa: BLE001 - whatever it is, the parent has to see it
+        except BaseException:  # noqa: BLE001 - report any exception to the parent
             os._exit(1)
     assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
     with Consumer(address, topic, start="earliest") as consumer:
@@ -339,7 +339,7 @@ def test_background_bug_fails_only_submitted_records(
 
 
 def test_interrupted_send_is_not_mistaken_for_next(broker_process: BrokerProcess) -> None:
-    """The answer to a send that Ctrl-C cut off must not be read as that of a later one."""
+    """The response to an interrupted send must not be matched to a later send."""
     broker = broker_process
     topic = broker.new_topic()
     with Producer(broker.address, acks=1, **FAST) as producer:

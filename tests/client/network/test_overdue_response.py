@@ -44,7 +44,7 @@ T0 = TopicPartition("t", 0)
 
 
 def metadata(*leaders: int, brokers: tuple[int, ...] = (1, 2)) -> MetadataResponse:
-    """An answer: who leads the partitions of the topic."""
+    """A metadata response with the leaders of the topic's partitions."""
     infos = tuple(BrokerInfo(node, *ADDRESSES[node], None) for node in brokers)
     partitions = tuple(
         PartitionInfo(0, number, leader, 1 if leader == 1 else 2, (1, 2), (1, 2))
@@ -69,7 +69,7 @@ class World:
         self.session.cluster.apply(metadata(1, 1), ["t"], SILENT, self.now)
 
     def look(self, answer: MetadataResponse | None, *wheres: TopicPartition) -> bool:
-        """Look for a successor; ``answer`` is what another broker says, None is silence."""
+        """Look for a new leader; ``answer`` is another broker's response, or None if it sends none."""
         operation = find_successor(self.session, SILENT, wheres or (T0,))
         return finish(operation, answer, self)
 
@@ -81,7 +81,7 @@ def finish(
     *,
     alive: bool = False,
 ) -> bool:
-    """Carry a look out; ``alive``: the silent broker answers on other connections."""
+    """Run a lookup; with ``alive``, the silent broker responds on other connections."""
     reply: Any = None
     failure: ClientError | None = None
     try:
@@ -119,7 +119,7 @@ def test_leader_checks_are_frequent_only_during_failover() -> None:
         ((1, 1), (1, 2), False),
         ((2, 1), (1, 2), True),
         ((1, 2), (1, 2), False),  # the other partition is not waited for
-        ((-1, 1), (1, 2), False),  # nobody leads it yet: the silent one may
+        ((-1, 1), (1, 2), False),  # no leader yet: the silent broker may still lead
         ((-1, 1), (2,), True),  # it has no session any more
     ],
 )

@@ -105,11 +105,11 @@ def test_idempotence_requires_acks_all(acks: int) -> None:
         Producer("127.0.0.1:1", acks=acks, idempotent=True)  # type: ignore[arg-type]  # an int, not its literal
 
 
-# --- The sender against what a broker remembers ---------------------------------------------------
+# --- The sender against a model of the broker's producer state -----------------------------------
 
 
 class Partition:
-    """A log, and what a broker knows of its producers."""
+    """A log and its producer state."""
 
     def __init__(self) -> None:
         self.values: list[bytes | None] = []
@@ -233,13 +233,13 @@ def run_timeout_ms(seed: int) -> float:
 
 
 class SwallowingProxy:
-    """Forwards to a broker; cuts a connection in place of handing back some of the answers.
+    """A proxy to a broker that drops some responses by closing the connection.
 
     Attributes:
-        swallowed: how many answers nobody saw.
-        doomed: the next answer of each of these is not seen either.
-        age: raised by one, the connections that there are carry nothing any more, and stay open,
-            as behind a firewall that has forgotten them.
+        swallowed: the number of dropped responses.
+        doomed: the next response to each of these is also dropped.
+        age: incrementing it makes existing connections drop all traffic but stay open, as behind a
+            firewall that has lost their state.
     """
 
     def __init__(self, port: int, broker_port: int) -> None:
@@ -285,7 +285,7 @@ class SwallowingProxy:
         target.close()
 
     def _is_doomed(self, data: bytes) -> bool:
-        """Whether these bytes begin with an answer that is not to be seen."""
+        """Whether these bytes start with a response that must be dropped."""
         if not self.doomed:
             return False
         found = {frame.api for frame in FrameDecoder().receive(data)} & self.doomed
@@ -378,7 +378,7 @@ def test_concurrent_sends_cause_no_duplicates(proxied: tuple[SwallowingProxy, st
 
 
 def test_forged_epochs_lose_no_record_of_id_owner(address: str) -> None:
-    """Somebody writes under the ids of a producer, in their last epoch: it goes on with others."""
+    """If another client uses a producer's ids at their last epoch, the producer gets new ids."""
     with Admin(address) as admin, Producer(address) as producer:
         admin.create_topic("forged")
         producer.send("forged", b"0")

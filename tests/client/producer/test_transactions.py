@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 
 class OurError(Exception):
-    """What a program raises."""
+    """An application exception."""
 
 
 def block(transaction: Any) -> Any:
@@ -45,7 +45,7 @@ def block(transaction: Any) -> Any:
 
 
 def values(address: str, topic: str, isolation: str = "committed") -> list[bytes]:
-    """What a reader gets, up to the end of the topic."""
+    """The values that a consumer reads up to the end of the topic."""
     with Consumer(
         address,
         topic,

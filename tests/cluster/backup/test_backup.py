@@ -36,7 +36,7 @@ class Sent(NamedTuple):
 
 
 class Past(NamedTuple):
-    """What happened to a cluster before it was lost."""
+    """The history of a cluster before it was lost."""
 
     seed: int
     bucket: SimulatedBucket

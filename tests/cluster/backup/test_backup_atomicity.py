@@ -91,7 +91,7 @@ async def saved_numbers(place: Repository, plan: Plan) -> Counter[bytes | None]:
 
 
 def plans_after_failures(seed: int, *, replicas: int) -> list[tuple[Plan, bool]]:
-    """Kill brokers amid commits; give each moment, and whether its transactions are whole."""
+    """Kill brokers during commits; return each restore point and whether it is atomic."""
     site, numbers = Site(seed, faults=UNEVEN), itertools.count()
 
     async def program() -> None:

@@ -60,7 +60,7 @@ def test_excluded_brokers_keep_their_replicas() -> None:
     before = assigned((9, 1), (9, 1), (9, 1), (9, 1))
     after = {**before, **rebalance(loads(2), before)}
     assert held(after) == {9: 4, 1: 2, 2: 2}
-    assert led(after)[9] == 4  # nobody but an operator takes it from one in maintenance
+    assert led(after)[9] == 4  # only an operator moves it off a broker in maintenance
 
 
 def test_racks_are_kept() -> None:

@@ -1,7 +1,7 @@
-"""A controller whose records cannot be written any more ends its own session, after its lease.
+"""A controller with a failed log ends its own session only after its lease expires.
 
-It went on as the controller, and prolonged its lease, but fenced itself at some moment: others
-could lead while it still might (simulated seed 5100363).
+It used to fence itself while still renewing its lease as controller, so two brokers could lead at
+once (simulated seed 5100363).
 """
 
 from __future__ import annotations

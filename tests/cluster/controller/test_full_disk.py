@@ -1,6 +1,6 @@
-"""Found by the simulator: a voter whose disk was full was taken for one that had lost its vote.
+"""A voter with a full disk was mistaken for a voter that had lost its vote.
 
-It wrote that down as soon as there was room, and never voted again with that directory.
+It persisted that state once space was freed, and never voted again with that directory.
 """
 
 from __future__ import annotations

@@ -95,7 +95,7 @@ def test_the_five_commands_of_the_guide_make_an_encrypted_cluster(tmp_path: Path
         running.wait(60)
 
 
-# --- who gets in -------------------------------------------------------------------------------
+# --- admission ---------------------------------------------------------------------------------
 
 
 class World:

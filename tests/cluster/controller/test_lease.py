@@ -16,7 +16,7 @@ SESSION_S = 1.8
 def test_a_lease_runs_from_the_sending_of_the_keepalive() -> None:
     lease = Lease()
     assert not lease.holds(0.0)
-    lease.granted(10.0, 2.0)  # answered at whatever time
+    lease.granted(10.0, 2.0)  # the arrival time of the response is irrelevant
     assert lease.holds(11.7)
     assert not lease.holds(11.8)
 
@@ -84,9 +84,9 @@ def test_no_leader_is_elected_during_a_lease() -> None:
                 controllers.append(Controller(now_s))
                 next_s = now_s + 6.0 * rng.random()
             present = controllers[-1]
-            if rng.random() < 0.5:  # its majority answers: nobody was elected before it was asked
+            if rng.random() < 0.5:  # a majority confirms that no election preceded the request
                 present.leadership.confirmed(now_s)
-            if rng.random() < 0.3:  # a keepalive, to one that may be deposed and not know it
+            if rng.random() < 0.3:  # a keepalive, possibly to a deposed controller
                 to = rng.choice(controllers[-2:])
                 arriving.append((now_s + 0.1 * rng.random(), controllers.index(to), now_s))
             while arriving and min(arriving)[0] <= now_s:

@@ -1,7 +1,7 @@
 """Found by the simulator: a broker registered twice within 70 ms.
 
 The first keepalive arrived before the controller had applied the registration. The controller
-reported the session as expired. The second session cost the broker what it led in the first.
+reported the session as expired. The second session cost the broker its leaderships.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A broker that was removed while it was away, or cut off, is told so when it comes back."""
+"""A broker that was removed while offline or isolated learns of its removal when it returns."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ def test_broker_replaced_while_partitioned_is_notified(gone: int) -> None:
 
 
 async def _soon(cluster: CalmCluster, holds: Callable[[], bool]) -> None:
-    """Go on in the moment in which something holds: in the next one more may."""
+    """Return as soon as the condition holds, before the cluster makes further progress."""
     ends_s = cluster.simulation.loop.time() + _TRIES_S
     while not holds():
         assert cluster.simulation.loop.time() < ends_s
@@ -113,7 +113,7 @@ async def _join_anew_and_be_cut_off(cluster: CalmCluster, host: Host) -> Host:
     await _soon(cluster, hears)
     controller = cluster.controller()
     assert controller.broker is not None
-    # The controller can send its log without the other voters, but register nobody.
+    # Without the other voters, the controller can send its log but cannot register brokers.
     for voter in controller.broker.quorum.membership.voters:
         if voter != controller.node_id:
             hosts.kill(hosts.hosts[voter], power_loss=False)
@@ -147,7 +147,7 @@ def _leads(host: Host) -> bool:
 
 
 def test_broker_removed_before_registering_is_readmitted() -> None:
-    """By its own log it is a member; nobody sends it anything any more."""
+    """The broker's own log lists it as a member, but it receives no more messages."""
     cluster, gone = _five(), 4
 
     async def script() -> None:
@@ -156,7 +156,7 @@ def test_broker_removed_before_registering_is_readmitted() -> None:
         controller = await _join_anew_and_be_cut_off(cluster, host)
         dead = [each for each in cluster.hosts.all if not each.alive]
         cluster.hosts.kill(controller, power_loss=False)
-        for each in dead:  # they lead without it: what it was asked for is forgotten
+        for each in dead:  # they lead without it, so its pending requests are lost
             cluster.hosts.start(each)
         await cluster.until(lambda: any(map(_leads, dead)), "another controller")
         cluster.hosts.start(controller)
@@ -202,7 +202,7 @@ def test_unreachable_peers_do_not_imply_removal() -> None:
         for number in (1, 2, 4, 5):
             cluster.hosts.kill(cluster.hosts.hosts[number], power_loss=False)
         await asyncio.sleep(5.0)
-        for number in (4, 5):  # learners: nobody can be elected
+        for number in (4, 5):  # learners cannot be elected
             cluster.hosts.start(cluster.hosts.hosts[number])
         await asyncio.sleep(10.0)
         for number in (1, 2):
@@ -222,7 +222,7 @@ def test_error_includes_a_remedy() -> None:
 
 @pytest.mark.parametrize("gone", [3, 4])
 def test_removed_broker_gets_no_more_connections(gone: int) -> None:
-    """Found by reading: all but the controller of that time went on, for as long as they lived."""
+    """All brokers except the controller kept connecting to it until they restarted."""
     cluster = _five()
 
     async def script() -> None:

@@ -33,7 +33,7 @@ def test_history_as_large_as_the_state_triggers_a_snapshot() -> None:
 
 
 def node_of(host: Host) -> Node:
-    """What a running broker knows."""
+    """The `Node` of a running broker."""
     assert host.node is not None
     return host.node
 

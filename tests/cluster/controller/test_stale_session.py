@@ -1,7 +1,7 @@
 """A follower that reconnected stayed out of the in-sync set: its older session ended later.
 
 Found by ``simulate cluster``: the leader noticed the end of the broken connection after the new
-one had fetched, and forgot what the follower held. Nothing made the follower say it again.
+one had fetched, and forgot the follower's progress. The follower never reported it again.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Records are refused on a nearly full disk and in a vanished directory; the rest goes on."""
+"""A nearly full disk or a missing directory rejects records, but other requests still work."""
 
 import asyncio
 import shutil

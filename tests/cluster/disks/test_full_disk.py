@@ -186,7 +186,7 @@ def test_leader_without_a_successor_is_read_only_until_space_is_freed() -> None:
 
 @pytest.mark.parametrize("role", ["controller", "follower"])
 def test_broker_with_a_stopped_log_steps_down_and_blocks_no_leader(role: str) -> None:
-    """A controller was stopped like any other: it prolonged nobody's lease, and fenced nobody."""
+    """A controller with a stopped log neither renewed leases nor fenced brokers."""
     cluster = CalmCluster(7)
     bootstrap = cluster.hosts.bootstrap
 

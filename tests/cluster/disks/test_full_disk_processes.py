@@ -45,7 +45,7 @@ def test_a_process_with_a_full_disk_resumes_without_a_restart(tmp_path: Path) ->
             producer.send("t", b"before", partition=partition)
 
         def state() -> str:
-            with suppress(ClientError):  # the controller may be the one that stands still
+            with suppress(ClientError):  # the stalled broker may be the controller
                 members = {each.node_id: each for each in admin.describe_cluster().members}
                 return members[FULL].state
             return "unknown"
@@ -65,7 +65,7 @@ def test_a_process_with_a_full_disk_resumes_without_a_restart(tmp_path: Path) ->
             while len(found) < 6:
                 found += [record.value for record in consumer.poll(timeout=10)]
         assert sorted(each or b"" for each in found) == [b"before"] * 3 + [b"full"] * 3
-        cluster.check()  # its process lives
+        cluster.check()  # its process is still running
         disk.empty()
         wait_until(lambda: state() == "alive", "a session again", WAIT_S_MAX)
         cluster.wait_in_sync(WAIT_S_MAX)

@@ -137,7 +137,7 @@ def test_bad_sectors_over_adjacent_batches_are_repaired(tmp_path: Path, size_byt
 
 
 def test_adjacent_damage_in_two_tables_is_repaired(tmp_path: Path) -> None:
-    """The repair of each place reads the batches beside it, and so meets the other place."""
+    """Repairing either corrupt range reads the adjacent batches, which include the other range."""
     values = [b"%05d" % number * 1_000 for number in range(6)]
     with running_cluster(tmp_path, **OFTEN, block_cache_bytes=0) as cluster:
         with Admin(cluster.bootstrap) as admin:

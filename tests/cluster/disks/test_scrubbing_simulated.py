@@ -43,7 +43,7 @@ async def end_of_round(cluster: CalmCluster, scrubber: Scrubber) -> None:
 
 
 def mended(cluster: CalmCluster) -> int:
-    """How many damaged places the brokers have mended."""
+    """The number of corrupt ranges that the brokers have repaired."""
     found = [host.broker.scrubber for host in cluster.hosts.all if host.broker is not None]
     return sum(each.mended for each in found if each is not None)
 
@@ -52,7 +52,7 @@ class Rotting(Compacted):
     """A compacted topic on disks that lose bits."""
 
     async def trouble(self) -> None:
-        """Flip a bit instead of what else may happen."""
+        """Flip a bit instead of injecting the usual faults."""
         await flip(self.cluster, self.random)
 
 

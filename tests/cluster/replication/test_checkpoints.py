@@ -21,7 +21,7 @@ _PARTITIONS = 20
 
 
 def test_event_loop_runs_between_checkpoints(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Found by reading: a thousand busy partitions held up everybody every five seconds."""
+    """Checkpoints of a thousand busy partitions blocked the event loop every five seconds."""
     cluster = CalmCluster(8, replace(calm(), partitions=_PARTITIONS))
 
     async def script() -> None:

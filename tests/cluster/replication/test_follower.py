@@ -66,7 +66,7 @@ def test_response_from_another_epoch_is_dropped() -> None:
 
 
 def test_response_to_a_request_before_the_log_moved_is_dropped() -> None:
-    """A replica that went, and came back empty, was offered what had been asked for before.
+    """A removed and re-added replica received the response to a fetch from before its removal.
 
     Simulated seed 8100655.
     """

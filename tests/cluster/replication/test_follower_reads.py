@@ -108,14 +108,14 @@ def racked(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RackedCluster]:
 
 
 class Reading:
-    """What one consumer has read: offset after offset, or the test ends."""
+    """Tracks one consumer's records, and fails the test unless their offsets are consecutive."""
 
     def __init__(self, consumer: Any) -> None:
         self.consumer = consumer
         self.count = 0
 
     async def read_to(self, count: int) -> None:
-        """Read until there are so many."""
+        """Read until the given count is reached."""
         ends_s = time.monotonic() + WAIT_S_MAX
         while self.count < count:
             assert time.monotonic() < ends_s, f"{self.count} of {count} read"
@@ -243,7 +243,7 @@ def test_followers_serve_only_fetches_that_state_their_position(racked: RackedCl
         assert fetch(1, None).error == ErrorCode.NOT_LEADER
 
         def in_step(offset: int) -> Any:
-            """Its answer when it is in step: on a busy machine it may be out of touch."""
+            """The follower's response once it is current; on a busy machine it may lose contact."""
             answers = []
 
             def serves() -> bool:

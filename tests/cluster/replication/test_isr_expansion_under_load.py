@@ -1,10 +1,9 @@
-"""Found by the simulator: a follower came into the in-sync set without all that was committed.
+"""A follower joined the ISR without all committed records.
 
-A leader that has asked for a larger in-sync set counts both sets until the answer comes. It forgot
-that when another partition of the same topic changed meanwhile. The new member could then lack
-records that the old set alone had committed. Had it been elected then, acknowledged records would
-have been lost. A smaller gap existed, too: between the decision to ask and the asking, a turn of
-the loop could pass.
+A leader that requests an ISR expansion must count both sets until the response arrives. It forgot
+the request when another partition of the topic changed. The new member could then lack records that
+the old ISR had committed, and electing it would have lost them. There was also a window of one
+event loop iteration between deciding on the request and sending it.
 """
 
 from __future__ import annotations
@@ -84,7 +83,7 @@ def test_unrelated_change_does_not_complete_a_pending_request() -> None:
         )  # fmt: skip
         assert host.node is not None
         assert replica.leading is not None
-        replica.leading.asked((1, 2, 3, 99))  # nobody has anything of 99 yet
+        replica.leading.asked((1, 2, 3, 99))  # replica 99 has reported no progress yet
         host.node.adopt_all()
         watermark = replica.leading.high_watermark
         await asyncio.sleep(0.5)

@@ -27,7 +27,7 @@ def moving(in_sync: tuple[int, ...]) -> PartitionRecord:
 
 
 def test_finish_waits_for_enough_target_replicas_in_sync() -> None:
-    """Broker 4 alone would have been left with what 1 and 4 had committed."""
+    """Otherwise broker 4 would hold the only copy of the records committed by 1 and 4."""
     lagging = moving((4, 1))
     assert reassignment.finish(lagging, ABLE, {}) is lagging
     done = reassignment.finish(moving((2, 4, 1)), ABLE, {})

@@ -1,4 +1,4 @@
-"""A replica's log on a real tree: what counts as durable after records were dropped from it."""
+"""The durable offset of a replica's log after truncation, on a real tree."""
 
 from __future__ import annotations
 

@@ -101,7 +101,7 @@ def test_follower_is_stale_after_silence_and_current_after_a_response() -> None:
     assert in_step(session, 12.0)
     assert not in_step(session, 12.1)
     session.request(12.1)
-    session.received((), 12.2, 10.1)  # it was on its way for long: what it says is old
+    session.received((), 12.2, 10.1)  # a delayed response with stale contents
     assert not in_step(session, 12.2)
     session.received((), 12.2)
     assert in_step(session, 12.2)

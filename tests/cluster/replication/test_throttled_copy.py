@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 TOPIC = "t"
 _RATE = 2_000  # bytes per second: the follower needs minutes
 _RECORDS = 300
-_LOOKS_PER_S_MAX = 20  # ten, and whatever the long polls add
+_LOOKS_PER_S_MAX = 20  # ten, plus a margin for long polls
 
 
 def _counted(sessions: FetchSessions) -> list[None]:

@@ -40,7 +40,7 @@ def eventually(holds: Callable[[], object], what: str) -> None:
 
 
 def isolate(hosts: Path) -> None:
-    """Move this thread, for good, into a network and a mount table of its own."""
+    """Move this thread permanently into new network and mount namespaces."""
     if ctypes.CDLL(None, use_errno=True).unshare(_CLONE_NEWNS | _CLONE_NEWNET):
         raise OSError(ctypes.get_errno(), "namespaces need root")
     hosts.write_text("127.0.0.1 localhost\n")

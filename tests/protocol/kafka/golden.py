@@ -36,7 +36,7 @@ def samples(seed: int) -> list[Sample]:
 
 
 def complaints(made: list[Sample]) -> list[str]:
-    """Say what any of the foreign codecs reads or writes differently."""
+    """Describe where a reference codec decodes or encodes differently from ours."""
     found = []
     for ask in (ask_java, ask_kio, ask_kafka_python):
         for sample, body, fields in ask(made):

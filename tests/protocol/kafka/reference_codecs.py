@@ -1,6 +1,6 @@
 """Reference codecs of the Kafka protocol, used to check our encoding.
 
-A referee decodes a body and encodes it again. Kafka's own classes and kafka-python also report the
+Each codec decodes a body and encodes it again. Kafka's own classes and kafka-python also report the
 fields by name, so swapped fields are detected even if both are numbers.
 """
 
@@ -49,7 +49,7 @@ class Sample(NamedTuple):
 
 
 class Verdict(NamedTuple):
-    """What a referee answered: the body, and the fields where it names them."""
+    """A reference codec's result: the encoded body, and the fields if it reports them."""
 
     sample: Sample
     body: bytes
@@ -82,7 +82,7 @@ def ask_java(samples: Iterable[Sample]) -> Iterator[Verdict]:
 
 
 def ask_kio(samples: Iterable[Sample]) -> Iterator[Verdict]:
-    """Ask kio about what it knows: a sample of an API or version that it lacks is left out."""
+    """Run the samples through kio, skipping APIs and versions that it does not support."""
     index, serial = import_module("kio.index"), import_module("kio.serial")
     for sample in samples:
         load = index.load_request_schema if sample.is_request else index.load_response_schema
@@ -97,7 +97,7 @@ def ask_kio(samples: Iterable[Sample]) -> Iterator[Verdict]:
 
 
 def ask_kafka_python(samples: Iterable[Sample]) -> Iterator[Verdict]:
-    """Ask kafka-python about what it knows: a sample that it lacks is left out."""
+    """Run the samples through kafka-python, skipping those that it does not support."""
     modules = [
         import_module(f"kafka.protocol.{name}")
         for name in ("admin", "consumer", "metadata", "producer", "sasl")
@@ -108,7 +108,7 @@ def ask_kafka_python(samples: Iterable[Sample]) -> Iterator[Verdict]:
         if known is None or sample.version > known.max_version:
             continue
         if name == "ApiVersionsResponse" and sample.message[0]:
-            continue  # it takes a refusal for version 0, whatever the refusal is
+            continue  # kafka-python decodes every error response as version 0
         value = known.decode(sample.body, version=sample.version)
         value._header = None
         yield Verdict(sample, value.encode(version=sample.version), None)

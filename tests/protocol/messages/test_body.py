@@ -1,4 +1,4 @@
-"""Every message round-trips in every version; whatever else arrives is refused and located."""
+"""Every message round-trips in every version; invalid input is rejected with its location."""
 
 from __future__ import annotations
 

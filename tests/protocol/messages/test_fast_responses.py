@@ -121,7 +121,7 @@ def test_other_responses_fall_back_to_general_decoder(
 
 @given(st.data(), st.sampled_from([ApiKey.PRODUCE, ApiKey.FETCH]))
 def test_changed_byte_is_never_misread(data: st.DataObject, api: ApiKey) -> None:
-    """What the short way still accepts, the general decoder reads in the same way."""
+    """Any input that the fast path accepts decodes identically in the general decoder."""
     if api is ApiKey.PRODUCE:
         frame = plain_produced(0).frame(3, 100, 7)
     else:

@@ -197,7 +197,7 @@ def test_16_new_leader_leaves_the_joint_configuration_exactly_once() -> None:
     cluster.tick(40)
     for box in cluster.boxes.values():
         changes = [(each.voters, each.outgoing) for each in configurations(box)]
-        # What may follow only writes down the new members' storages.
+        # Any later entries only record the new members' storage identities.
         assert changes[:2] == [((1, 2, 3, 4, 5), (1, 2, 3)), ((1, 2, 3, 4, 5), ())]
         assert set(changes[2:]) <= {((1, 2, 3, 4, 5), ())}
         assert len([each for each in configurations(box) if len(each.storages) < 5]) == 2

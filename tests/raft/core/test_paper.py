@@ -1,4 +1,4 @@
-"""What the paper and the thesis demand, section by section.
+"""The requirements of the Raft paper and thesis, section by section.
 
 Ongaro and Ousterhout, *In Search of an Understandable Consensus Algorithm* (extended version,
 2014); Ongaro, *Consensus: Bridging Theory and Practice* (2014).

@@ -89,7 +89,7 @@ def test_non_voter_votes_are_ignored() -> None:
 
 
 def test_quorums_of_adjacent_configurations_intersect() -> None:
-    """What makes changes safe: nothing can be decided twice, before and after a step."""
+    """Overlapping quorums prevent conflicting decisions before and after a membership change."""
     for before, after in product(subsets(4), subsets(4)):
         if before == after:
             continue

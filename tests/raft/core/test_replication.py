@@ -44,7 +44,7 @@ def test_02_old_term_entry_commits_only_with_current_term_entry() -> None:
         box.crash()
     cluster.heal()
     cluster.tick(10)
-    # A later leader: the old entry reaches everybody, its own entry nobody.
+    # A later leader replicates the old entry to all nodes, and its own entry to none.
     cluster.drop = lambda message: (
         isinstance(message, AppendRequest)
         and any(each.term > 1 for each in message.entries)
@@ -232,7 +232,7 @@ def test_reported_transport_loss_triggers_immediate_resend() -> None:
     cluster.settle()
     assert leader.core.status().members[NodeId(2)].next == 4
     cluster.heal()
-    leader.core.report_unreachable(NodeId(9))  # a stranger
+    leader.core.report_unreachable(NodeId(9))  # an unknown node
     cluster.settle()
     assert cluster[2].core.status().last == 1
     leader.core.report_unreachable(NodeId(2))

@@ -92,7 +92,7 @@ def test_18_interrupted_transfer_resumes_at_offset() -> None:
 
 
 def test_18_power_cut_between_last_chunk_and_install() -> None:
-    """Found by seed 1001480: every piece was there, none was left to ask for, and so for ever."""
+    """With all chunks received and none to request, the transfer never finished (seed 1001480)."""
     cluster = Cluster(snapshot_chunk_bytes=16)
     leader = lagging(cluster)
     box, meta = cluster[3], leader.disk.snapshot()

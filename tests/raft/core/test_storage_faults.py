@@ -154,7 +154,7 @@ def test_20_replaced_disk_is_not_registered_again() -> None:
 
 
 def test_20_readded_voter_votes_before_learning_of_it() -> None:
-    """Found by seed 1025058: its own log still called it a stranger, and its vote was needed."""
+    """The node's vote was needed before its own log recognized it again (seed 1025058)."""
     cluster = Cluster()
     leader = cluster.elect(1)
     cluster.isolate(3)
@@ -233,7 +233,7 @@ def test_21_crash_between_any_two_writes_applies_everything_once(kept: int, part
         for message in [each for other in cluster.boxes.values() for each in other.take()]:
             cluster[message.to].step(message)
         if step % 9 == 8:
-            # The state machine is durable by itself, up to what it has applied.
+            # The state machine persists its own state up to the applied index.
             durable_applied = box.core.status().applied
             box.disk.crash(kept, parts, 1)
             box.sent = []

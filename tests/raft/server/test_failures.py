@@ -96,7 +96,7 @@ def test_state_machine_error_stops_only_its_node(backend: str) -> None:
 
 
 class Short(Register):
-    """Forgets an answer."""
+    """Omits one result."""
 
     def apply(self, index: int, commands: Sequence[bytes]) -> list[Any]:
         return super().apply(index, commands)[1:]
@@ -136,7 +136,7 @@ def test_sync_failure_ends_leadership() -> None:
             successor = next(s for s in others if s.leadership.is_leader)
             await successor.propose(put("a", 3))
             assert await successor.read("a") == 3
-            # A restart with the same disk does not forget what the disk did.
+            # The disk failure is still known after a restart with the same disk.
             disks[leader.node_id].fail_syncs = False
             await cluster.stop(leader.node_id)
             again = await cluster.start(leader.node_id)
@@ -206,7 +206,7 @@ def test_wiped_node_does_not_count_until_readded(tmp_path: Path) -> None:
 
 
 def _is_foreign(cluster: Cluster, node: int) -> bool:
-    """Whether somebody who leads has noticed that a node came back with another disk."""
+    """Whether a leader has noticed that a node restarted with a different disk."""
     return any(
         member == node and status.foreign
         for server in cluster.servers.values()
@@ -339,7 +339,7 @@ def test_session_evicted_within_entry_keeps_its_results(
 
 
 def test_evicted_request_is_never_reapplied() -> None:
-    """Whatever the order in which requests come: here the newest first."""
+    """This holds for any request order; here the newest arrives first."""
     replica, session = replica_with_session()
     count = ANSWERS_MAX + 10
     requests = [SessionRequest(session, sequence, 1) for sequence in range(count, 0, -1)]

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 class Caller:
-    """A waiter that remembers what it was told."""
+    """A waiter that records its outcome."""
 
     def __init__(self) -> None:
         self.told: Any = None
@@ -66,7 +66,7 @@ class Follower:
         self.sent += messages
 
     def propose(self, request: SessionRequest | None = None) -> Caller:
-        """Propose, which sends it on; return who waits for it."""
+        """Propose a command, which is forwarded, and return its waiter."""
         caller = Caller()
         self.proposals.add(b"command", request, caller)
         self.relay.propose()

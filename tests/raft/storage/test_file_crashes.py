@@ -32,7 +32,7 @@ SEGMENT_BYTES = 4096
 
 
 class Log(NamedTuple):
-    """What the log holds at one moment."""
+    """The contents of the log at one point in time."""
 
     hard_state: HardState
     start: tuple[int, int]
@@ -40,7 +40,7 @@ class Log(NamedTuple):
 
 
 class Workload:
-    """Random operations on a storage, and the history of what it should hold."""
+    """Random operations on a storage, and the history of its expected contents."""
 
     def __init__(self, seed: int, files: SimulatedFileSystem) -> None:
         self.random = Random(seed)

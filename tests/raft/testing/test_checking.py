@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class Words:
-    """Keeps the words that it was given, in their order; an answer counts them."""
+    """Stores words in order; each result is the word count."""
 
     def __init__(self) -> None:
         self.words: list[str] = []
@@ -60,7 +60,7 @@ class EncodesTooLate(Words):
 
 
 class ForgetsInSilence(Words):
-    """Its answers are always right: only the state at the end differs."""
+    """Returns correct results, but ends in a different state."""
 
     def add(self, word: str) -> Any:
         super().add(word)

@@ -50,7 +50,7 @@ OPTIONS = TcpOptions(message_bytes_max=100_000, backoff_seconds_max=0.1)
 
 
 class Inbox:
-    """Takes what arrives."""
+    """Collects incoming messages."""
 
     def __init__(self) -> None:
         self.messages: list[PeerMessage] = []
@@ -65,7 +65,7 @@ def heartbeat(sender: int, to: int, number: int = 1) -> Heartbeat:
 
 @asynccontextmanager
 async def listening(**options: Any) -> AsyncIterator[tuple[TcpTransport, Inbox]]:
-    """Node 1, with nobody to dial."""
+    """Node 1, without peers."""
     inbox = Inbox()
     options.setdefault("options", OPTIONS)
     transport = TcpTransport(1, cluster="kv", listen=("127.0.0.1", 0), random=Random(1), **options)

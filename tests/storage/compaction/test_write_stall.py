@@ -29,7 +29,7 @@ SLOW: dict[str, Any] = {"level0_trigger": 4, "level0_slow": 4, "level0_stop": 12
 
 
 def deepen(tree: LSMTree, count: int, value: bytes = b"v") -> None:
-    """Put so many tables on top of each other, which nothing merges meanwhile."""
+    """Create the given number of overlapping tables without compacting them."""
     for _ in range(count):
         tree.put(b"a", value)
         tree.put(b"z", value)
@@ -88,7 +88,7 @@ def test_throttle_delays_are_batched_and_match_rate() -> None:
 
 
 def test_load_at_full_speed_is_slowed_down_and_never_refused() -> None:
-    """Compaction stands still for a while, and then goes on: nobody saw an error."""
+    """Compaction pauses and then resumes, and no write fails."""
     world = new_world()
     value = b"v" * 100_000
     with behind(world, 11, memtable_bytes=64 << 20) as tree:

@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 
 
 def fill(tree: LSMTree, count: int = 120, prefix: bytes = b"a") -> dict[bytes, bytes]:
-    """Write so many entries, and flush them: tables of two kilobytes each."""
+    """Write and flush the given number of entries, in tables of two kilobytes each."""
     written = {prefix + b"%04d" % number: b"v" * 100 for number in range(count)}
     for key, value in written.items():
         tree.put(key, value)
@@ -51,7 +51,7 @@ def fill(tree: LSMTree, count: int = 120, prefix: bytes = b"a") -> dict[bytes, b
 
 
 def settle(world: SimulatedWorld) -> None:
-    """Let the background do what it has to do, timers included."""
+    """Run all pending background work, including timers."""
     world.clock.advance(10.0)
     world.scheduler.run_until_idle()
 
@@ -212,7 +212,7 @@ def test_opening_on_a_full_disk_uses_the_reserve() -> None:
 
 
 def without_reserve(world: SimulatedWorld) -> SimulatedWorld:
-    """The same world after its process was killed and somebody has removed the reserve."""
+    """The same world after its process was killed and the reserve file was removed."""
     other = rebuilt(world)
     before = other.disk.used_bytes
     other.disk.unlink(f"{PATH}/RESERVE")
@@ -430,7 +430,7 @@ def test_real_file_system_that_is_full(small_disk: Path, monkeypatch: pytest.Mon
         with pytest.raises(DiskFullError):
             for number in range(100_000):
                 tree.put(b"log%06d" % number, os.urandom(4000))
-        # Somebody takes the very last block. A failing worker would give half a table back.
+        # Use up the last block. A failing worker would free half a table.
         with no_flush, no_compaction, open(small_disk / "other", "wb", 0) as other:
             with contextlib.suppress(OSError):
                 while True:
@@ -443,7 +443,7 @@ def test_real_file_system_that_is_full(small_disk: Path, monkeypatch: pytest.Mon
         for number in range(0, 20_000, 100):  # as a retention does it, piece by piece
             tree.delete_range(b"log%06d" % number, b"log%06d" % (number + 100))
         wait_until(lambda: _has_room(lambda: tree.put(b"again", b"v")))
-        # What the file system shows as free it may still refuse, until its journal is written.
+        # The file system may refuse space that it reports as free until its journal is written.
         wait_until(lambda: _has_room(tree.flush))
         wait_until(lambda: os.statvfs(small_disk).f_bavail > 20_000)
         tree.sync()

@@ -28,7 +28,7 @@ PACKAGE = "streambus_storage"
 
 
 class Interrupted(BaseException):
-    """What the handler raises; like a KeyboardInterrupt it is no Exception."""
+    """Raised by the signal handler; like KeyboardInterrupt, it is not an Exception."""
 
 
 @contextlib.contextmanager

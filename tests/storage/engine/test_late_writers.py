@@ -53,7 +53,7 @@ class Outcome(threading.Thread):
     def run(self) -> None:
         try:
             self.value = self._call()
-        except Exception as exc:  # noqa: BLE001 - whatever came of it
+        except Exception as exc:  # noqa: BLE001 - record any outcome
             self.value = exc
 
     def finish(self) -> Any:

@@ -25,7 +25,7 @@ LIMIT_S = 60.0
 
 
 class Interrupted(BaseException):
-    """What the handler raises; like a KeyboardInterrupt it is no Exception."""
+    """Raised by the signal handler; like KeyboardInterrupt, it is not an Exception."""
 
 
 class Storm:

@@ -361,7 +361,7 @@ def test_worker_yields_cpu_during_startup_then_stops_timer() -> None:
         "import os, signal, sys\n"
         "offers = []\n"
         "os.sched_yield = lambda: offers.append(None)\n"
-        f"{worker_process._BOOTSTRAP}\n"  # ends at once: nobody has a request
+        f"{worker_process._BOOTSTRAP}\n"  # exits at once: there is no request
         "print(len(offers), signal.getitimer(signal.ITIMER_REAL), file=sys.stderr)"
     )
     ran = subprocess.run(

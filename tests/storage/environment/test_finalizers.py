@@ -231,7 +231,7 @@ def test_forked_child_reads_regardless_of_parent_threads(tmp_path: Path) -> None
         for _ in range(30):
             child = os.fork()
             if child == 0:
-                signal.alarm(20)  # a lock that nobody gives back ends the child
+                signal.alarm(20)  # kill the child if it deadlocks
                 os._exit(0 if reader.count() == 5_000 and reader.get(b"0001") else 1)
             _, status = os.waitpid(child, 0)
             assert status == 0

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 def test_worker_whose_step_raises_retries(caplog: pytest.LogCaptureFixture) -> None:
-    """Found by chaos: an error behind a flush ended its thread, and writes stalled for good."""
+    """An error after a flush killed the worker thread, and writes stalled permanently."""
     calls = 0
     done = threading.Event()
 

@@ -42,7 +42,7 @@ History = dict[bytes, list[bytes | None]]
 
 
 def written(seed: int) -> tuple[SimulatedWorld, dict[bytes, bytes], History]:
-    """A tree with several levels and a log, what it holds, and what each key ever held."""
+    """A tree with several levels and a log, its contents, and each key's past values."""
     world, expected, history = _written(seed)
     return rebuilt(world), expected, history
 

@@ -1,4 +1,4 @@
-"""What the scenarios share: a tree on a simulated disk, and its files by their role."""
+"""Support for the scenarios: a tree on a simulated disk, and its files by role."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def cut(world: SimulatedWorld, mode: CutMode = "drop", seed: int = 0) -> Simulat
 
 
 def record_cuts(world: SimulatedWorld, mode: CutMode = "random") -> list[SimulatedFileSystem]:
-    """From now on, keep what a power cut would leave before each call."""
+    """Before each later call, save the disk image that a power cut would leave."""
     kept: list[SimulatedFileSystem] = []
 
     def keep(call: Call) -> None:

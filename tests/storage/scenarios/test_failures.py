@@ -179,7 +179,7 @@ def test_11_full_disk_in_flush_and_compaction_loses_nothing_and_leaves_no_orphan
 
 
 def compactable() -> tuple[SimulatedWorld, dict[bytes, bytes]]:
-    """A closed tree with overlapping tables, and what it holds."""
+    """A closed tree with overlapping tables, and its contents."""
     world = new_world()
     expected = {}
     with open_tree(world, automatic_compaction=False) as tree:
@@ -231,7 +231,7 @@ def test_19_corrupt_block_is_error_not_end_of_range() -> None:
                         else:
                             assert dict(found) == expected, at
                     assert [problem.path for problem in tree.verify().problems] == [path]
-                    # What the flip hit may be the filter, which a compaction does not read.
+                    # The flipped bit may be in the filter, which compaction does not read.
                     with contextlib.suppress(CorruptionError):
                         tree.compact()
                         assert dict(tree.scan()) == expected

@@ -31,7 +31,7 @@ def forged(
     forge_meta: Callable[[TableMeta], TableMeta] = lambda meta: meta,
     keys: list[bytes] = KEYS,
 ) -> str:
-    """A tree of one table, on which somebody laid hands before its checksums were made."""
+    """A tree with one table that was tampered with before its checksums were computed."""
     directory.mkdir()
     fs = RealFileSystem()
     writer = TableWriter(fs, table_path(str(directory), 1), SMALL_BLOCKS, lambda _: None)

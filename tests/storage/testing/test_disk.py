@@ -36,7 +36,7 @@ STEPS = st.one_of(
 
 
 def perform(disk: FileSystem, root: str, step: tuple[str, ...], number: int) -> object:
-    """Do one step; return what it returned, or the class and number of what it raised."""
+    """Run one step; return its result, or its exception's class and errno."""
     kind, *paths = step[0], *(f"{root}/{path}" for path in step[1:])
     try:
         if kind in ("create", "open_append"):
