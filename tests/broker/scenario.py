@@ -47,11 +47,11 @@ class Outcome:
 
 
 class Scenario:
-    """One run; see the module.
+    """One run; see the module docstring.
 
     Args:
-        seed: Decides everything.
-        duration_s: Virtual seconds of trouble.
+        seed: Determines the whole run.
+        duration_s: Virtual seconds of faults.
         keep_trace: Keep the trace as text.
     """
 
@@ -90,7 +90,7 @@ class Scenario:
         await process.start(clients.create_topic)
         tasks = [process.start(clients.produce, *each) for each in enumerate(PRODUCERS)]
         tasks.append(process.start(self._consume))
-        await self._make_trouble()
+        await self._inject_faults()
         clients.stopping = True
         self.simulation.network.heal()
         for task in tasks:
@@ -138,7 +138,7 @@ class Scenario:
         async with Broker(config, doors=doors):
             await asyncio.sleep(1e9)
 
-    async def _make_trouble(self) -> None:
+    async def _inject_faults(self) -> None:
         random, network = self.random, self.simulation.network
         end_s = self.simulation.loop.time() + self.duration_s
         while self.simulation.loop.time() < end_s:

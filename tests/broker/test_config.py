@@ -196,7 +196,7 @@ def test_config_objects_check_themselves() -> None:
     with pytest.raises(ConfigError, match="node_id = 0: is out of range; use 1 to"):
         BrokerConfig(node_id=0)
     with pytest.raises(ConfigError, match="is not an integer"):
-        BrokerConfig(node_id="1")  # type: ignore[arg-type]  # what is tested
+        BrokerConfig(node_id="1")  # type: ignore[arg-type]  # deliberate
     with pytest.raises(ConfigError, match="cleanup_policy"):
         TopicSettings(cleanup_policy="shred")
 

@@ -22,10 +22,10 @@ def test_a_failing_job_is_named_and_tried_again(tmp_path: Path) -> None:
     with EmbeddedBroker(config_for(tmp_path), log_stream=log) as embedded:
         broker = embedded.broker
         assert broker is not None
-        mended = False
+        fixed = False
 
         def work() -> None:
-            if not mended:
+            if not fixed:
                 raise ValueError("injected")
 
         async def begin() -> None:
@@ -39,7 +39,7 @@ def test_a_failing_job_is_named_and_tried_again(tmp_path: Path) -> None:
         with RawClient(embedded.address) as client:
             client.create_topic("t")
             assert client.produce("t", b"v").error == 0
-        mended = True
+        fixed = True
         wait_until(lambda: not broker.jobs.failing)
     events = [json.loads(line) for line in log.getvalue().splitlines()]
     assert any(event["event"] == "background work failed" for event in events)

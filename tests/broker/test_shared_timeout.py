@@ -11,11 +11,11 @@ from streambus_broker.quorum.shared_timeout import SharedTimeout
 LIMIT_S = 0.05
 
 
-async def wait_for_ever(patience: SharedTimeout) -> float:
+async def wait_forever(timeout: SharedTimeout) -> float:
     """Return how long the timeout took."""
     loop = asyncio.get_running_loop()
     began_s = loop.time()
-    with pytest.raises(TimeoutError), patience:
+    with pytest.raises(TimeoutError), timeout:
         await asyncio.Event().wait()
     task = asyncio.current_task()
     assert task is not None
@@ -25,14 +25,14 @@ async def wait_for_ever(patience: SharedTimeout) -> float:
 
 def test_each_task_gets_the_whole_limit_and_one_that_has_left_is_not_cancelled() -> None:
     async def test() -> None:
-        patience = SharedTimeout(LIMIT_S)
+        timeout = SharedTimeout(LIMIT_S)
         for _ in range(2):  # the timer starts again after a time without tasks
-            with patience:
+            with timeout:
                 pass
             waiting = []
             for _ in range(3):
                 await asyncio.sleep(LIMIT_S / 2)
-                waiting.append(asyncio.create_task(wait_for_ever(patience)))
+                waiting.append(asyncio.create_task(wait_forever(timeout)))
             assert min(await asyncio.gather(*waiting)) >= LIMIT_S
 
     asyncio.run(asyncio.wait_for(test(), 60))
@@ -40,10 +40,10 @@ def test_each_task_gets_the_whole_limit_and_one_that_has_left_is_not_cancelled()
 
 @pytest.mark.parametrize("is_late", [False, True])
 def test_a_cancellation_from_outside_is_no_timeout(is_late: bool) -> None:
-    async def wait(patience: SharedTimeout) -> None:
+    async def wait(timeout: SharedTimeout) -> None:
         task = asyncio.current_task()
         assert task is not None
-        with patience:
+        with timeout:
             try:
                 if not is_late:
                     task.cancel()

@@ -44,10 +44,10 @@ from tests.chaos.copiers import COPIES, Copiers
 from tests.chaos.disk import SmallDisk
 from tests.chaos.faults import ALL_FAULTS, FILE_FAULTS, NETWORK_FAULTS, Faults
 from tests.chaos.features import Features
-from tests.chaos.health import HealthWatch, unhealthy
+from tests.chaos.health import HealthMonitor, unhealthy
 from tests.chaos.load import TOPIC, Load
 from tests.chaos.security import PLAIN, PROFILE, Credentials, tls_context
-from tests.chaos.worker_group import Crew
+from tests.chaos.worker_group import WorkerGroup
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -76,7 +76,7 @@ class Run:
             replicas were in sync, and the longest that a producer waited in between.
         seconds: Records acknowledged in each second.
         load: The load, once it has begun.
-        crew: The workers of a consumer group, once they have begun.
+        worker_group: The workers of a consumer group, once they have begun.
         copiers: The workers of a second group, which use transactions.
         interrupted: Whether a signal ended the run early.
     """
@@ -87,11 +87,11 @@ class Run:
         self.counts: Counter[str] = Counter()
         self.seconds: list[int] = []
         self.load: Load | None = None
-        self.health = HealthWatch(UNREPORTED_S_MAX * options.patience)
+        self.health = HealthMonitor(UNREPORTED_S_MAX * options.patience)
         self.interrupted = False
         self._stop_asked_s = 0.0
         self._followers_served: Counter[int] = Counter()
-        self.crew: Crew | None = None
+        self.worker_group: WorkerGroup | None = None
         self.copiers: Copiers | None = None
         self._options = options
         self._directory = directory
@@ -136,7 +136,7 @@ class Run:
         """Give the workers their grants; return their profile."""
         if self._credentials is None:
             return PLAIN
-        groups = [f"group:{crew.group}" for crew in (Crew, Copiers)]
+        groups = [f"group:{each.group}" for each in (WorkerGroup, Copiers)]
         self._credentials.admit_workers(reads=[TOPIC, *groups], writes=[COPIES])
         return self._credentials.worker
 
@@ -177,8 +177,8 @@ class Run:
                 self.brokers.wait_equal, lambda: list(self.health.problems.values()),
             )  # fmt: skip
         told = self.cluster.address, self._directory, self._rng, self._admit_workers()
-        self.crew, self.copiers = crews = Crew(*told), Copiers(*told)
-        self.faults.crews = crews
+        self.worker_group, self.copiers = worker_groups = WorkerGroup(*told), Copiers(*told)
+        self.faults.worker_groups = worker_groups
         threading.excepthook = self._thread_failed
         counted = threading.Event()
         counters = [
@@ -210,9 +210,9 @@ class Run:
             load.problems,
             *(
                 partial(each.problems, load.senders, CAUGHT_UP_S_MAX * options.patience)
-                for each in crews
+                for each in worker_groups
             ),
-            lambda: self.faults.promises.judge(self.cluster.address),
+            lambda: self.faults.acknowledgements.judge(self.cluster.address),
             *verifications,
             lambda: [] if self._credentials is None else self._credentials.problems(),
         )
@@ -316,8 +316,8 @@ class Run:
 
     def close(self) -> None:
         """End everything."""
-        for crew in self.faults.crews:
-            crew.close()
+        for worker_group in self.faults.worker_groups:
+            worker_group.close()
         if self.features is not None:
             self.features.close()
         for server in self.cluster.servers.values():
@@ -412,7 +412,7 @@ def rack_of(node: int) -> str:
 
 def summary(options: argparse.Namespace, run: Run, took_s: float) -> dict[str, Any]:
     """The results in JSON-serializable form."""
-    load, promises = run.load, run.faults.promises
+    load, acknowledgements = run.load, run.faults.acknowledgements
     failed = sum(sender.failed for sender in load.senders) if load else 0
     rate = sum(run.seconds) / max(1, len(run.seconds))
     return {
@@ -423,10 +423,10 @@ def summary(options: argparse.Namespace, run: Run, took_s: float) -> dict[str, A
         "seconds_without": sum(count == 0 for count in run.seconds),
         "follower_reads": run.follower_reads, "handed_over": run.faults.handed_over,
         "rebuilt": run.brokers.rebuilt, "calls_failed": run.faults.io_errors,
-        "leaders_deposed": promises.deposed, "promises_kept": len(promises.kept),
-        "handled_twice": run.crew.twice if run.crew else 0,
+        "leaders_deposed": acknowledgements.deposed, "promises_kept": len(acknowledgements.kept),
+        "handled_twice": run.worker_group.twice if run.worker_group else 0,
         "copied_ranges": run.copiers.transactions if run.copiers else 0,
-        "refusals": promises.refusals, "faults": dict(run.counts),
+        "refusals": acknowledgements.refusals, "faults": dict(run.counts),
         "verified": dict(run.features.totals) if run.features else {},
         "stalls_reported": run.health.reported,
         "unreported_stall_s_max": round(run.health.unreported_s_max, 1),
@@ -452,7 +452,7 @@ def report(options: argparse.Namespace, run: Run, took_s: float) -> None:
         f" {result['not_acknowledged']} not, {run.follower_reads} reads from followers,"
         f" {run.faults.handed_over} brokers without room led no more,"
         f" {run.brokers.rebuilt} brokers rebuilt after damage, {run.faults.io_errors} calls failed,"
-        f" {run.faults.promises.deposed} leaders deposed under a client,"
+        f" {run.faults.acknowledgements.deposed} leaders deposed under a client,"
         f" {result['handled_twice']} records handled twice by a group,"
         f" {result['copied_ranges']} ranges copied in transactions;"
         f" {len(run.problems)} problems"

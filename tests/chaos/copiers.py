@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from streambus_client import Admin, Consumer, Security
 from streambus_client.errors import ClientError
 from tests.chaos.load import TOPIC
-from tests.chaos.worker_group import LOOK_S, Crew
+from tests.chaos.worker_group import LOOK_S, WorkerGroup
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -27,7 +27,7 @@ import itertools, random, sys
 from streambus_client import Consumer, Producer, Security
 from streambus_client.errors import ClientError
 
-class ChangedItsMind(Exception):
+class DeliberateAbortError(Exception):
     pass
 
 def copy(consumer, producer):
@@ -38,7 +38,7 @@ def copy(consumer, producer):
             value = b"%d %d" % (offsets[0], offsets[-1] + 1)
             transaction.send(copies, value, partition=partition)
         if random.random() < 0.05:
-            raise ChangedItsMind
+            raise DeliberateAbortError
 
 address, topic, group, copies = sys.argv[1:]
 user, timeouts = Security.chosen(), {"request_timeout_ms": 5000, "delivery_timeout_ms": 20000}
@@ -51,15 +51,15 @@ while True:
             while True:
                 try:
                     copy(consumer, producer)
-                except ChangedItsMind:
+                except DeliberateAbortError:
                     pass
     except ClientError as error:
         print(error, file=sys.stderr, flush=True)
 """
 
 
-class Copiers(Crew):
-    """The workers. Their arguments are those of `Crew`.
+class Copiers(WorkerGroup):
+    """The workers. Their arguments are those of `WorkerGroup`.
 
     Attributes:
         transactions: How many of them counted; known after `problems`.
@@ -103,9 +103,9 @@ class Copiers(Crew):
         return problem
 
     def problems(self, senders: Sequence[Sender], limit_s: float) -> list[str]:
-        """As in `Crew`; the workers end first, and their open transactions time out."""
+        """As in `WorkerGroup`; the workers end first, and their open transactions time out."""
         ends_s = time.monotonic() + limit_s
-        while Crew._unfinished(self) is not None and time.monotonic() < ends_s:
+        while WorkerGroup._unfinished(self) is not None and time.monotonic() < ends_s:
             time.sleep(LOOK_S)
         self.close()
         return super().problems(senders, limit_s)

@@ -19,7 +19,7 @@ from tests.chaos.brokers import out_of_sync
 from tests.chaos.health import hides_outage
 from tests.chaos.load import TOPIC as LOAD
 from tests.chaos.pinned import TOPIC as DEPOSED
-from tests.chaos.pinned import Pinned, Promises
+from tests.chaos.pinned import Acknowledgements, Pinned
 from tests.chaos.security import tls_context
 from tests.chaos.tools import (
     RIGHT,
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from tests.chaos.brokers import Brokers
     from tests.chaos.disk import SmallDisk
     from tests.chaos.network import Network
-    from tests.chaos.worker_group import Crew
+    from tests.chaos.worker_group import WorkerGroup
 
     Damage = Callable[[Path, Random], str]
 
@@ -100,9 +100,9 @@ class Faults:
         stopping: Set when the run must end; the current fault is then undone at once.
         handed_over: How often a broker with a full disk gave up all the leaderships that it could.
         io_errors: System calls that were made to fail.
-        promises: The records acknowledged by brokers that may have been deposed.
+        acknowledgements: The records acknowledged by brokers that may have been deposed.
         problems: The failed checks.
-        crews: The workers of consumer groups.
+        worker_groups: The workers of consumer groups.
     """
 
     def __init__(
@@ -115,10 +115,10 @@ class Faults:
         pause_s_max: float,
     ) -> None:
         self.stopping = False
-        self.crews: Sequence[Crew] = ()
+        self.worker_groups: Sequence[WorkerGroup] = ()
         self.handed_over = 0
         self.io_errors = 0
-        self.promises = Promises()
+        self.acknowledgements = Acknowledgements()
         self.problems: list[str] = []
         self._brokers = brokers
         self._rng = rng
@@ -194,10 +194,10 @@ class Faults:
         return f"broker {node} paused for {for_s:.1f} s"
 
     def _worker_kill(self) -> str:
-        return self._rng.choice(self.crews).kill(self._last)
+        return self._rng.choice(self.worker_groups).kill(self._last)
 
     def _worker_pause(self) -> str:
-        return self._rng.choice(self.crews).pause(self._last, self._some_time())
+        return self._rng.choice(self.worker_groups).pause(self._last, self._some_time())
 
     def _rolling(self) -> str:
         for node in self._brokers.servers:
@@ -269,7 +269,7 @@ class Faults:
         is_clean = self._rng.random() < 0.3
         (self._brokers.stop if is_clean else self._brokers.kill)(node)
         try:
-            said = self._spoil(node, damage, self._rng.choice((1, 1, 2)))
+            said = self._corrupt(node, damage, self._rng.choice((1, 1, 2)))
         finally:
             self._brokers.start(node)
         return f"broker {node} {'stopped' if is_clean else 'killed'}, {said}"
@@ -285,12 +285,12 @@ class Faults:
             self._last(self._rng.uniform(1, 4))
         self._brokers.kill(*nodes)
         try:
-            said = self._spoil(node, damage, 1)
+            said = self._corrupt(node, damage, 1)
         finally:
             order = self._start_in_any_order(nodes)
         return f"{before}all killed, {said} at broker {node}, started in the order {order}"
 
-    def _spoil(self, node: int, damage: Damage, tree_count: int) -> str:
+    def _corrupt(self, node: int, damage: Damage, tree_count: int) -> str:
         self._brokers.damaged.add(node)
         data = self._brokers.folder(node) / "data"
         trees = self._rng.sample(files.TREES, tree_count)
@@ -321,7 +321,7 @@ class Faults:
         node, for_s = self._leader_mostly(), self._some_time()
         with self._pinned(node):
             with self._healed() as net:
-                net.deafen(node, [net.host(each) for each in net.nodes if each != node])
+                net.drop_inbound(node, [net.host(each) for each in net.nodes if each != node])
                 self._last(for_s)
             time.sleep(_LINGER_S)
         return f"broker {node} hears no other broker for {for_s:.1f} s, and is heard"
@@ -331,8 +331,8 @@ class Faults:
         for_s = self._some_time()
         with self._healed() as net:
             one, other = self._rng.sample(net.nodes, 2)
-            net.deafen(one, [net.host(other)])
-            net.deafen(other, [net.host(one)])
+            net.drop_inbound(one, [net.host(other)])
+            net.drop_inbound(other, [net.host(one)])
             self._last(for_s)
         return f"brokers {one} and {other} lose each other for {for_s:.1f} s"
 
@@ -342,7 +342,9 @@ class Faults:
         with self._healed() as net:
             for place, node in enumerate(net.nodes):
                 left = net.nodes[place - 1]
-                net.deafen(node, [net.host(each) for each in net.nodes if each not in (node, left)])
+                net.drop_inbound(
+                    node, [net.host(each) for each in net.nodes if each not in (node, left)]
+                )
             self._last(for_s)
         return f"each broker hears its neighbour alone for {for_s:.1f} s"
 
@@ -357,7 +359,9 @@ class Faults:
         for_s, percent = self._some_time(), self._rng.randint(1, 50)
         with self._healed() as net:
             for node in net.nodes:
-                net.deafen(node, [net.host(each) for each in net.nodes if each != node], percent)
+                net.drop_inbound(
+                    node, [net.host(each) for each in net.nodes if each != node], percent
+                )
             self._last(for_s)
         return f"{percent} % of the packets between brokers lost for {for_s:.1f} s"
 
@@ -529,7 +533,7 @@ class Faults:
             return "a partition has no leader"
         with Producer(self._brokers.address, acks="all", security=Security.chosen()) as producer:
             value = b"probe %d" % time.monotonic_ns()
-            self.promises.kept[value] = producer.send(DEPOSED, value).offset
+            self.acknowledgements.kept[value] = producer.send(DEPOSED, value).offset
         return None
 
     def _cannot_read(self, _admin: Admin) -> str | None:
@@ -541,7 +545,7 @@ class Faults:
         """A client that stays with a broker while the context is open."""
         servers = self._brokers.servers
         others = [server.address for other, server in servers.items() if other != node]
-        return Pinned(self.promises, servers[node].address, others, node)
+        return Pinned(self.acknowledgements, servers[node].address, others, node)
 
     def _leader_mostly(self) -> int:
         """The leader that a pinned client can be tried on, or sometimes anybody."""

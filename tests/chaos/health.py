@@ -32,7 +32,7 @@ class Client(NamedTuple):
     progress: int
 
 
-class HealthWatch:
+class HealthMonitor:
     """Asks for the cluster's health while any client makes no progress.
 
     Args:

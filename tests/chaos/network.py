@@ -93,7 +93,7 @@ class Network:
         """The command prefix that runs a program in a broker's namespace."""
         return ("ip", "netns", "exec", self._name(node))
 
-    def deafen(self, node: int, to: Iterable[str], percent: int = 100) -> None:
+    def drop_inbound(self, node: int, to: Iterable[str], percent: int = 100) -> None:
         """Drop all or a fraction of a broker's inbound packets from the given addresses.
 
         This replaces the broker's earlier drop rules.
@@ -118,9 +118,9 @@ class Network:
         others = [node for node in self.nodes if node not in group]
         far = [self.host(node) for node in others]
         for node in group:
-            self.deafen(node, [*far, HUB] if clients else far)
+            self.drop_inbound(node, [*far, HUB] if clients else far)
         for node in others:
-            self.deafen(node, [self.host(each) for each in group])
+            self.drop_inbound(node, [self.host(each) for each in group])
 
     def heal(self, *nodes: int) -> None:
         """Let everything through again, at some brokers or at all."""

@@ -29,7 +29,7 @@ _PATIENCE_S = 3.0
 
 
 @dataclass(slots=True)
-class Promises:
+class Acknowledgements:
     """The acknowledgements that pinned clients received during the whole run.
 
     Attributes:
@@ -59,14 +59,16 @@ class Pinned:
     """One client, pinned while the context is open.
 
     Args:
-        promises: Collects the client's acknowledgements.
+        acknowledgements: Collects the client's acknowledgements.
         leader: The broker's address.
         others: The addresses of the other brokers.
         node: The broker's node id.
     """
 
-    def __init__(self, promises: Promises, leader: str, others: Sequence[str], node: int) -> None:
-        self._promises = promises
+    def __init__(
+        self, acknowledgements: Acknowledgements, leader: str, others: Sequence[str], node: int
+    ) -> None:
+        self._acknowledgements = acknowledgements
         self._leader = leader
         self._others = others
         self._node = node
@@ -106,11 +108,11 @@ class Pinned:
         [partition] = admin.describe_topic(TOPIC).partitions
         is_deposed = partition.leader not in (self._node, -1)
         self._successor_epoch = partition.leader_epoch if is_deposed else None
-        self._promises.deposed += is_deposed and not self._was_deposed
+        self._acknowledgements.deposed += is_deposed and not self._was_deposed
         self._was_deposed |= is_deposed
         for epoch, value, offset in earlier:
             if epoch == self._successor_epoch:
-                self._promises.kept[value] = offset
+                self._acknowledgements.kept[value] = offset
 
     def _produce(self) -> None:
         number = 0
@@ -132,11 +134,13 @@ class Pinned:
         answer = client.produce_batch(TOPIC, batch, acks=acks)
         if answer.error:
             code = ErrorCode(answer.error)
-            refusals = self._promises.refusals
+            refusals = self._acknowledgements.refusals
             refusals[code.name] = refusals.get(code.name, 0) + 1
             if not code.retriable:
-                self._promises.problems.append(f"a producer was refused for good: {code.name}")
+                self._acknowledgements.problems.append(
+                    f"a producer was refused for good: {code.name}"
+                )
         elif acks == -1:
-            self._promises.kept[value] = answer.base_offset
+            self._acknowledgements.kept[value] = answer.base_offset
         elif (epoch := self._successor_epoch) is not None:
             self._unconfirmed.append((epoch, value, answer.base_offset))

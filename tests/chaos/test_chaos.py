@@ -198,7 +198,7 @@ def test_a_copy_may_differ_by_compaction_only() -> None:
     [(0, {"can_write"}, True), (0, {"can_read"}, False), (1, {"can_write"}, False)],
 )
 def test_only_a_long_stall_that_health_denies_is_a_violation(progress, claims, is_violation):
-    watch = health.HealthWatch(30)
+    watch = health.HealthMonitor(30)
     watch.observe({health.Client("producer", "can_write", 0)}, {"can_write"}, 0)
     for now_s in (20, 40):
         assert not watch.problems

@@ -48,7 +48,7 @@ with open(notes, "a") as file:
 """
 
 
-class Crew:
+class WorkerGroup:
     """The workers.
 
     Args:

@@ -55,7 +55,7 @@ def _set_coordinator_count(count):
 
 
 class CombinedScenario(Scenario):
-    """One run; see the module."""
+    """One run; see the module docstring."""
 
     topics = len(_TOPICS) + 1  # with the coordinators' topic
 

@@ -33,10 +33,10 @@ _EXPECTED = (JoinError, DuplicateBrokerError)
 
 
 _Heard = Callable[[str, str], None]
-"""Told the operation and the event of a log line."""
+"""Called with the operation and the event of a log line."""
 
 
-class _NotedLogs(LogSink):
+class _TraceLogSink(LogSink):
     """Has a broker's log lines stand in the text of the trace, and others hear them."""
 
     def __init__(self, simulation: Simulation, node_id: int, heard: _Heard) -> None:
@@ -70,7 +70,7 @@ class _SimulatedBroker(Broker):
     def __init__(
         self, config: BrokerConfig, doors: Environment, simulation: Simulation, heard: _Heard
     ) -> None:
-        self._noted = _NotedLogs(simulation, config.node_id, heard)
+        self._noted = _TraceLogSink(simulation, config.node_id, heard)
         super().__init__(config, doors=doors)
 
     def logger(self, component: str) -> Logger:

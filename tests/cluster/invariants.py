@@ -33,8 +33,8 @@ from streambus_storage import LSMTree, NotATreeError, Options, StorageError
 from streambus_storage.testing import SimulatedScheduler, random_source
 from tests.cluster.follower_reads import FollowerReads
 from tests.cluster.hosts import checked_replicas
-from tests.cluster.invariants_logs import look_at_followers, look_at_sessions
-from tests.cluster.invariants_metadata import MetadataWatch
+from tests.cluster.invariants_logs import check_followers, check_sessions
+from tests.cluster.invariants_metadata import MetadataChecker
 from tests.support.clients import TOPIC
 from tests.support.history import CheckFailedError
 
@@ -50,10 +50,10 @@ _PAUSE_S = 0.05
 _LOOKS_AFTER_TRUNCATION = 3  # the replacement records are being synced
 SENT_WHAT_DOES_NOT_FIT = "the leader sent an invalid batch"
 """As `cluster.fetcher` says it."""
-_NO_DICE = random_source(0, "nothing is drawn in this mode")
+_UNUSED_RNG = random_source(0, "nothing is drawn in this mode")
 
 
-class Watch:
+class InvariantChecker:
     """Observes all brokers, and checks the invariants.
 
     Attributes:
@@ -73,7 +73,7 @@ class Watch:
         self.suspicious = 0
         self.reads = FollowerReads(hosts, history)
         self._minimum = hosts.shape.replication_factor // 2 + 1
-        self._metadata = MetadataWatch(hosts)
+        self._metadata = MetadataChecker(hosts)
         hosts.opened, hosts.heard, hosts.given = self._opened, self._heard, self._given
 
     async def run(self) -> None:
@@ -86,10 +86,10 @@ class Watch:
             await asyncio.sleep(_PAUSE_S)
             for host in self._hosts.all:
                 self.look(host)
-            self._look_at_in_sync_sets()
+            self._check_in_sync_sets()
             if self.suspicious:
                 self.suspicious -= 1
-                self.look_at_disks()
+                self.check_disks()
 
     def look(self, host: Host) -> None:
         """Look at one broker."""
@@ -115,16 +115,16 @@ class Watch:
             if end < before:
                 self.suspicious = _LOOKS_AFTER_TRUNCATION
             elif end > before and self._led.get(log) == log.leader_epoch:
-                self._look_at_append(host, node, replica)
+                self._check_append(host, node, replica)
             self._led[log] = log.leader_epoch if leads else -1
             self._ends[log] = end
             self.reads.look(host, replica)
             if leads:
-                self._look_at_leader(host, replica)
-                look_at_followers(self._hosts, host, replica)
-            self._look_beside(host, replica)
-        self._look_at_lease(host, node)
-        look_at_sessions(host, node)
+                self._check_single_leader(host, replica)
+                check_followers(self._hosts, host, replica)
+            self._check_derived_state(host, replica)
+        self._check_lease(host, node)
+        check_sessions(host, node)
 
     def _note(self, replica: Replica) -> None:
         """Record a broker's view of one of its replicas."""
@@ -160,13 +160,13 @@ class Watch:
         try:
             if operation == "truncate":
                 for replica in checked_replicas(node):
-                    self._look_beside(host, replica)
+                    self._check_derived_state(host, replica)
             elif event == SENT_WHAT_DOES_NOT_FIT and all(map(_is_sound, self._hosts.all)):
                 raise CheckFailedError(f"broker {host.node_id}: {event}")
         except CheckFailedError as error:  # keep it for the next check: a broker would catch it
             self._metadata.problem = str(error)
 
-    def _look_at_in_sync_sets(self) -> None:
+    def _check_in_sync_sets(self) -> None:
         for number, record in self._newest.items():
             watermark = self._history.watermarks[number]
             for member in record.in_sync:
@@ -185,7 +185,7 @@ class Watch:
 
     # --- leases --------------------------------------------------------------------------------
 
-    def _look_at_append(self, host: Host, node: Node, replica: Replica) -> None:
+    def _check_append(self, host: Host, node: Node, replica: Replica) -> None:
         """A log has grown: not on a leader whose lease was over before and is not renewed."""
         over_since_s = host.lapsed_s
         if over_since_s is not None and node.leads_until_s <= over_since_s:
@@ -193,7 +193,7 @@ class Watch:
                 f"broker {host.node_id} appended to {replica.stored.log} without a lease"
             )
 
-    def _look_at_lease(self, host: Host, node: Node) -> None:
+    def _check_lease(self, host: Host, node: Node) -> None:
         if host.read_without_lease:
             raise CheckFailedError(f"broker {host.node_id} let clients read without a lease")
         if node.lapsed():
@@ -219,7 +219,7 @@ class Watch:
     # --- logs ----------------------------------------------------------------------------------
 
     @staticmethod
-    def _look_beside(host: Host, replica: Replica) -> None:
+    def _check_derived_state(host: Host, replica: Replica) -> None:
         """State derived from a log must not refer to truncated records."""
         stored = replica.stored
         end = stored.log.next_offset
@@ -255,7 +255,7 @@ class Watch:
 
     # --- disks ---------------------------------------------------------------------------------
 
-    def look_at_disks(self) -> None:
+    def check_disks(self) -> None:
         """Check that the records that leaders consider durable are on disk.
 
         Cost: some milliseconds for each broker.
@@ -308,7 +308,7 @@ class Watch:
                 f"{replica.partition} is committed up to {watermark}; on the disks of {holders}"
             )
 
-    def _look_at_leader(self, host: Host, replica: Replica) -> None:
+    def _check_single_leader(self, host: Host, replica: Replica) -> None:
         number, epoch = replica.partition, replica.stored.log.leader_epoch
         self.epochs[number] = max(self.epochs.get(number, 0), epoch)
         led = (host.node_id, host.starts)
@@ -345,7 +345,7 @@ def _check_belief(
 
 def _durable_ends(host: Host) -> dict[int, int]:
     """By partition id, where the logs on a disk would end after a loss of power now."""
-    disk = host.disk.power_cut(_NO_DICE, "drop")
+    disk = host.disk.power_cut(_UNUSED_RNG, "drop")
     if not disk.exists("/broker/data"):
         return {}
     ends: dict[int, int] = {}

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from tests.cluster.hosts import Host, Hosts
 
 
-def look_at_followers(hosts: Hosts, host: Host, replica: Replica) -> None:
+def check_followers(hosts: Hosts, host: Host, replica: Replica) -> None:
     """Compare a leader's log with those of its followers.
 
     Raises:
@@ -62,7 +62,7 @@ def _epochs(known: LeaderEpochs, begin: int, end: int) -> list[tuple[int, int]]:
     return [(known.epoch_before(begin + 1), begin), *found]
 
 
-def look_at_sessions(host: Host, node: Node) -> None:
+def check_sessions(host: Host, node: Node) -> None:
     """Check that no follower has two sessions.
 
     Raises:

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from tests.cluster.hosts import Host, Hosts
 
 
-class MetadataWatch:
+class MetadataChecker:
     """Checks each change of the metadata.
 
     Args:
@@ -116,10 +116,10 @@ def judge(
     new = set(after.adding) - set(before.adding) - set(before.in_sync)
     if not done <= set(after.in_sync) or new & set(after.in_sync):
         return f"those that were to be added were {before.adding}"
-    return _judge_in_sync(before, after, brokers_before, brokers, older)
+    return _check_in_sync(before, after, brokers_before, brokers, older)
 
 
-def _judge_in_sync(
+def _check_in_sync(
     before: PartitionRecord,
     after: PartitionRecord,
     brokers_before: Mapping[int, BrokerRecord],

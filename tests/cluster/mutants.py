@@ -8,7 +8,7 @@ to fail with it.
 
 With ``--tries K`` there are K independent tries of each, including recorded tries. A mutant is
 abandoned once its detection rate cannot reach 95 %. Each try goes into the record,
-``docs/testing/cluster-mutants.json``, at once. After an interruption the same command goes on.
+``docs/testing/cluster-mutants.json``, at once. After an interruption the same command continues.
 Several can run concurrently, each with its own ``--part``. ``--table`` prints the record.
 Without ``--tries``, each is tried once and nothing is written.
 """

@@ -59,7 +59,7 @@ RARE = {
 
 
 def first_failure(mutant, message, seeds):
-    """The first seed that fails with this message while the bug is planted, or None."""
+    """The first seed that fails with this message while the bug is injected, or None."""
     with planted(mutant):
         for seed in seeds:
             try:

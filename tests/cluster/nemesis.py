@@ -13,14 +13,14 @@ from streambus_broker.controller.brokers import NOBODY
 from tests.cluster import losses
 from tests.cluster.hosts import checked_replicas
 from tests.cluster.operators import Operators
-from tests.cluster.targeted_faults import AimedTroubles
+from tests.cluster.targeted_faults import TargetedFaults
 
 if TYPE_CHECKING:
     from typing import Literal
 
     from streambus_broker.testing import SimulatedProcess, Simulation
     from tests.cluster.hosts import Host, Hosts
-    from tests.cluster.invariants import Watch
+    from tests.cluster.invariants import InvariantChecker
     from tests.cluster.shape import Shape
     from tests.support.clients import Clients
     from tests.support.history import Sent
@@ -44,7 +44,7 @@ _PATIENCE_S = 2.0
 _VOTERS_MIN = 3
 
 
-class Nemesis(Operators, AimedTroubles):
+class Nemesis(Operators, TargetedFaults):
     """Injects the faults of a simulated run.
 
     Args:
@@ -63,7 +63,7 @@ class Nemesis(Operators, AimedTroubles):
         shape: Shape,
         clients: Clients,
         process: SimulatedProcess,
-        watch: Watch,
+        watch: InvariantChecker,
     ) -> None:
         super().__init__(simulation, hosts, shape, process)
         self._clients = clients
@@ -83,7 +83,7 @@ class Nemesis(Operators, AimedTroubles):
                 return
             kind = random.choices(kinds, weights)[0]
             if random.random() < shape.looks:
-                self._watch.look_at_disks()
+                self._watch.check_disks()
             await self._inject(kind)
             if random.random() < shape.patience:
                 await self._next_acknowledged(_PATIENCE_S)
@@ -161,7 +161,7 @@ class Nemesis(Operators, AimedTroubles):
         record = await self._next_acknowledged(1.0)
         if record is None:
             return
-        self._watch.look_at_disks()
+        self._watch.check_disks()
         leader = self._leader(record.partition)
         members = [] if leader is None else self._in_sync(leader, record.partition)
         who = self._random.random()

@@ -48,9 +48,9 @@ class Operators:
         self._tasks: list[asyncio.Task[Any]] = []
         self.asking = 0
 
-    def _later(self, trouble: Coroutine[Any, Any, None]) -> None:
+    def _later(self, fault: Coroutine[Any, Any, None]) -> None:
         """Run a fault in the background, so that the next one can overlap it."""
-        task = asyncio.ensure_future(trouble)
+        task = asyncio.ensure_future(fault)
         task.add_done_callback(lambda done: done.cancelled() or done.result())
         self._tasks.append(task)
 

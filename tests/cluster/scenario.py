@@ -17,7 +17,7 @@ from streambus_broker.controller.commands import SetVote
 from streambus_broker.testing import Simulation
 from streambus_storage import StorageError
 from tests.cluster.hosts import Host, Hosts
-from tests.cluster.invariants import Watch
+from tests.cluster.invariants import InvariantChecker
 from tests.cluster.nemesis import Nemesis
 from tests.cluster.shape import Shape, draw
 from tests.support.clients import Clients
@@ -51,11 +51,11 @@ class Outcome:
 
 
 class Scenario:
-    """One run; see the module.
+    """One run; see the module docstring.
 
     Args:
-        seed: Decides everything.
-        duration_s: Virtual seconds of trouble; None leaves it to the seed.
+        seed: Determines the whole run.
+        duration_s: Virtual seconds of faults; None leaves it to the seed.
         shape: Overrules the seed.
         keep_trace: Keep the trace as text.
     """
@@ -76,13 +76,13 @@ class Scenario:
         self.hosts = Hosts(self.simulation, self.shape)
         self.history = History(self.shape.partitions, len(self.shape.writers))
         self.clients = Clients(self.simulation, self.hosts.bootstrap, self.history)
-        self.watch = Watch(self.hosts, self.history)
+        self.watch = InvariantChecker(self.hosts, self.history)
 
     def run(self) -> Outcome:
         """Run and check.
 
         Raises:
-            CheckFailedError: A promise is broken.
+            CheckFailedError: An invariant is violated.
             SimulationError, TimeoutError: As for `Simulation.run`.
         """
         self.simulation.trace(str(self.shape))
@@ -134,11 +134,11 @@ class Scenario:
 
     async def _grow(self) -> None:
         """Have every broker vote in a cluster that one of them began alone."""
-        founder = self.hosts.all[0]
-        assert founder.broker is not None
-        group = founder.broker.quorum
+        initial_voter = self.hosts.all[0]
+        assert initial_voter.broker is not None
+        group = initial_voter.broker.quorum
         for host in self.hosts.all[1:]:
-            await founder.process.start(group.propose, SetVote(host.node_id, wanted=True))
+            await initial_voter.process.start(group.propose, SetVote(host.node_id, wanted=True))
         while len(group.membership.voters) < self.shape.brokers:
             await asyncio.sleep(0.05)
 

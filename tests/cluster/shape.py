@@ -83,7 +83,7 @@ class Shape:
         partitions: The topic's number of partitions.
         writers: The producers.
         client_racks: Each consumer's rack; None reads from leaders.
-        duration_s: Virtual seconds of trouble.
+        duration_s: Virtual seconds of faults.
         spacing_s: Mean time between faults.
         patience: The probability that the next fault waits for the cluster to recover.
         looks: The probability of checking the disks before a fault.
@@ -129,7 +129,7 @@ def draw(random: Random, duration_s: float | None = None) -> Shape:
 
     Args:
         random: The rng.
-        duration_s: Virtual seconds of trouble; None draws them too.
+        duration_s: Virtual seconds of faults; None draws them too.
     """
     voters, joined = random.choices(
         ((3, 0), (3, 1), (3, 2), (5, 0), (1, 2)), (0.67, 0.13, 0.06, 0.06, 0.08)

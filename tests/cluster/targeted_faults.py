@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 _LOOK_S = 0.005
 
 
-class AimedTroubles:
+class TargetedFaults:
     """The targeted faults; a part of `nemesis.Nemesis`, which documents the attributes."""
 
     simulation: Simulation
@@ -35,7 +35,7 @@ class AimedTroubles:
 
     if TYPE_CHECKING:
 
-        def _later(self, trouble: Coroutine[Any, Any, None]) -> None: ...
+        def _later(self, fault: Coroutine[Any, Any, None]) -> None: ...
         def _ask(self, request: Any) -> None: ...
         def _some_leader(self) -> tuple[Host, int] | None: ...
         def _some_pair(self) -> tuple[Host, Host, int] | None: ...

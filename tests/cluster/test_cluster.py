@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 def values(cluster: Cluster, topic: str, count: int) -> list[bytes]:
-    """Read so many records from the beginning."""
+    """Read the given number of records from the beginning."""
     found: list[bytes] = []
     with Consumer(cluster.bootstrap, topic, start="earliest") as consumer:
         ends_s = time.monotonic() + 40  # they may have to wait for a leader

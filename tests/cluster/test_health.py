@@ -1,4 +1,4 @@
-"""`cluster_health` on simulated clusters: its answers match what clients experience."""
+"""`cluster_health` on simulated clusters: its responses match what clients experience."""
 
 import asyncio
 import re

@@ -8,7 +8,7 @@ import pytest
 
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer
 from tests.cluster.calm import CalmCluster
-from tests.cluster.invariants import Watch
+from tests.cluster.invariants import InvariantChecker
 from tests.support.history import CheckFailedError, Reader
 
 TOPIC = "t"
@@ -18,7 +18,7 @@ def test_delivered_record_counts_as_committed_after_its_broker_is_gone() -> None
     """A reassignment or leader crash loses the high watermark while a response is in flight."""
     cluster = CalmCluster(4)
     bootstrap, hosts = cluster.hosts.bootstrap, cluster.hosts
-    watch = Watch(hosts, cluster.history)  # not running: it sees only served records
+    watch = InvariantChecker(hosts, cluster.history)  # not running: it sees only served records
 
     async def script() -> None:
         await cluster.ready()
@@ -47,7 +47,7 @@ def test_delivered_record_counts_as_committed_after_its_broker_is_gone() -> None
 def test_a_record_that_only_its_leader_holds_was_not_committed() -> None:
     cluster = CalmCluster(4)
     bootstrap, hosts = cluster.hosts.bootstrap, cluster.hosts
-    Watch(hosts, cluster.history)
+    InvariantChecker(hosts, cluster.history)
 
     async def script() -> None:
         await cluster.ready()

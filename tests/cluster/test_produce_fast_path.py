@@ -81,7 +81,7 @@ def test_fast_path_responds_like_the_general_path(tmp_path: Path) -> None:
         for batch in batches(rng, producers):
             if rng.random() < 0.2:
                 acks = rng.choice([1, -1, 0])
-            used += again_has_lane(cluster, acks)
+            used += has_fast_path_again(cluster, acks)
             with RawClient(cluster.bootstrap) as new:
                 answers = ask(again, "again", acks, batch), ask(new, "anew", acks, batch)
                 if not acks:  # requests on one connection are handled in order
@@ -94,7 +94,7 @@ def test_fast_path_responds_like_the_general_path(tmp_path: Path) -> None:
         assert logs["again", 0].end_position == logs["anew", 0].end_position
 
 
-def again_has_lane(cluster: Cluster, acks: int) -> bool:
+def has_fast_path_again(cluster: Cluster, acks: int) -> bool:
     """Whether some connection is prepared for the current request."""
     connections = list(cluster.broker(1).node.server.connections)
     found = [each.produce_fast_path for each in connections if each.produce_fast_path is not None]

@@ -134,9 +134,9 @@ def test_voters_that_formed_another_cluster_are_named(
     voters = f"1@{cluster.addresses[0]},2@{config.listen}"
     log = io.StringIO()
     with EmbeddedBroker(elsewhere(cluster, 2, voters=voters, listen=config.listen),
-                        log_stream=log) as stranger:  # fmt: skip
-        assert stranger.broker is not None
-        inside = stranger.broker
+                        log_stream=log) as foreign:  # fmt: skip
+        assert foreign.broker is not None
+        inside = foreign.broker
         wait_until(lambda: "of another cluster" in str(inside.health()), "the reason told")
         assert not inside.health().ready
     assert "empty its data directory and start it with --join" in log.getvalue()

@@ -25,7 +25,7 @@ class RunFailedError(Exception):
     """A run has failed; the message is its traceback."""
 
 
-class Families:
+class ForkedRuns:
     """Runs ascending seeds; the first seed of a family has the others run, one after the other.
 
     Args:

@@ -24,7 +24,7 @@ class Pace:
     """The sizes and times of a kind of run.
 
     Attributes:
-        durations_s: Virtual seconds of trouble; a seed draws one of them.
+        durations_s: Virtual seconds of faults; a seed draws one of them.
         spacing_s: Mean time between faults.
         lasts_s: Maximum fault durations; each fault draws one of them.
         scale: The factor for the workers' pause times, lifetimes and restart delays.

@@ -154,11 +154,11 @@ class Worker:
 
 
 class GroupScenario:
-    """One run; see the module.
+    """One run; see the module docstring.
 
     Args:
-        seed: Decides everything.
-        duration_s: Virtual seconds of trouble.
+        seed: Determines the whole run.
+        duration_s: Virtual seconds of faults.
         short: Whether it is a run of the short kind; see `pace`.
         troubles: Whether to inject faults.
         default_timing: Whether the brokers keep their default timeouts; otherwise these are short.
@@ -208,7 +208,7 @@ class GroupScenario:
         """Run and check.
 
         Raises:
-            CheckFailedError: A promise is broken.
+            CheckFailedError: An invariant is violated.
             SimulationError, TimeoutError: As for `Simulation.run`.
         """
         with self.pace.applied():
@@ -489,10 +489,10 @@ class GroupScenario:
                         raise CheckFailedError(
                             f"{where} is read by {other.process.name} and {worker.process.name}"
                         )
-            self._look_at_promises()
+            self._check_promises()
             await asyncio.sleep(_LOOK_S)
 
-    def _look_at_promises(self) -> None:
+    def _check_promises(self) -> None:
         """The current coordinator knows every acknowledged commit."""
         for host in self.hosts.all:
             if host.node is None or host.broker is None:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from functools import partial
 
 from streambus_broker.coordinators import shard
-from tests.coordinators.forked_runs import Families
+from tests.coordinators.forked_runs import ForkedRuns
 from tests.coordinators.scenario import GroupScenario
 from tests.support.seeds import simulate
 
@@ -23,7 +23,7 @@ def simulate_workers(subject: str, scenario: type[GroupScenario], arguments: lis
     short, default_timing = (each in arguments for each in _FLAGS)
     rest = [each for each in arguments if each not in _FLAGS]
     made = partial(scenario, short=short, default_timing=default_timing)
-    return simulate(subject, made, None, rest, Families(made).run if short else None)
+    return simulate(subject, made, None, rest, ForkedRuns(made).run if short else None)
 
 
 def main(arguments: list[str]) -> int:

@@ -18,7 +18,7 @@ RECORDS = 12
 _BAD = (3, 4, 7)
 
 
-class Burials:
+class DeadLetterRun:
     """One run: the first worker dies after the given time, and a second one takes over."""
 
     def __init__(self, seed: int, lives_s: float | None) -> None:
@@ -76,10 +76,10 @@ async def _handle(record: Record) -> None:
 
 
 def test_dead_lettered_record_is_not_redelivered() -> None:
-    assert sorted(Burials(1, None).run()) == [b"3", b"4", b"7"]  # type: ignore[type-var]  # bytes
+    assert sorted(DeadLetterRun(1, None).run()) == [b"3", b"4", b"7"]  # type: ignore[type-var]  # bytes
 
 
 @pytest.mark.parametrize("seed", range(6))
 def test_killed_worker_dead_letters_each_record_once(seed: int) -> None:
     lives_s = 0.02 + 0.015 * seed + Random(seed).random() * 0.02
-    assert sorted(Burials(seed, lives_s).run()) == [b"3", b"4", b"7"]  # type: ignore[type-var]  # bytes
+    assert sorted(DeadLetterRun(seed, lives_s).run()) == [b"3", b"4", b"7"]  # type: ignore[type-var]  # bytes

@@ -16,13 +16,13 @@ if TYPE_CHECKING:
 def joined(members: int, partitions: int) -> World:
     """A group in which every member has its target assignment."""
     world = World(members, partitions)
-    world.calm_down()
+    world.quiesce()
     return world
 
 
 def settled(world: World) -> None:
     """After the last fault all partitions are read, and assignment sizes differ by at most one."""
-    world.calm_down()
+    world.quiesce()
     shares = world.shares()
     if not shares:
         return

@@ -21,7 +21,7 @@ from tests.support.waiting import wait_until
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-NO_LANE = Mutant(
+NO_FAST_PATH = Mutant(
     "no-lane",
     "coordinators.group.pending_heartbeats",
     "PendingHeartbeat.is_judged",
@@ -33,7 +33,7 @@ INTERVAL_MS = 20
 
 
 class Member:
-    """The only member of a group, whose last heartbeat took the lane."""
+    """The only member of a group, whose last heartbeat took the fast path."""
 
     def __init__(self, embedded: EmbeddedBroker, client: RawClient, repeats: list[bool]) -> None:
         assert embedded.broker is not None
@@ -46,7 +46,7 @@ class Member:
         wait_until(lambda: not self.beat(joining=True).error, "a coordinator")
         wait_until(lambda: bool(self.beat().gained), "a partition")
         self._last = self._last._replace(held=(self.beat().gained[0].epoch,))
-        wait_until(lambda: not self.beat().error and self.took_lane, "the lane")
+        wait_until(lambda: not self.beat().error and self.took_fast_path, "the lane")
 
     def beat(self, **changes: Any) -> Any:
         self._repeats.clear()
@@ -54,13 +54,13 @@ class Member:
         return self.client.call(request, 1)
 
     @property
-    def took_lane(self) -> bool:
+    def took_fast_path(self) -> bool:
         return any(self._repeats)
 
 
 @pytest.fixture
 def repeats(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
-    """For each heartbeat that a coordinator was offered, whether it took the lane."""
+    """For each heartbeat that a coordinator was offered, whether it took the fast path."""
     repeat, found = coordinator.Coordinator.repeat, []
 
     def watched(*arguments: Any) -> bool:
@@ -84,7 +84,7 @@ def member(monkeypatch: pytest.MonkeyPatch, repeats: list[bool]) -> Iterator[Mem
 def test_run_with_faults_is_the_same_without_the_fast_path(repeats: list[bool]) -> None:
     outcomes = [GroupScenario(seed, 3.0, short=True).run() for seed in (0, 10)]
     assert sum(repeats) > 3
-    with planted(NO_LANE):
+    with planted(NO_FAST_PATH):
         assert [GroupScenario(seed, 3.0, short=True).run() for seed in (0, 10)] == outcomes
 
 
@@ -97,8 +97,8 @@ def test_unusual_heartbeats_go_through_the_pipeline(member: Member) -> None:
     ]  # fmt: skip
     for changes in unusual:
         member.beat(**changes)
-        assert not member.took_lane, changes
-        wait_until(lambda: not member.beat(busy_ms=7).error and member.took_lane, "the lane")
+        assert not member.took_fast_path, changes
+        wait_until(lambda: not member.beat(busy_ms=7).error and member.took_fast_path, "the lane")
     member.beat(leaving=True)
     assert member.beat().error == ErrorCode.UNKNOWN_MEMBER
 

@@ -7,11 +7,11 @@ import pytest
 from streambus_broker.errors import RefusedError
 from tests.cluster.mutant_injection import planted
 from tests.coordinators.test_claims import (
-    test_offsets_expire_by_the_time_without_members,
     test_losing_one_partition_does_not_affect_other_commits,
+    test_offsets_expire_by_the_time_without_members,
 )
 from tests.coordinators.test_groups import random_run
-from tests.coordinators.worker_restarts import Lives
+from tests.coordinators.worker_restarts import WorkerRestarts
 from tests.support.seeded_bugs import Mutant
 
 RUNS_MAX = 150
@@ -139,7 +139,7 @@ def test_a_seeded_bug_is_found(mutant: Mutant) -> None:
 def test_a_seeded_bug_that_repeats_or_loses_records_is_found(mutant: Mutant) -> None:
     with planted(mutant), pytest.raises(AssertionError, match="came, and"):
         for seed in range(LIVES_MAX):
-            Lives(seed).run()
+            WorkerRestarts(seed).run()
 
 
 @pytest.mark.parametrize("mutant", OF_CLAIMS, ids=lambda mutant: mutant.name)

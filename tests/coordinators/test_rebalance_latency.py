@@ -28,7 +28,7 @@ PARTITIONS = 4
 EVERY_S = 0.05
 
 
-class Crew:
+class WorkerGroup:
     """Two workers on a cluster of three, records that keep coming, and when each was handled."""
 
     def __init__(self, seed: int) -> None:
@@ -37,7 +37,7 @@ class Crew:
         self.admin: AsyncAdmin
         self._handled: dict[int, list[float]] = {number: [] for number in range(PARTITIONS)}
 
-    def run(self, trouble: Callable[[Crew], Awaitable[None]], after_s: float) -> float:
+    def run(self, trouble: Callable[[WorkerGroup], Awaitable[None]], after_s: float) -> float:
         """Inject a fault and return the longest time that any partition then waited."""
         longest_s = 0.0
 
@@ -92,31 +92,31 @@ class Crew:
         return max(later - earlier for each in times for earlier, later in pairwise(each))
 
 
-async def a_member_joins(crew: Crew) -> None:
-    crew.hire()
+async def a_member_joins(worker_group: WorkerGroup) -> None:
+    worker_group.hire()
 
 
-async def a_member_is_killed(crew: Crew) -> None:
-    crew.workers[0].kill()
+async def a_member_is_killed(worker_group: WorkerGroup) -> None:
+    worker_group.workers[0].kill()
 
 
-async def a_member_is_paused(crew: Crew) -> None:
-    crew.workers[0].pause()
+async def a_member_is_paused(worker_group: WorkerGroup) -> None:
+    worker_group.workers[0].pause()
     await anyio.sleep(13)
-    crew.workers[0].resume()
+    worker_group.workers[0].resume()
 
 
-async def the_coordinator_is_killed(crew: Crew) -> None:
-    topic = await crew.admin.describe_topic(COORDINATION_TOPIC)
-    crew.cluster.kill(topic.partitions[coordination_partition("g")].leader)
+async def the_coordinator_is_killed(worker_group: WorkerGroup) -> None:
+    topic = await worker_group.admin.describe_topic(COORDINATION_TOPIC)
+    worker_group.cluster.kill(topic.partitions[coordination_partition("g")].leader)
 
 
-async def all_brokers_are_restarted(crew: Crew) -> None:
+async def all_brokers_are_restarted(worker_group: WorkerGroup) -> None:
     for node in (1, 2, 3):
-        crew.cluster.kill(node)
+        worker_group.cluster.kill(node)
         await anyio.sleep(1)
-        crew.cluster.start(node)
-        await crew.cluster.ready()
+        worker_group.cluster.start(node)
+        await worker_group.cluster.ready()
         await anyio.sleep(2)
 
 
@@ -132,8 +132,8 @@ async def all_brokers_are_restarted(crew: Crew) -> None:
     ids=lambda value: getattr(value, "__name__", ""),
 )
 def test_partitions_get_their_next_reader_promptly(
-    trouble: Callable[[Crew], Awaitable[None]], after_s: float, limit_s: float
+    trouble: Callable[[WorkerGroup], Awaitable[None]], after_s: float, limit_s: float
 ) -> None:
-    waited_s = Crew(seed=1).run(trouble, after_s)
+    waited_s = WorkerGroup(seed=1).run(trouble, after_s)
     print(f"{trouble.__name__}: a partition waited for {waited_s:.2f} s")
     assert EVERY_S / 2 < waited_s <= limit_s

@@ -75,9 +75,9 @@ def test_a_short_run_is_the_same_in_its_family_and_alone() -> None:
     """In a process of its own: the families fork, and this one has threads."""
     program = (
         "from functools import partial\n"
-        "from tests.coordinators.forked_runs import Families\n"
+        "from tests.coordinators.forked_runs import ForkedRuns\n"
         "from tests.transactions.scenario import CopyScenario\n"
-        "families = Families(partial(CopyScenario, short=True))\n"
+        "families = ForkedRuns(partial(CopyScenario, short=True))\n"
         "together = [families.run(seed, None) for seed in (8, 9)]\n"
         "assert together == [CopyScenario(seed, short=True).run() for seed in (8, 9)]\n"
         "assert together[0].digest != together[1].digest\n"

@@ -25,8 +25,8 @@ class HandlerError(Exception):
     """The exception raised by a failing handler."""
 
 
-class Lives:
-    """One run; see the module."""
+class WorkerRestarts:
+    """One run; see the module docstring."""
 
     def __init__(self, seed: int) -> None:
         self._random = Random(seed)

@@ -358,7 +358,7 @@ class World:
             (state_of(coordinator.shard), presences, asked, members, sent, self.alive, self.left)
         )
 
-    def calm_down(self) -> None:
+    def quiesce(self) -> None:
         """Stop the faults, and let live members exchange messages until the state is stable."""
         for _ in range(12):
             self.now += 3

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 
-class PlayedRegistry:
+class FakeRegistry:
     """A fake schema registry: versions by subject and number, deleted versions, modes and rules."""
 
     def __init__(self) -> None:
@@ -78,7 +78,7 @@ class PlayedRegistry:
 
 
 @contextmanager
-def playing(registry: PlayedRegistry) -> Iterator[str]:
+def playing(registry: FakeRegistry) -> Iterator[str]:
     """Serve a registry; give its address."""
 
     class Handler(BaseHTTPRequestHandler):

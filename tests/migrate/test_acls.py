@@ -35,7 +35,7 @@ def rule(
 
 
 def test_rules_with_a_counterpart_are_granted() -> None:
-    rights = grants_of(
+    converted = grants_of(
         [
             rule(READ), rule(DESCRIBE), rule(WRITE, "log.", pattern=PREFIXED),
             rule(READ, "*", GROUP), rule(WRITE, "x", TRANSACTION), rule(DESCRIBE, "x", TRANSACTION),
@@ -43,8 +43,8 @@ def test_rules_with_a_counterpart_are_granted() -> None:
             rule(IDEMPOTENT_WRITE, "kafka-cluster", CLUSTER), rule(ALL, "all", user="CN=bob,O=x"),
         ]
     )  # fmt: skip
-    assert rights.undecided == []
-    assert rights.grants == {
+    assert converted.undecided == []
+    assert converted.grants == {
         "alice": (
             "read orders",
             "write log.*",
@@ -54,7 +54,7 @@ def test_rules_with_a_counterpart_are_granted() -> None:
         ),
         "bob": ("read all", "write all", "manage all"),
     }
-    for grants in rights.grants.values():
+    for grants in converted.grants.values():
         assert [str(parse_grant(each)) for each in grants] == list(grants)
 
 
@@ -74,9 +74,9 @@ def test_rules_with_a_counterpart_are_granted() -> None:
     ids=["host", "everybody", "part", "describe", "cluster", "offsets", "star", "colon", "space"],
 )
 def test_rules_without_equivalent_need_manual_review(given: Rule, said: str) -> None:
-    rights = grants_of([given])
-    assert rights.grants == {}
-    [(listed, reason)] = rights.undecided
+    converted = grants_of([given])
+    assert converted.grants == {}
+    [(listed, reason)] = converted.undecided
     assert listed == given
     assert said in reason
 
@@ -84,9 +84,9 @@ def test_rules_without_equivalent_need_manual_review(given: Rule, said: str) -> 
 def test_denied_permission_is_not_granted() -> None:
     denied = rule(READ, "orders.secret", permission=DENY, user="*")
     whole = rule(READ, "orders.", pattern=PREFIXED)
-    rights = grants_of([denied, whole, rule(WRITE, "orders.secret"), rule(READ, "others")])
-    assert rights.grants == {"alice": ("write orders.secret", "read others")}
-    assert [each for each, _ in rights.undecided] == [denied, whole]
+    converted = grants_of([denied, whole, rule(WRITE, "orders.secret"), rule(READ, "others")])
+    assert converted.grants == {"alice": ("write orders.secret", "read others")}
+    assert [each for each, _ in converted.undecided] == [denied, whole]
     assert "denies User:* to read topic orders.secret" in str(denied)
 
 
@@ -98,9 +98,9 @@ def test_grant_implies_no_denied_permission() -> None:
 
 def test_two_principals_do_not_become_one_user() -> None:
     rules = [rule(READ, "test", user="CN=app,OU=test"), rule(READ, user="CN=app,OU=production")]
-    rights = grants_of(rules)
-    assert not rights.grants
-    assert [each for each, _ in rights.undecided] == rules
+    converted = grants_of(rules)
+    assert not converted.grants
+    assert [each for each, _ in converted.undecided] == rules
 
 
 def test_invalid_user_names() -> None:

@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from tests.migrate.cluster import run
-from tests.migrate.registry import PlayedRegistry, playing
+from tests.migrate.registry import FakeRegistry, playing
 
 
-def filled() -> PlayedRegistry:
-    registry = PlayedRegistry()
+def filled() -> FakeRegistry:
+    registry = FakeRegistry()
     uses = [{"name": "Money", "subject": "a/money", "version": 1}]
     registry.add("orders-value", 1, 7, '"string"')
     registry.add("orders-value", 3, 3, '"Order"', references=uses, schemaType="JSON")
@@ -21,7 +21,7 @@ def filled() -> PlayedRegistry:
 
 
 def test_schemas_keep_ids_versions_references_and_deletions() -> None:
-    source, target = filled(), PlayedRegistry()
+    source, target = filled(), FakeRegistry()
     with playing(source) as one, playing(target) as other:
         assert "4 versions of schemas copied" in run("schemas", "--from", one, "--to", other)
         assert "0 versions of schemas copied" in run("schemas", "--from", one, "--to", other)
@@ -32,7 +32,7 @@ def test_schemas_keep_ids_versions_references_and_deletions() -> None:
 
 
 def test_conflicting_schema_id_aborts_migration() -> None:
-    source, target = filled(), PlayedRegistry()
+    source, target = filled(), FakeRegistry()
     target.add("other", 1, 3, '"another schema"')
     with playing(source) as one, playing(target) as other:
         said = run("schemas", "--from", one, "--to", other, code=1)
@@ -42,7 +42,7 @@ def test_conflicting_schema_id_aborts_migration() -> None:
 
 @pytest.mark.parametrize("subject", ["a", "other"])
 def test_a_schema_that_differs_only_in_its_rules_stops_everything(subject: str) -> None:
-    source, target = filled(), PlayedRegistry()
+    source, target = filled(), FakeRegistry()
     source.add("a", 1, 1, '"int"', ruleSet={"domainRules": [{"name": "mask"}]})
     target.add(subject, 1, 1, '"int"')
     with playing(source) as one, playing(target) as other:
@@ -52,7 +52,7 @@ def test_a_schema_that_differs_only_in_its_rules_stops_everything(subject: str) 
 
 
 def test_unknown_fields_are_copied_or_reported() -> None:
-    source, keeping, dropping = PlayedRegistry(), PlayedRegistry(), PlayedRegistry()
+    source, keeping, dropping = FakeRegistry(), FakeRegistry(), FakeRegistry()
     source.add("a", 1, 1, '"int"', future={"x": 1}, ts=5, guid="g", metadata=None)
     source.configs[""] = {"compatibilityGroup": "major", "normalize": False}
     keeping.also_kept = ("future", "compatibilityGroup")
@@ -66,7 +66,7 @@ def test_unknown_fields_are_copied_or_reported() -> None:
 
 
 def test_rate_limited_requests_are_retried_and_modes_restored() -> None:
-    class Limited(PlayedRegistry):
+    class Limited(FakeRegistry):
         calls = 0
 
         def answer(self, method, path, query, body):
@@ -83,7 +83,7 @@ def test_rate_limited_requests_are_retried_and_modes_restored() -> None:
 
 
 def test_unreachable_registry_is_reported() -> None:
-    with playing(PlayedRegistry()) as one:
+    with playing(FakeRegistry()) as one:
         gone = one
     said = run("schemas", "--from", f"{gone.replace('//', '//me:secret@')}", "--to", gone, code=3)
     assert "does not respond" in said

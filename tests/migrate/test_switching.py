@@ -22,7 +22,7 @@ pytest.importorskip("crc32c", reason="the extra 'kafka' is not installed")
 
 
 def read(address: str, count: int, **options: str) -> list[tuple[int, bytes | None]]:
-    """Read so many records as a member of a group, or from the beginning."""
+    """Read the given number of records as a member of a group, or from the beginning."""
     records: list[tuple[int, bytes | None]] = []
     with Consumer(address, "t", start="earliest", **options) as consumer:  # type: ignore[arg-type]  # one option
         while len(records) < count:
@@ -71,7 +71,7 @@ def test_cutover_and_rollback(
     fill(client, "t", 0, b"15")
     move.run("copy", "--until-caught-up")  # and there again
     report = move.verify()
-    assert (report["holds"], report["whole"]) == (True, False)  # the group went on in the source
+    assert (report["holds"], report["whole"]) == (True, False)  # the group continued in the source
     move.run("groups")
     assert move.verify()["whole"]
 

@@ -28,7 +28,7 @@ _RECORD_BYTES = 300
 """More than a batch takes, so that records leave before their transaction ends."""
 
 
-class _GivenUpError(Exception):
+class _AbortError(Exception):
     """A producer aborts its transaction."""
 
 
@@ -44,10 +44,10 @@ class Outcome:
 
 
 class MovesScenario:
-    """One run; see the module.
+    """One run; see the module docstring.
 
     Args:
-        seed: Decides everything.
+        seed: Determines the whole run.
         duration_s: About how many virtual seconds partitions move; None for the usual.
         keep_trace: Keep the trace as text.
     """
@@ -83,14 +83,14 @@ class MovesScenario:
             self.simulation.lines,
         )
 
-    def _new_dice(self) -> Random:
+    def _new_rng(self) -> Random:
         return Random(self._rng.getrandbits(32))
 
     async def _script(self) -> None:
         cluster, address = self._cluster, self._cluster.hosts.bootstrap
         await cluster.ready()
         controller = cluster.controller().name
-        async with AsyncAdmin(f"{controller}:{PORT}", random=self._new_dice()) as admin:
+        async with AsyncAdmin(f"{controller}:{PORT}", random=self._new_rng()) as admin:
             await admin.create_topic(_TOPIC, partitions=2)
             await admin.reset_group("first", {})  # has the coordination log made
             producing = asyncio.gather(*map(self._produce, range(_PRODUCERS)))
@@ -102,19 +102,19 @@ class MovesScenario:
             await producing
         await cluster.until(self._nothing_is_open, "the end of all transactions", 25, 0.2)
         async with AsyncConsumer(
-            address, _TOPIC, start="earliest", random=self._new_dice()
+            address, _TOPIC, start="earliest", random=self._new_rng()
         ) as consumer:
             while records := await consumer.poll(timeout=2):
                 self._read.update((record.value or b"").strip() for record in records)
 
     async def _produce(self, number: int) -> None:
-        rng, address = self._new_dice(), self._cluster.hosts.bootstrap
+        rng, address = self._new_rng(), self._cluster.hosts.bootstrap
         names = (b"%d-%d" % (number, each) for each in count())
         async with AsyncProducer(address, batch_bytes_max=200, random=rng) as producer:
             while not self._is_over:
                 name, partitions = next(names), rng.sample((0, 1), rng.choice((1, 2, 2)))
                 transaction = producer.transaction()
-                with contextlib.suppress(ClientError, _GivenUpError):
+                with contextlib.suppress(ClientError, _AbortError):
                     async with transaction:
                         for each in partitions:
                             await transaction.send(
@@ -122,7 +122,7 @@ class MovesScenario:
                             )
                             await asyncio.sleep(rng.choice((0, 0, 0.002, 0.05, 0.3)))
                         if rng.random() < 0.3:
-                            raise _GivenUpError
+                            raise _AbortError
                 self._told[name] = transaction.committed, len(partitions)
 
     async def _move_unheard(self, admin: AsyncAdmin, controller: str) -> None:

@@ -149,7 +149,7 @@ class Trial:
             await self.ask(command, SessionRequest(session, sequence, sequence))
             self.acknowledged.append(command)
 
-    async def pull_plugs(self) -> None:
+    async def inject_power_cuts(self) -> None:
         """Cut the power of one machine, or now and then of all, soon; then put it back.
 
         Meanwhile another one, or the same, may be cut off from the others.
@@ -189,7 +189,7 @@ class Trial:
                 group.start_soon(self.client, name)
             with anyio.CancelScope() as plugs:
                 plugs.deadline = anyio.current_time() + seconds
-                await self.pull_plugs()
+                await self.inject_power_cuts()
             self.cluster.network.heal()
             for node in NODES:  # restart every node, in whichever state the power cuts left it
                 await self.restart(node)

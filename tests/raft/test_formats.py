@@ -66,7 +66,7 @@ def log_vectors() -> dict[str, str]:
 
 
 def wire_vectors() -> dict[str, str]:
-    """A greeting, its answers, two messages and a forward, as whole frames."""
+    """A greeting, its responses, two messages and a forward, as whole frames."""
     codec = Codec("kv")
     heartbeat = Heartbeat(NodeId(1), NodeId(2), Term(3), 4, 17, 5, 99)
     append = AppendRequest(NodeId(1), NodeId(2), Term(3), 4, 17, Term(2), 17, ENTRIES)

@@ -99,8 +99,8 @@ def test_wheel_contains_modules_and_metadata(built: dict[str, Path], name: str) 
     modules = {str(path.relative_to(source.parent)) for path in source.rglob("*.py")}
     assert modules <= files, "a module is missing from the wheel"
     assert f"{package}/py.typed" in files, "without py.typed no type checker looks inside"
-    strangers = {path.split("/")[0] for path in files} - {package, metadata_path.split("/")[0]}
-    assert not strangers, f"the wheel would also install {strangers}"
+    unexpected = {path.split("/")[0] for path in files} - {package, metadata_path.split("/")[0]}
+    assert not unexpected, f"the wheel would also install {unexpected}"
     assert any(path.endswith("licenses/LICENSE") for path in files)
     assert metadata["Requires-Python"] == ">=3.11"
     assert metadata["License-Expression"] == "Apache-2.0"

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 
 def blocking(address: str) -> int:
-    """Use every name of the blocking front door; give the number of records read."""
+    """Use every name of the blocking public API; give the number of records read."""
     with Admin(address) as admin:
         admin.create_topic("orders", partitions=3, replication_factor=1, config={})
         topic = admin.describe_topic("orders")
@@ -72,7 +72,7 @@ def _read(address: str) -> int:
 
 
 async def awaited(address: str) -> None:
-    """Use the async front door."""
+    """Use the async public API."""
     async with AsyncAdmin(address) as admin:
         assert_type(await admin.describe_topic("orders"), TopicDescription)
         await admin.alter_topic("orders", config={"retention_ms": 1000})

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-class Told(NamedTuple):
+class RestResponse(NamedTuple):
     """A response from the registry."""
 
     status: int
@@ -38,16 +38,16 @@ class Rest:
     def __init__(self, address: str) -> None:
         self.url = f"http://{address}"
 
-    def call(self, method: str, path: str, body: Any = None) -> Told:
+    def call(self, method: str, path: str, body: Any = None) -> RestResponse:
         data = body if isinstance(body, bytes) or body is None else json.dumps(body).encode()
         request = urllib.request.Request(f"{self.url}{path}", data, method=method)
         try:
             with urllib.request.urlopen(request, timeout=60) as answer:
                 assert answer.headers["Content-Type"] == "application/vnd.schemaregistry.v1+json"
-                return Told(answer.status, json.loads(answer.read()))
+                return RestResponse(answer.status, json.loads(answer.read()))
         except urllib.error.HTTPError as error:
             with error:
-                return Told(error.code, json.loads(error.read()))
+                return RestResponse(error.code, json.loads(error.read()))
 
     def get(self, path: str) -> Any:
         """Get a resource; an error response fails the test."""
@@ -55,7 +55,7 @@ class Rest:
         assert status == 200, body
         return body
 
-    def register(self, subject: str, schema: Any, kind: str = "AVRO", **more: Any) -> Told:
+    def register(self, subject: str, schema: Any, kind: str = "AVRO", **more: Any) -> RestResponse:
         text = schema if isinstance(schema, str) else json.dumps(schema)
         body = {"schema": text, "schemaType": kind, **more}
         return self.call("POST", f"/subjects/{subject}/versions", body)

@@ -14,7 +14,7 @@ import pytest
 
 from streambus_broker.demo.server import ServerProcess
 from streambus_client import Admin
-from tests.schemas.conftest import Rest, Told
+from tests.schemas.conftest import Rest, RestResponse
 from tests.schemas.test_api import record
 from tests.support.ports import free_ports
 from tests.support.waiting import wait_until
@@ -132,7 +132,7 @@ def test_broker_without_quorum_does_not_report_schema_missing(tmp_path: Path) ->
         assert brokers[0].register("a0", record("a0")).body == {"id": writer.ids["a0"]}
 
 
-def settled(broker: Rest, path: str) -> Told:
+def settled(broker: Rest, path: str) -> RestResponse:
     """Ask again while the broker says that it cannot know."""
     answers = []
 

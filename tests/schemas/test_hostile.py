@@ -222,4 +222,4 @@ def test_stalled_readers_use_no_memory(rest: Rest) -> None:
             client.connect((host, int(port)))
             client.sendall(b"GET /schemas HTTP/1.1\r\nHost: localhost\r\n\r\n")
             assert client.recv(12) == b"HTTP/1.1 200"
-        assert held_bytes() - before < 400_000_000  # 640 MB of answers
+        assert held_bytes() - before < 400_000_000  # 640 MB of responses

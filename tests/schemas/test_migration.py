@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from streambus_broker import EmbeddedBroker
 from tests.broker.conftest import config_for
 from tests.migrate.cluster import run
-from tests.migrate.registry import PlayedRegistry, playing
+from tests.migrate.registry import FakeRegistry, playing
 from tests.schemas.conftest import Rest
 from tests.schemas.test_api import record
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 def test_migration_keeps_ids_versions_references_and_deletions(rest: Rest) -> None:
-    source = PlayedRegistry()
+    source = FakeRegistry()
     money = '{"type":"object","title":"Money"}'
     uses = [{"name": "Money.json", "subject": "a/money", "version": 1}]
     order = '{"properties":{"price":{"$ref":"Money.json"}}}'
@@ -45,8 +45,8 @@ def test_migration_keeps_ids_versions_references_and_deletions(rest: Rest) -> No
 def test_legacy_schemas_are_migrated(tmp_path: Path) -> None:
     fields = [{"name": "a", "type": "int", "default": None}]
     old = {"type": "record", "name": "Value", "namespace": "db-1.shop", "fields": fields}
-    mended = old | {"namespace": "db_1.shop", "fields": [{"name": "a", "type": "int"}]}
-    source = PlayedRegistry()
+    corrected = old | {"namespace": "db_1.shop", "fields": [{"name": "a", "type": "int"}]}
+    source = FakeRegistry()
     source.add("legacy", 1, 40, json.dumps(old))
     with (
         playing(source) as address,
@@ -58,16 +58,16 @@ def test_legacy_schemas_are_migrated(tmp_path: Path) -> None:
         assert rest.added("legacy", old) == 40, "a serializer registers at each start"
         assert rest.call("POST", "/subjects/legacy", {"schema": json.dumps(old)}).body["id"] == 40
         assert rest.register("legacy", old | {"doc": "new"}).code == 42201
-        asked = {"schema": json.dumps(mended | {"fields": fields})}
+        asked = {"schema": json.dumps(corrected | {"fields": fields})}
         assert rest.call("POST", "/compatibility/subjects/legacy/versions/1", asked).code == 42201
         uses = [{"name": "db-1.shop.Value", "subject": "legacy", "version": 1}]
         assert rest.added("user", ["null", "db-1.shop.Value"], references=uses) == 41
-        assert rest.added("legacy", mended) == 42
+        assert rest.added("legacy", corrected) == 42
 
 
 def test_rules_and_metadata_are_copied_and_lost_configuration_is_reported(tmp_path: Path) -> None:
     contract = {"ruleSet": {"domainRules": [{"name": "mask"}]}, "metadata": {"sensitive": ["a"]}}
-    source = PlayedRegistry()
+    source = FakeRegistry()
     source.add("cards", 1, 10, json.dumps(record("a")), **contract)
     source.add("cards", 2, 11, json.dumps(record("a", "b?")))
     with (

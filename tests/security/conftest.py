@@ -29,11 +29,11 @@ class Target(Tried):
         super().__init__(broker, certificates.user("admin"), certificates.user("bob"))
         self.certificates = certificates
         self.log = log
-        self.stranger = Security(self.root.authority)
+        self.anonymous = Security(self.root.authority)
         self.console = Site(str(broker.http_address), self.root.context())
 
     def get(self, path: str, security: Security) -> HTTPSConnection:
-        """Send a request over HTTP; the caller reads the answer and closes the connection."""
+        """Send a request over HTTP; the caller reads the response and closes the connection."""
         address = str(self.embedded.http_address)
         connection = HTTPSConnection(address, timeout=60, context=security.context())
         login = base64.b64encode(f"{security.user}:{security.password}".encode()).decode()

@@ -1,4 +1,4 @@
-"""After a broker was removed, ``audit verify`` waited for its log for ever."""
+"""After a broker was removed, ``audit verify`` waited for its log forever."""
 
 from __future__ import annotations
 

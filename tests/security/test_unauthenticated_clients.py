@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 def test_incomplete_login_counts_against_the_budget(target: Target) -> None:
     assert target.embedded.broker is not None
     server = target.embedded.broker.node.server
-    with RawClient(target.address, tls=target.stranger.context()) as client:
+    with RawClient(target.address, tls=target.anonymous.context()) as client:
         head = struct.pack(">IHBBI", 60_000, ApiKey.AUTHENTICATE, 0, 0, 2)
         client.socket.sendall(head + bytes(50_000))
         wait_until(lambda: server.held_bytes >= 50_000)
@@ -41,7 +41,7 @@ def test_incomplete_login_counts_against_the_budget(target: Target) -> None:
 
 
 def test_second_handshake_is_not_a_login(target: Target) -> None:
-    with RawClient(target.address, tls=target.stranger.context()) as client:
+    with RawClient(target.address, tls=target.anonymous.context()) as client:
         assert not client.call(HandshakeRequest("again", "0", None)).error
         assert client.call(MetadataRequest(None)).error == ErrorCode.NOT_AUTHENTICATED
 
@@ -57,7 +57,9 @@ def test_a_broker_checks_its_peers_certificate_before_it_speaks(target: Target) 
 def test_corrupt_tls_hellos_stop_no_port(target: Target) -> None:
     sent = ssl.MemoryBIO()
     with suppress(ssl.SSLWantReadError):
-        target.stranger.context().wrap_bio(ssl.MemoryBIO(), sent, False, "localhost").do_handshake()
+        target.anonymous.context().wrap_bio(
+            ssl.MemoryBIO(), sent, False, "localhost"
+        ).do_handshake()
     hello = sent.read()
     ports = (target.address, target.kafka_address, str(target.embedded.http_address))
     for at in range(min(len(hello), 180)):

@@ -335,11 +335,11 @@ class Loop:
         if draw.random() < 0.15:
             time.sleep(draw.random() * 0.05)
             return
-        patience = time.monotonic() + 60
+        deadline = time.monotonic() + 60
         while not state.ready:
             time.sleep(0.002)
             assert os.waitpid(child, os.WNOHANG) == (0, 0), "the child died while opening"
-            assert time.monotonic() < patience, "the tree did not open within a minute"
+            assert time.monotonic() < deadline, "the tree did not open within a minute"
         time.sleep(draw.random() ** 2 * LONGEST_LIFE_S)
 
     def _verify(self, state: ExpectedState, life: int) -> dict[bytes, bytes]:

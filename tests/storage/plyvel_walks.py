@@ -4,8 +4,8 @@ Writes plyvel_walks.json, with which `test_plyvel` compares ours. Needs ``pip in
 is run again only to change the walks. Keys are letters, so that JSON can hold them.
 
 Against its documentation, plyvel 1.5 may return a key outside a range, or lose the last key. That
-happens with non-default inclusion of the range's ends, or after a seek beyond them. `by_the_book`
-detects such walks, which are omitted.
+happens with non-default inclusion of the range's ends, or after a seek beyond them.
+`documented_results` detects such walks, which are omitted.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ def walk(database: Any, given: dict[str, Any], steps: list[list[str]]) -> list[s
     return answers
 
 
-def by_the_book(given: dict[str, Any], steps: list[list[str]]) -> list[str | None]:
+def documented_results(given: dict[str, Any], steps: list[list[str]]) -> list[str | None]:
     """Return the results that plyvel documents: an iterator is positioned between two keys."""
     start, stop = given.get("start", ""), given.get("stop", "~")
     keys = [
@@ -100,7 +100,7 @@ def main() -> None:
             names = source.choices(STEPS, k=source.randrange(3, 14))
             steps = [[n, source.choice((*KEYS, "bc"))] if n == "seek" else [n] for n in names]
             answers = walk(database, given, steps)
-            if answers == by_the_book(given, steps):
+            if answers == documented_results(given, steps):
                 rows.append([given, steps, answers])
         database.close()
     text = ",\n".join(json.dumps(row, separators=(",", ":")) for row in rows)

@@ -38,7 +38,7 @@ PATH = "/data/tree"
 Entries = dict[bytes, bytes]
 
 
-class BrokenPromiseError(AssertionError):
+class InvariantViolationError(AssertionError):
     """An invariant was violated; the message has the details needed to reproduce it."""
 
 
@@ -99,7 +99,7 @@ class Run:
         """Execute the run and return the number of power cuts.
 
         Raises:
-            BrokenPromiseError: if an invariant was violated.
+            InvariantViolationError: if an invariant was violated.
         """
         disk = self._world.disk
         disk.make_directory("/data")
@@ -216,7 +216,7 @@ class Run:
             found = dict(tree.scan())
             if self._cutter.random() < 0.05:
                 assert tree.verify()
-        except BrokenPromiseError:
+        except InvariantViolationError:
             raise
         except Exception as error:
             raise self._violation(f"{where}: {error!r}", {}) from error
@@ -225,14 +225,14 @@ class Run:
             raise self._violation(where, found)
         return position, tree
 
-    def _violation(self, where: str, found: Entries) -> BrokenPromiseError:
+    def _violation(self, where: str, found: Entries) -> InvariantViolationError:
         expected = self._history.states[-1]
         differing = {
             key: (expected.get(key), found.get(key))
             for key in sorted({*expected, *found})
             if expected.get(key) != found.get(key)
         }
-        return BrokenPromiseError(
+        return InvariantViolationError(
             f"seed {self.seed}: {where}; {self._history.durable} of {self._history.begun} "
             f"operations are durable; options {self._options}; keys that differ from the newest "
             f"state (expected, found): {differing}"

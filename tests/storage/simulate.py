@@ -11,7 +11,7 @@ import argparse
 import sys
 import time
 
-from tests.storage.power_cuts import BrokenPromiseError, Run
+from tests.storage.power_cuts import InvariantViolationError, Run
 
 TARGET_CUTS_PER_CPU_HOUR = 100_000
 
@@ -40,7 +40,7 @@ def main(arguments: list[str]) -> int:
         run = Run(seed, operations=given.operations, log=[] if given.trace else None)
         try:
             cuts += run.execute()
-        except BrokenPromiseError as violation:
+        except InvariantViolationError as violation:
             print(f"BROKEN {violation}", file=sys.stderr)
             broken += 1
             if not given.keep_going:

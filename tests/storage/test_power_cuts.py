@@ -14,7 +14,7 @@ from streambus_storage._wal.reader import scan_segment
 from streambus_storage._wal.writer import SegmentWriter
 from streambus_storage.testing import SimulatedFileSystem
 from streambus_storage.testing._disk import SimulatedAppendFile
-from tests.storage.power_cuts import BrokenPromiseError, Run
+from tests.storage.power_cuts import InvariantViolationError, Run
 from tests.storage.simulate import main
 
 if TYPE_CHECKING:
@@ -91,7 +91,7 @@ def test_injected_bug_is_detected(
     monkeypatch: pytest.MonkeyPatch, sabotage: Callable[[Patch], None]
 ) -> None:
     sabotage(monkeypatch)
-    with pytest.raises(BrokenPromiseError, match=r"seed \d+: "):
+    with pytest.raises(InvariantViolationError, match=r"seed \d+: "):
         for seed in SEEDS:
             Run(seed, operations=40, cut_share=0.3).execute()
 

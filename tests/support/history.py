@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 class CheckFailedError(AssertionError):
-    """A promise is broken."""
+    """An invariant is violated."""
 
 
 ALL = "all"
@@ -165,7 +165,7 @@ class History:
         """Compare the history with the names of all records in the log, partition by partition.
 
         Raises:
-            CheckFailedError: A promise is broken.
+            CheckFailedError: An invariant is violated.
         """
         places: dict[bytes, tuple[int, int]] = {}
         for partition, log in enumerate(logs):

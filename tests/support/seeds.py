@@ -39,7 +39,7 @@ def simulate(
     parser.add_argument("--first", type=int, default=0, help="the first of them")
     parser.add_argument("--seed", type=int, help="run this one alone, twice, and compare")
     parser.add_argument(
-        "--duration", type=float, default=duration_s, help="virtual seconds of trouble"
+        "--duration", type=float, default=duration_s, help="virtual seconds of faults"
     )
     parser.add_argument("--trace", action="store_true", help="print the events of --seed")
     options = parser.parse_args(arguments)

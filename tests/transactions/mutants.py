@@ -1,6 +1,6 @@
 """``hatch run mutants transactions [NAME ...] [--seeds N]``: which seeded bugs do short runs find?
 
-Each bug of groups and transactions is planted in turn. Short runs of ``simulate transactions``
+Each bug of groups and transactions is injected in turn. Short runs of ``simulate transactions``
 follow, one seed of each family, until one of them fails.
 """
 

@@ -26,7 +26,7 @@ from tests.coordinators.scenario import (
     _report,
 )
 from tests.support.history import CheckFailedError
-from tests.transactions.transfers import ACCOUNTS, ChangedItsMindError, Ledger
+from tests.transactions.transfers import ACCOUNTS, DeliberateAbortError, Ledger
 
 if TYPE_CHECKING:
     from streambus_broker.log.partition import PartitionLog
@@ -48,7 +48,7 @@ class Copier(Worker):
             now_ms=scenario.simulation.wall_clock_ms, batch_bytes_max=200, **_TIMEOUTS,
         ) as producer:  # fmt: skip
             while not scenario.stopping:
-                with contextlib.suppress(ChangedItsMindError):
+                with contextlib.suppress(DeliberateAbortError):
                     await self._copy(consumer, producer, random)
                 if random.random() < 0.2 and not scenario.healed:
                     await scenario.ledger.transfer(producer, random)
@@ -73,14 +73,14 @@ class Copier(Worker):
                 if random.random() < 0.1:
                     await asyncio.sleep(random.random() * scenario.pace.scale)
             if random.random() < 0.1:
-                raise ChangedItsMindError
+                raise DeliberateAbortError
         if transaction.committed:
             self._note_promises()
             scenario.work["committed copies"] += copied > 0
 
 
 class CopyScenario(GroupScenario):
-    """One run; see the module. Its arguments are those of `GroupScenario`."""
+    """One run; see the module docstring. Its arguments are those of `GroupScenario`."""
 
     worker = Copier
     topics = (TOPIC, OUTPUT, *ACCOUNTS)

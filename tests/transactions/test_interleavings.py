@@ -38,20 +38,20 @@ def random_run(seed: int, events: int = 60) -> World:
         happens = world.events()
         usual = [event for event in happens if event[0] == "deliver"]
         world.happen(rng.choice(usual if usual and rng.random() < 0.8 else happens))
-    world.calm_down()
+    world.quiesce()
     return world
 
 
 def test_run_without_faults_commits_everything() -> None:
     world = World()
-    world.calm_down()
+    world.quiesce()
     assert list(world.answered.values()) == [State.COMMITTED, State.COMMITTED]
 
 
 def test_no_order_of_events_breaks_a_transaction() -> None:
     count = 0
     for world in orders(World(), 4):
-        world.copy().calm_down()
+        world.copy().quiesce()
         count += 1
     assert count > 500
 

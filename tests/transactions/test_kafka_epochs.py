@@ -228,7 +228,7 @@ def test_only_a_producer_without_a_successor_recovers(
         admin.abort_transaction(writer.id)
     assert writer.end(0, commit=True)[0] == Code.PRODUCER_FENCED
     assert writer.end(0, commit=False) == (0, 1)
-    for _ in range(2):  # the first answer is lost
+    for _ in range(2):  # the first response is lost
         assert writer.initialize(writer.id, 1)[1:4] == (0, writer.id, 2)
     assert writer.initialize().producer_epoch == 3
     assert writer.initialize(writer.id, 2).error_code == Code.PRODUCER_FENCED

@@ -68,7 +68,7 @@ def test_a_flood_of_producers_is_refused_and_every_outcome_stays() -> None:
         assert not end(transactor, id_of(4), commit=True, wrote=True)
 
         assert not end(transactor, id_of(1), commit=True, wrote=True)
-        for number in range(1, 5):  # a known producer goes on, reservations included
+        for number in range(1, 5):  # a known producer continues, reservations included
             assert not enlist(transactor, id_of(1, number))
             assert not end(transactor, id_of(1, number), commit=True, wrote=True)
 

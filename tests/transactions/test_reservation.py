@@ -37,7 +37,7 @@ MUTANTS = [
 
 
 def reserved() -> World:
-    """The second commit has just reserved the third transaction; its answer is lost."""
+    """The second commit has just reserved the third transaction; its response is lost."""
     world = World(4)
     while not world.reservations.unused:
         world.happen(("deliver", 0))
@@ -53,7 +53,7 @@ def random_run(seed: int) -> World:
         happens = world.events()
         usual = [event for event in happens if event[0] == "deliver"]
         world.happen(rng.choice(usual if usual and rng.random() < 0.8 else happens))
-    world.calm_down()
+    world.quiesce()
     return world
 
 
@@ -64,14 +64,14 @@ def test_partitions_are_added_to_a_reserved_transaction_without_a_write() -> Non
         before, kind = len(world.log), world.messages[0].kind
         world.happen(("deliver", 0))
         assert kind != "enlist" or len(world.log) == before
-    world.calm_down()
+    world.quiesce()
     assert list(world.answered.values()) == [State.COMMITTED] * 4
 
 
 def test_no_order_of_events_breaks_a_reserved_transaction() -> None:
     worlds = list(orders(reserved(), 3))
     for world in worlds:
-        world.copy().calm_down()
+        world.copy().quiesce()
     assert len(worlds) > 100
 
 

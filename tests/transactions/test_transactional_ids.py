@@ -92,7 +92,7 @@ def test_transactional_id_gets_a_new_producer_id_after_its_last_epoch(
     log.enlist(OLD, last)
     if timed_out:
         log.write(state.abort(log.known, OLD, 0))
-    for spare in (NEW, 7 << 32):  # the first answer is lost
+    for spare in (NEW, 7 << 32):  # the first response is lost
         log.write(
             transactional_ids.end(
                 log.known, "copier", (OLD, last), spare, 0, commit=False, bump=True

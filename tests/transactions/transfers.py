@@ -30,7 +30,7 @@ _LEG_BYTES = 120
 """Two legs fill a batch, so some reach the log while their transaction is open."""
 
 
-class ChangedItsMindError(Exception):
+class DeliberateAbortError(Exception):
     """A program aborts a transaction of its own accord."""
 
 
@@ -66,13 +66,13 @@ class Ledger:
         transfer = Transfer(producer.transaction(), legs)
         self._transfers.append(transfer)
         partition = random.randrange(self._partitions)
-        with contextlib.suppress(ChangedItsMindError):
+        with contextlib.suppress(DeliberateAbortError):
             async with transfer.transaction as transaction:
                 for number, leg in enumerate(legs):
                     await transaction.send(ACCOUNTS[number % 2], leg, partition=partition)
                 await asyncio.sleep(random.random() * 0.1)
                 if random.random() < 0.2:
-                    raise ChangedItsMindError
+                    raise DeliberateAbortError
                 transfer.commit_asked = True
 
     def read(self, record: Record) -> None:

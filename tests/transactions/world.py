@@ -329,7 +329,7 @@ class World:
         for number, outcome in self.answered.items():
             assert self.decided.get(number, State.ABORTED) is outcome, "the producer was told wrong"
 
-    def calm_down(self) -> None:
+    def quiesce(self) -> None:
         """No more faults: everything arrives, and abandoned transactions are aborted."""
         for _ in range(3):
             while self.messages:

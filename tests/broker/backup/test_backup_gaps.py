@@ -1,4 +1,4 @@
-"""The controller went on numbering manifests in a store that had lost the earlier ones."""
+"""The controller kept numbering manifests in a store that had lost the earlier ones."""
 
 from __future__ import annotations
 

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 PASSWORD = "correct-horse-battery-staple"
 
 
-class Town:
+class Consoles:
     """The same console for different people."""
 
     def __init__(self, broker: EmbeddedBroker, certificates: Certificates) -> None:
@@ -34,8 +34,8 @@ class Town:
 
 
 @pytest.fixture(scope="module")
-def town(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Town]:
-    path = tmp_path_factory.mktemp("town")
+def consoles(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Consoles]:
+    path = tmp_path_factory.mktemp("consoles")
     certificates = Certificates(path / "certificates")
     config = config_for(path / "data", http="127.0.0.1:0", security=certificates.broker(1))
     with EmbeddedBroker(config) as broker:
@@ -63,20 +63,20 @@ def town(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Town]:
             records = iter(consumer)
             assert {next(records).topic, next(records).topic} == {"orders", "payments"}
             consumer.commit()
-        town = Town(broker, certificates)
+        consoles = Consoles(broker, certificates)
 
         def is_up() -> bool:
             try:
-                return town.admin.get("").status == 200
+                return consoles.admin.get("").status == 200
             except OSError:
                 return False
 
         wait_until(is_up)
-        yield town
+        yield consoles
 
 
-def test_users_see_only_granted_resources(town: Town) -> None:
-    reader = town.site("reader")
+def test_users_see_only_granted_resources(consoles: Consoles) -> None:
+    reader = consoles.site("reader")
     overview = reader.get("")
     assert "topic?name=orders" in overview.links
     assert "payments" not in overview.source
@@ -91,31 +91,31 @@ def test_users_see_only_granted_resources(town: Town) -> None:
     assert reader.get("live", name="payments").status == 404
 
 
-def test_broker_health_requires_permission_to_see_brokers(town: Town) -> None:
+def test_broker_health_requires_permission_to_see_brokers(consoles: Consoles) -> None:
     """The page hides a broker that is away from other callers."""
-    overview = town.site("reader").get("").text
+    overview = consoles.site("reader").get("").text
     assert "No problems in the topics and groups that you may see." in overview
     assert "The broker is healthy" not in overview
 
 
-def test_a_groups_page_names_no_topic_that_the_caller_may_not_see(town: Town) -> None:
-    assert "payments[0]" in town.admin.get("group", name="billing").text
-    page = town.site("reader").get("group", name="billing")
+def test_a_groups_page_names_no_topic_that_the_caller_may_not_see(consoles: Consoles) -> None:
+    assert "payments[0]" in consoles.admin.get("group", name="billing").text
+    page = consoles.site("reader").get("group", name="billing")
     assert "orders[0]" in page.text
     assert "payments" not in page.source
     assert "no lag" not in page.text, "the hidden topic may have records"
     assert "No backlog is known" in page.text
 
 
-def test_write_only_user_sees_partitions_but_no_records(town: Town) -> None:
-    page = town.site("writer").get("topic", name="written")
+def test_write_only_user_sees_partitions_but_no_records(consoles: Consoles) -> None:
+    page = consoles.site("writer").get("topic", name="written")
     assert page.status == 200
     assert "secret" not in page.source
     assert "streambus grant writer read written" in page.text
 
 
-def test_cluster_pages_require_permission(town: Town) -> None:
-    nobody, auditor = town.site("nobody"), town.site("auditor")
+def test_cluster_pages_require_permission(consoles: Consoles) -> None:
+    nobody, auditor = consoles.site("nobody"), consoles.site("auditor")
     assert [nobody.get("broker", id=1).status, auditor.get("broker", id=1).status] == [403, 200]
     assert [nobody.get("audit").status, auditor.get("audit").status] == [403, 200]
     assert nobody.get("history").source == "[]"
@@ -126,21 +126,21 @@ def test_cluster_pages_require_permission(town: Town) -> None:
     assert "newest 200 entries" in auditor.get("audit", find="long ago").text
 
 
-def test_admins_see_all_permissions_and_users_see_their_own(town: Town) -> None:
-    everything = town.admin.get("access").text
+def test_admins_see_all_permissions_and_users_see_their_own(consoles: Consoles) -> None:
+    everything = consoles.admin.get("access").text
     assert "reader read orders, read group:billing" in everything
-    own = town.site("reader").get("access").text
+    own = consoles.site("reader").get("access").text
     assert "read orders" in own
     assert "auditor" not in own
 
 
-def test_anonymous_callers_are_asked_to_log_in(town: Town) -> None:
-    stranger = Site(town.admin.root.split("/")[2], town._trusted)
-    assert stranger.get("").status == 401
-    assert stranger.get("static/console.js").status == 401
+def test_anonymous_callers_are_asked_to_log_in(consoles: Consoles) -> None:
+    anonymous = Site(consoles.admin.root.split("/")[2], consoles._trusted)
+    assert anonymous.get("").status == 401
+    assert anonymous.get("static/console.js").status == 401
 
 
-def test_the_pane_of_a_record_reports_why_its_fetch_was_refused(town: Town) -> None:
-    pane = town.site("writer").get("topic", name="written", at="0-0", only="record")
+def test_the_pane_of_a_record_reports_why_its_fetch_was_refused(consoles: Consoles) -> None:
+    pane = consoles.site("writer").get("topic", name="written", at="0-0", only="record")
     assert "streambus grant writer read written" in pane.text
     assert "hidden" not in pane.attributes

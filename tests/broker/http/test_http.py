@@ -108,14 +108,14 @@ def test_invalid_http_is_logged_as_json(tmp_path: Path) -> None:
         assert get(broker, "/health/live")[0] == 200
         assert broker.http_address is not None
         host, _, port = broker.http_address.rpartition(":")
-        with socket.create_connection((host, int(port))) as stranger:
-            stranger.sendall(b"\x00\x01\x02 nonsense\r\n\r\n")
-            assert stranger.recv(100).startswith(b"HTTP/1.1 400")
+        with socket.create_connection((host, int(port))) as peer:
+            peer.sendall(b"\x00\x01\x02 nonsense\r\n\r\n")
+            assert peer.recv(100).startswith(b"HTTP/1.1 400")
         for path in (b"/subjects/a", b"/console/change"):  # a disconnect in mid-request is no error
-            with socket.create_connection((host, int(port))) as stranger:
+            with socket.create_connection((host, int(port))) as peer:
                 head = b"POST %b HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n"
-                stranger.sendall(head % path + b"Expect: 100-continue\r\n\r\n")
-                assert stranger.recv(100).startswith(b"HTTP/1.1 100")
+                peer.sendall(head % path + b"Expect: 100-continue\r\n\r\n")
+                assert peer.recv(100).startswith(b"HTTP/1.1 100")
     lines = [json.loads(line) for line in log.getvalue().splitlines()]
     assert [line["level"] for line in lines if line["component"] == "http"] == ["warning"]
     assert all(line["timestamp"].endswith("Z") and "timestamp_ms" not in line for line in lines)

@@ -17,7 +17,7 @@ def completing() -> ClassicGroup:
 
 
 def test_live_leader_that_never_assigns_is_removed() -> None:
-    """KAFKA-12890: the leader's heartbeats go on while its assignor hangs."""
+    """KAFKA-12890: the leader's heartbeats continue while its assignor hangs."""
     group = completing()
     synced: list[Synced] = []
     group.sync("other", group.generation, {}, 1.0, synced.append)

@@ -30,7 +30,7 @@ def test_the_rest_comes_with_the_next_fetches() -> None:
         assert not writer.produce_batch("t", LARGE, partition=1).error
 
         found: list[int] = []
-        while len(found) < BATCHES:  # all but the first fetch take the lane
+        while len(found) < BATCHES:  # all but the first fetch take the fast path
             more = offsets_in(reader.fetch("t", offset=len(found)).records)
             assert 0 < len(more) < BATCHES / 2
             found += more

@@ -239,7 +239,7 @@ def test_a_change_applies_to_open_connections_of_both_ports(secured, root):  # n
     ):
         for end_access in (lambda: root.remove(acl(ALL)), lambda: root.add(deny(ALL, "*"))):
             root.add(acl(ALL), acl(WRITE, "t2"))
-            for _ in range(3):  # fills the caches and opens the fast lanes
+            for _ in range(3):  # fills the caches and opens the fast paths
                 assert bob.fetch("t", wait_ms=0).error_code == 0
                 producer.send("t", b"v")
             end_access()

@@ -73,7 +73,7 @@ def test_damaged_requests_are_answered_or_end_the_connection(running: EmbeddedBr
             frame = bytearray(kafka.encode_request(request, version, 7, "damaged"))
             for _ in range(rng.randint(1, 3)):
                 frame[rng.randrange(21, len(frame) + 1) - 1] = rng.randrange(256)
-            # A request without an answer is followed by one that has one.
+            # A request without a response is followed by one that has one.
             behind = kafka.encode_request(api_versions.ApiVersionsRequest("a", "1"), 3, 8)
             try:
                 client.socket.sendall(frame + behind)

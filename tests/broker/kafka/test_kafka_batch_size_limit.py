@@ -29,7 +29,7 @@ def test_the_limit_counts_the_bytes_that_were_sent(limit: int) -> None:
         assert broker.kafka_address is not None
         with KafkaClient(broker.kafka_address) as client:
             client.create("t", config={"max.message.bytes": str(limit)})
-            for offset in range(2):  # the second small batch takes a fast lane
+            for offset in range(2):  # the second small batch takes a fast path
                 assert client.produce("t", batch_of(limit)).base_offset == offset
             refused = client.produce("t", batch_of(limit + 1))
             assert refused.error_code == KafkaErrorCode.MESSAGE_TOO_LARGE

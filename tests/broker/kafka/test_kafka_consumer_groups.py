@@ -59,7 +59,7 @@ class Member:
         self.error = self.beat(self.first)
 
     def beat(self, request: ConsumerGroupHeartbeatRequest | None = None) -> int:
-        """Send a heartbeat, obey the answer, and confirm with another heartbeat."""
+        """Send a heartbeat, obey the response, and confirm with another heartbeat."""
         beat = request or ConsumerGroupHeartbeatRequest("g", self.member_id, self.epoch)
         told = self.client.ask(beat, 1)
         self.epoch = self.generation_id = told.member_epoch

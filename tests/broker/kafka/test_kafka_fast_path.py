@@ -34,7 +34,7 @@ NOW_MS = time.time_ns() // 1_000_000
 PRODUCE, FETCH = (range(SERVED[key].version_min, SERVED[key].version_max + 1) for key in (0, 1))
 
 
-class Place:
+class Setup:
     """A broker with the topic ``t``, and a client that stays connected."""
 
     def __init__(self, embedded: EmbeddedBroker, admin: Admin, client: KafkaClient) -> None:
@@ -48,7 +48,7 @@ class Place:
         limit = "timeout_ms" if isinstance(request, ProduceRequest) else "max_bytes"
         return request._replace(**{limit: getattr(request, limit) - next(self._changes)})
 
-    def lanes(self) -> list[Any]:
+    def fast_paths(self) -> list[Any]:
         """The fast paths of the connected client. The general path replaces them."""
         mine = self.client.socket.getsockname()
         [found] = (
@@ -57,7 +57,7 @@ class Place:
             if isinstance(each, KafkaConnection)
             and each.transport.get_extra_info("peername") == mine
         )
-        return [lane for lane in list(found.fast_paths.values()) if lane is not None]
+        return [path for path in list(found.fast_paths.values()) if path is not None]
 
     def producing(self, records: bytes, topic: str = "t", acks: int = 1) -> ProduceRequest:
         data = (PartitionProduceData(0, records),)
@@ -81,11 +81,11 @@ def running() -> Iterator[EmbeddedBroker]:
 
 
 @pytest.fixture
-def place(running: EmbeddedBroker) -> Iterator[Place]:
+def setup(running: EmbeddedBroker) -> Iterator[Setup]:
     running.clear()
     with Admin(running.address) as admin, KafkaClient(str(running.kafka_address)) as client:
         admin.create_topic("t", partitions=1)
-        yield Place(running, admin, client)
+        yield Setup(running, admin, client)
 
 
 @pytest.fixture(scope="module")
@@ -115,9 +115,9 @@ def fetched(response: Any) -> Any:
 
 @pytest.mark.parametrize("version", PRODUCE)
 def test_good_and_bad_batches_have_the_same_outcome_on_the_fast_path(
-    place: Place, other: KafkaClient, rng: random.Random, version: int
+    setup: Setup, other: KafkaClient, rng: random.Random, version: int
 ) -> None:
-    place.admin.create_topic("twin", partitions=1)
+    setup.admin.create_topic("twin", partitions=1)
     producer_id = other.ask(InitProducerIdRequest(None), 4).producer_id
     acks = rng.choice([1, -1])
     for _ in range(30):
@@ -126,18 +126,18 @@ def test_good_and_bad_batches_have_the_same_outcome_on_the_fast_path(
         stamped = batch(producer=ProducerStamp(producer_id, 0, rng.randrange(4)))
         odd = [good[:-1], good + good, good[:-1] + b"x", b"", batch(b"v" * 2_000_000)]
         records = rng.choice([good, good, stamped, rng.choice(odd)])
-        again = place.client.ask(place.producing(records, acks=acks), version)
-        first = other.ask(place.unlike_any(place.producing(records, "twin", acks)), version)
+        again = setup.client.ask(setup.producing(records, acks=acks), version)
+        first = other.ask(setup.unlike_any(setup.producing(records, "twin", acks)), version)
         assert str(produced(again)) == str(produced(first)).replace("twin", "t")
     assert [each[1:] for each in other.read("t")] == [each[1:] for each in other.read("twin")]
 
 
 @pytest.mark.parametrize("version", FETCH)
 def test_repeated_fetches_are_answered_as_new_ones(
-    place: Place, other: KafkaClient, rng: random.Random, version: int
+    setup: Setup, other: KafkaClient, rng: random.Random, version: int
 ) -> None:
-    isolation, log = rng.randrange(2), place.broker.node.logs["t", 0]
-    with Producer(place.embedded.address) as producer:
+    isolation, log = rng.randrange(2), setup.broker.node.logs["t", 0]
+    with Producer(setup.embedded.address) as producer:
         for round_number in range(8):
             other.produce("t", batch(b"k" * rng.choice([1, 100, 20_000])), acks=1)
             end = producer.send("t", b"native").offset + 1
@@ -150,73 +150,73 @@ def test_repeated_fetches_are_answered_as_new_ones(
                 wait_until(lambda: not log.transactions.open)
                 end = producer.send("t", b"behind it").offset + 1
             for offset in (rng.randrange(end), rng.randrange(end), end, end + 9, 0, -1):
-                request = place.fetching(offset, isolation)
-                again = place.client.ask(request, version)
-                assert again == other.ask(place.unlike_any(request), version)
+                request = setup.fetching(offset, isolation)
+                again = setup.client.ask(request, version)
+                assert again == other.ask(setup.unlike_any(request), version)
 
 
 @pytest.mark.parametrize(("produce", "fetch"), [(7, 11), (PRODUCE[-1], FETCH[-1])])
-def test_repeated_requests_stay_on_the_fast_path(place: Place, produce: int, fetch: int) -> None:
+def test_repeated_requests_stay_on_the_fast_path(setup: Setup, produce: int, fetch: int) -> None:
     seen = []
     for offset in range(6):
         value = b"v" * 6**offset
-        answer = produced(place.client.ask(place.producing(batch(value)), produce))
-        records = fetched(place.client.ask(place.fetching(offset), fetch)).records
+        answer = produced(setup.client.ask(setup.producing(batch(value)), produce))
+        records = fetched(setup.client.ask(setup.fetching(offset), fetch)).records
         assert answer.base_offset == offset
         assert kafka.decode_record_batch(records).values == [value]
-        seen.append(place.lanes())
+        seen.append(setup.fast_paths())
     assert len(seen[1]) == 2
     assert seen[1:] == [seen[1]] * 5
 
 
-def test_a_waiting_fetch_and_its_produce_are_answered_in_order(place: Place) -> None:
+def test_a_waiting_fetch_and_its_produce_are_answered_in_order(setup: Setup) -> None:
     for offset in range(4):
-        place.client.send(place.fetching(offset, wait_ms=30_000), 12)
-        place.client.send(place.producing(batch(b"%d" % offset)), 9)
-        records = fetched(place.client.receive()).records
+        setup.client.send(setup.fetching(offset, wait_ms=30_000), 12)
+        setup.client.send(setup.producing(batch(b"%d" % offset)), 9)
+        records = fetched(setup.client.receive()).records
         assert kafka.decode_record_batch(records).values == [b"%d" % offset]
-        assert produced(place.client.receive()).base_offset == offset
+        assert produced(setup.client.receive()).base_offset == offset
 
 
-def test_recreated_topic_is_not_reached_by_its_old_id(place: Place) -> None:
-    asked = ((place.producing(batch()), 13, produced), (place.fetching(1), 13, fetched))
+def test_recreated_topic_is_not_reached_by_its_old_id(setup: Setup) -> None:
+    asked = ((setup.producing(batch()), 13, produced), (setup.fetching(1), 13, fetched))
     for request, version, outcome in asked * 2:
-        assert outcome(place.client.ask(request, version)).error_code == 0
-    place.admin.delete_topic("t")
-    place.admin.create_topic("t", partitions=1)
+        assert outcome(setup.client.ask(request, version)).error_code == 0
+    setup.admin.delete_topic("t")
+    setup.admin.create_topic("t", partitions=1)
     for request, version, outcome in asked:
-        assert outcome(place.client.ask(request, version)).error_code == Code.UNKNOWN_TOPIC_ID
-    assert not place.lanes()
+        assert outcome(setup.client.ask(request, version)).error_code == Code.UNKNOWN_TOPIC_ID
+    assert not setup.fast_paths()
 
 
-def test_a_topic_that_has_become_compacted_names_the_records_without_keys(place: Place) -> None:
+def test_a_topic_that_has_become_compacted_names_the_records_without_keys(setup: Setup) -> None:
     for _ in range(2):
-        assert place.client.produce("t", batch()).error_code == 0
-    place.admin.alter_topic("t", config={"cleanup_policy": "compact"})
-    assert [each.batch_index for each in place.client.produce("t", batch()).record_errors] == [0]
+        assert setup.client.produce("t", batch()).error_code == 0
+    setup.admin.alter_topic("t", config={"cleanup_policy": "compact"})
+    assert [each.batch_index for each in setup.client.produce("t", batch()).record_errors] == [0]
 
 
-def test_rule_change_applies_immediately(place: Place) -> None:
+def test_rule_change_applies_immediately(setup: Setup) -> None:
     for _ in range(2):
-        assert place.client.produce("t", batch()).error_code == 0
-        assert place.client.fetch("t", offset=1, wait_ms=0).error_code == 0
-    place.broker.pipeline.use_rules(Stage("authorise"))
+        assert setup.client.produce("t", batch()).error_code == 0
+        assert setup.client.fetch("t", offset=1, wait_ms=0).error_code == 0
+    setup.broker.pipeline.use_rules(Stage("authorise"))
     try:
-        assert place.client.produce("t", batch()).error_code == Code.INVALID_REQUEST
-        assert place.client.fetch("t", offset=1).error_code == Code.INVALID_REQUEST
+        assert setup.client.produce("t", batch()).error_code == Code.INVALID_REQUEST
+        assert setup.client.fetch("t", offset=1).error_code == Code.INVALID_REQUEST
     finally:
-        place.broker.pipeline.use_rules(None)
-    assert place.client.produce("t", batch()).base_offset == 2
+        setup.broker.pipeline.use_rules(None)
+    assert setup.client.produce("t", batch()).base_offset == 2
 
 
-def test_a_padded_request_is_not_kept(place: Place) -> None:
+def test_a_padded_request_is_not_kept(setup: Setup) -> None:
     for behind in (b"", bytes(2000)):
-        assert fetched(place.client.ask(place.fetching(0), 11, behind)).error_code == 0
-        assert len(place.lanes()) == (not behind)
+        assert fetched(setup.client.ask(setup.fetching(0), 11, behind)).error_code == 0
+        assert len(setup.fast_paths()) == (not behind)
 
 
-def test_batch_after_the_request_is_not_read_as_its_records(place: Place) -> None:
+def test_batch_after_the_request_is_not_read_as_its_records(setup: Setup) -> None:
     real, smuggled = batch(b"real"), batch(b"else")
     for behind in (real, smuggled):
-        place.client.ask(place.producing(real), 8, len(behind).to_bytes(4) + behind)
-    assert [each.values for each in place.client.read("t")] == [[b"real"], [b"real"]]
+        setup.client.ask(setup.producing(real), 8, len(behind).to_bytes(4) + behind)
+    assert [each.values for each in setup.client.read("t")] == [[b"real"], [b"real"]]

@@ -430,19 +430,19 @@ def test_unknown_protocol_is_disconnected(
 ) -> None:
     assert running.kafka_address is not None
     host, _, port = running.kafka_address.rpartition(":")
-    with socket.create_connection((host, int(port)), 20) as stranger:
-        stranger.sendall(stream)
+    with socket.create_connection((host, int(port)), 20) as peer:
+        peer.sendall(stream)
         with contextlib.suppress(ConnectionResetError):
-            assert stranger.recv(100) == b""
+            assert peer.recv(100) == b""
     assert client.ask(describe_cluster.DescribeClusterRequest(), 0).controller_id == 1
 
 
 def test_native_client_on_the_wrong_port_is_closed(running: EmbeddedBroker) -> None:
     assert running.kafka_address is not None
-    with RawClient(running.kafka_address, handshake=False) as stranger:
-        stranger.send(HandshakeRequest("native", "0", None))
+    with RawClient(running.kafka_address, handshake=False) as peer:
+        peer.send(HandshakeRequest("native", "0", None))
         with contextlib.suppress(ConnectionResetError):
-            assert stranger.socket.recv(100) == b""
+            assert peer.socket.recv(100) == b""
 
 
 # --- settings ------------------------------------------------------------------------------------

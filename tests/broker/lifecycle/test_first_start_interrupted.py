@@ -1,4 +1,4 @@
-"""A broker that was killed during its first start must not refuse its directory for ever.
+"""A broker that was killed during its first start must not refuse its directory forever.
 
 Its identity is written into two trees. Between the two writes, the directory looked like one whose
 metadata was lost.

@@ -1,4 +1,4 @@
-"""When a leader orders a compaction, and which followers may go on after one."""
+"""When a leader orders a compaction, and which followers may continue after one."""
 
 from __future__ import annotations
 

@@ -196,7 +196,7 @@ class Run:
         for timestamp_ms in (0, self.now_ms + 100, self.now_ms - random.randint(0, 5_000)):
             record = store.find_timestamp(log, timestamp_ms)
             assert (record and record[:2]) == model.first(timestamp_ms)
-        for batch in model.batches:  # a producer goes on where its last batch ended
+        for batch in model.batches:  # a producer continues where its last batch ended
             following = header_of(1, batch.producer, 0, self.sequences[batch.producer])
             assert self.replica.producers.check(following) is None
 

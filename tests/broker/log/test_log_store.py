@@ -31,7 +31,7 @@ def log_of(partition_id: int) -> PartitionLog:
 
 
 def fill(store: LogStore, partition_id: int, *counts: int) -> PartitionLog:
-    """Append batches of so many records."""
+    """Append batches of the given number of records."""
     log = log_of(partition_id)
     for count in counts:
         batch = encode_batch([b"v"] * count, base_timestamp_ms=1)

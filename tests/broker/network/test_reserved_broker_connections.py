@@ -30,7 +30,7 @@ MIB = 1 << 20
 CONNECTIONS_MAX = 20
 
 
-class TightHosts(Hosts):
+class LowLimitHosts(Hosts):
     """Brokers with low limits."""
 
     def _config(self, host: Host, random: Random) -> BrokerConfig:
@@ -40,7 +40,7 @@ class TightHosts(Hosts):
 
 def tight_cluster() -> CalmCluster:
     cluster = CalmCluster(1)
-    cluster.hosts = TightHosts(cluster.simulation, cluster.shape)
+    cluster.hosts = LowLimitHosts(cluster.simulation, cluster.shape)
     return cluster
 
 

@@ -191,7 +191,7 @@ def test_a_reader_does_not_end_the_transactions_of_others(tried: Tried) -> None:
 def test_failure_reason_requires_cluster_permission(tried: Tried) -> None:
     running = tried.embedded.broker
     assert running is not None
-    stranger = ssl.create_default_context(cafile=str(tried.bob.authority))
+    untrusted = ssl.create_default_context(cafile=str(tried.bob.authority))
     url = f"https://{tried.embedded.http_address}/health/ready"
     running.node.closing = True
     try:
@@ -202,7 +202,7 @@ def test_failure_reason_requires_cluster_permission(tried: Tried) -> None:
                 assert not found.ready
                 assert any(part.reason for part in found.components) == is_told
         with pytest.raises(urllib.error.HTTPError) as refused:
-            urllib.request.urlopen(url, context=stranger, timeout=20)
+            urllib.request.urlopen(url, context=untrusted, timeout=20)
         with refused.value as answer:
             assert json.load(answer) == {"ok": False, "reasons": ["network"]}
     finally:

@@ -230,7 +230,7 @@ def test_client_that_does_not_read_blocks_only_itself(tmp_path: Path) -> None:
         server = broker.broker.node.server
         wait_until(lambda: server.reading_paused > 0)
         assert honest.produce("t", b"y").error == 0
-        # One answer of 4 MB may be on its way; further ones wait for the client.
+        # One response of 4 MB may be on its way; further ones wait for the client.
         queued = [one.transport.get_write_buffer_size() for one in server.connections]
         assert max(queued) < 12 << 20
         for _ in range(200):

@@ -35,7 +35,7 @@ CASES = {
 def callers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Security | str]]:
     """The callers that are always rejected, and a broker's address."""
     certificates = Certificates(tmp_path_factory.mktemp("certificates"))
-    stranger = Certificates(tmp_path_factory.mktemp("other")).user("admin")
+    untrusted = Certificates(tmp_path_factory.mktemp("other")).user("admin")
     root = certificates.user("admin")
     folder = certificates.broker(1)
     certificates.ago = dt.timedelta(hours=2)
@@ -49,8 +49,8 @@ def callers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Secu
         yield {
             "address": broker.address,
             "ended": ended,
-            "other-authority": Security(root.authority, stranger.certificate, stranger.key),
-            "other-cluster": stranger,
+            "other-authority": Security(root.authority, untrusted.certificate, untrusted.key),
+            "other-cluster": untrusted,
             "revoked": lost,
             "none": Security(root.authority),
             "password": Security(root.authority, user="shop", password="a wrong one"),

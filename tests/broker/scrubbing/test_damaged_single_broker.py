@@ -1,4 +1,4 @@
-"""The only broker met damaged records while it replayed its metadata, and then waited for ever.
+"""The only broker met damaged records while it replayed its metadata, and then waited forever.
 
 It neither served nor exited. Now it reads fewer records at its start. If it needs a damaged one, it
 exits and names the remedy.

@@ -189,9 +189,9 @@ def test_plaintext_client_reports_that_tls_is_required(secure: EmbeddedBroker) -
 
 
 def test_a_client_of_another_ca_is_refused(secure: EmbeddedBroker, tmp_path: Path) -> None:
-    stranger = Certificates(tmp_path).user("alice")
+    untrusted = Certificates(tmp_path).user("alice")
     with (
-        Admin(secure.address, security=stranger) as admin,
+        Admin(secure.address, security=untrusted) as admin,
         pytest.raises(CertificateRefusedError, match="certificate is refused"),
     ):
         admin.list_topics()
@@ -305,7 +305,7 @@ def test_three_brokers_form_a_cluster_and_replicate(
 def test_http_shows_untrusted_clients_only_liveness(
     secure: EmbeddedBroker, alice: Security, certificates: Certificates
 ) -> None:
-    stranger = ssl.create_default_context(cafile=str(alice.authority))
+    untrusted = ssl.create_default_context(cafile=str(alice.authority))
 
     def status(path: str, context: ssl.SSLContext) -> int:
         url = f"https://{secure.http_address}{path}"
@@ -318,14 +318,14 @@ def test_http_shows_untrusted_clients_only_liveness(
 
     def is_up() -> bool:
         try:
-            return status("/health/live", stranger) == 200
+            return status("/health/live", untrusted) == 200
         except OSError:
             return False
 
     wait_until(is_up)
-    assert status("/health/ready", stranger) == 200
+    assert status("/health/ready", untrusted) == 200
     for path in ("/metrics", "/health", "/health/live/", "/nowhere"):
-        assert status(path, stranger) == 401
+        assert status(path, untrusted) == 401
     assert status("/metrics", alice.context()) == 200
     bob = certificates.user("bob")
     assert status("/metrics", bob.context()) == 403
@@ -337,7 +337,7 @@ def test_http_shows_untrusted_clients_only_liveness(
 def test_idle_untrusted_clients_do_not_block_liveness_checks(
     secure: EmbeddedBroker, alice: Security
 ) -> None:
-    stranger = ssl.create_default_context(cafile=str(alice.authority))
+    untrusted = ssl.create_default_context(cafile=str(alice.authority))
     address = secure.http_address
     assert address is not None
     host, _, port = address.rpartition(":")
@@ -350,9 +350,9 @@ def test_idle_untrusted_clients_do_not_block_liveness_checks(
     with ExitStack() as held:
         for _ in range(110):
             plain = socket.create_connection((host, int(port)), 20)
-            held.enter_context(stranger.wrap_socket(plain, server_hostname=host))
+            held.enter_context(untrusted.wrap_socket(plain, server_hostname=host))
         url = f"https://{address}/health/live"
-        with urllib.request.urlopen(url, context=stranger, timeout=20) as answer:
+        with urllib.request.urlopen(url, context=untrusted, timeout=20) as answer:
             assert answer.status == 200
 
 
@@ -362,7 +362,7 @@ def test_clients_without_a_handshake_are_evicted_for_others(
     config = config_for(
         tmp_path, security=certificates.broker(1), http="127.0.0.1:0", handshake_timeout_ms=600_000
     )
-    stranger = ssl.create_default_context(cafile=str(alice.authority))
+    untrusted = ssl.create_default_context(cafile=str(alice.authority))
     with EmbeddedBroker(config) as broker, ExitStack() as held:
         host, _, port = str(broker.http_address).rpartition(":")
         silent = [
@@ -372,7 +372,7 @@ def test_clients_without_a_handshake_are_evicted_for_others(
         for each in silent[:10]:
             assert each.recv(1) == b"", "the oldest are dropped"
         url = f"https://{broker.http_address}/health/live"
-        with urllib.request.urlopen(url, context=stranger, timeout=60) as answer:
+        with urllib.request.urlopen(url, context=untrusted, timeout=60) as answer:
             assert answer.status == 200
 
 
@@ -389,14 +389,14 @@ def test_a_client_that_never_closes_does_not_keep_a_broker_from_stopping(
     config = config_for(
         tmp_path, security=certificates.broker(1), http="127.0.0.1:0", handshake_timeout_ms=1500
     )
-    stranger = ssl.create_default_context(cafile=str(alice.authority))
+    untrusted = ssl.create_default_context(cafile=str(alice.authority))
     with ExitStack() as held:
         with EmbeddedBroker(config) as broker:
             url = f"https://{broker.http_address}/health/live"
 
             def is_answered() -> bool:
                 try:
-                    held.enter_context(urllib.request.urlopen(url, context=stranger, timeout=20))
+                    held.enter_context(urllib.request.urlopen(url, context=untrusted, timeout=20))
                 except OSError:
                     return False
                 return True

@@ -192,7 +192,7 @@ def test_a_missing_value_may_be_written_as_null(address: str, new_topic: NewTopi
 def test_command_exits_when_pipe_reader_is_gone(address: str, new_topic: NewTopic) -> None:
     topic = new_topic()
     streambus("produce", topic, address=address, data=b"only\n")
-    reader = start("consume", topic, address=address)  # without -e: it would wait for ever
+    reader = start("consume", topic, address=address)  # without -e: it would wait forever
     assert reader.stdout is not None
     assert reader.stdout.readline() == b"only\n"
     reader.stdout.close()

@@ -69,7 +69,7 @@ class World:
         self.session.cluster.apply(metadata(1, 1), ["t"], SILENT, self.now)
 
     def look(self, answer: MetadataResponse | None, *wheres: TopicPartition) -> bool:
-        """Look for a new leader; ``answer`` is another broker's response, or None if it sends none."""
+        """Look for a new leader; ``answer`` is another broker's response, if any."""
         operation = find_successor(self.session, SILENT, wheres or (T0,))
         return finish(operation, answer, self)
 

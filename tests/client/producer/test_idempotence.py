@@ -151,7 +151,7 @@ class LossyRun:
         self.delayed: list[tuple[int, bytes]] = []
 
     def deliver(self, call: ProduceCall) -> None:
-        """Carry one request and its answer, or lose either; deliver earlier delayed messages."""
+        """Carry one request and its response, or lose either; deliver earlier delayed messages."""
         rng, now = self.rng, self.clock.now
         for batch in call.batches:
             encode_pending(batch, 0)
@@ -244,7 +244,7 @@ class SwallowingProxy:
 
     def __init__(self, port: int, broker_port: int) -> None:
         self.swallowed = 0
-        self.loss = 0.0  # the share of answers
+        self.loss = 0.0  # the share of responses
         self.doomed: set[int] = set()
         self.age = 0
         self._rng = Random(1)

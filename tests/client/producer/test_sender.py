@@ -236,7 +236,7 @@ def test_deleted_topic_ends_its_batches() -> None:
 @settings(max_examples=60, deadline=None)
 @given(seed=st.integers(0, 2**32), data=st.data())
 def test_every_batch_completes_once_for_any_response(seed: int, data: st.DataObject) -> None:
-    """Random submits, answers, losses, leader changes and time: all futures end, in order."""
+    """Random submits, responses, losses, leader changes and time: all futures end, in order."""
     clock = Clock()
     core = make(clock, seed=seed)
     random = Random(seed)

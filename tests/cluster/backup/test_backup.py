@@ -49,7 +49,7 @@ def clock_ms(cluster: SimulatedCluster) -> int:
 
 
 async def write(cluster: SimulatedCluster, sent: dict[tuple[int, int], Sent]) -> None:
-    """Write one record after the other, for ever."""
+    """Write one record after the other, forever."""
     async with AsyncProducer(cluster.address, acks="all", random=cluster.random) as producer:
         number = 0
         while True:
@@ -65,7 +65,7 @@ async def write(cluster: SimulatedCluster, sent: dict[tuple[int, int], Sent]) ->
 
 
 async def read(cluster: SimulatedCluster) -> None:
-    """Read as a group, for ever."""
+    """Read as a group, forever."""
     while True:
         try:
             async with AsyncConsumer(

@@ -28,12 +28,12 @@ LOSS_S_MAX = 10
 def restores(
     *values: bytes, brokers: int = 3
 ) -> Callable[[Callable[[Site, Site], Awaitable[None]]], Callable[[], None]]:
-    """Make a test of a story about a cluster with a backup, and a neighbour without one.
+    """Make a test of a scenario for a cluster with a backup, and a neighbour without one.
 
-    The cluster is lost ten seconds after the story. The restored topic must have these values.
+    The cluster is lost ten seconds after the scenario. The restored topic must have these values.
     """
 
-    def decorate(story: Callable[[Site, Site], Awaitable[None]]) -> Callable[[], None]:
+    def decorate(scenario: Callable[[Site, Site], Awaitable[None]]) -> Callable[[], None]:
         def test() -> None:
             place = Repository(URL, bucket := SimulatedBucket(Random(0)), None)
             old, new = Site(0, brokers=brokers, bucket=bucket), Site(1, brokers=1)
@@ -42,7 +42,7 @@ def restores(
             async def live() -> None:
                 async with old.connected(), neighbour.connected():
                     await old.admin.start_backup(URL)
-                    await story(old, neighbour)
+                    await scenario(old, neighbour)
                     await asyncio.sleep(LOSS_S_MAX)
 
             async def restore() -> list[bytes | None]:

@@ -1,4 +1,4 @@
-"""One broker becomes three while its clients go on, and one of the three dies."""
+"""One broker becomes three while its clients continue, and one of the three dies."""
 
 from __future__ import annotations
 

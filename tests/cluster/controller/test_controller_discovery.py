@@ -1,4 +1,4 @@
-"""A broker stayed fenced for ever if the controller had joined or moved while it was away.
+"""A broker stayed fenced forever if the controller had joined or moved while it was away.
 
 The controller's address was in the log, and the broker needed that address to get the log.
 """

@@ -181,9 +181,9 @@ def test_caller_without_a_token_gets_only_the_ca(world: World, change: str) -> N
 def test_token_is_sent_only_to_its_own_cluster(world: World, tmp_path: Path) -> None:
     token = world.token(7)
     with ExitStack() as held:
-        stranger = World(tmp_path, held)
+        foreign = World(tmp_path, held)
         with pytest.raises(JoinError, match="not the cluster that the token is for"):
-            world.joining(7, token, join=stranger.first.address).start()
+            world.joining(7, token, join=foreign.first.address).start()
 
 
 def test_join_token_expires(world: World) -> None:

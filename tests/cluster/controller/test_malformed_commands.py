@@ -1,4 +1,4 @@
-"""A malformed command in the metadata log is refused, and every broker goes on and restarts."""
+"""A malformed command in the metadata log is refused, and every broker continues and restarts."""
 
 from random import Random
 

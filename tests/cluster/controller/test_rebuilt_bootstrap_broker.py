@@ -1,4 +1,4 @@
-"""A first voter that lost its disk and came back with ``join`` stayed a learner for ever."""
+"""A first voter that lost its disk and came back with ``join`` stayed a learner forever."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A promotion was refused for good if the new broker had not answered the controller yet."""
+"""A promotion was refused permanently if the new broker had not answered the controller yet."""
 
 from __future__ import annotations
 

@@ -48,7 +48,7 @@ def mended(cluster: CalmCluster) -> int:
     return sum(each.mended for each in found if each is not None)
 
 
-class Rotting(Compacted):
+class BitRotCluster(Compacted):
     """A compacted topic on disks that lose bits."""
 
     async def trouble(self) -> None:
@@ -59,7 +59,7 @@ class Rotting(Compacted):
 @pytest.mark.parametrize("seed", range(2))
 def test_repair_resurrects_no_deleted_key(seed: int) -> None:
     """Replicas clean a compacted log in their own time: not all may be copied between them."""
-    world = Rotting(seed)
+    world = BitRotCluster(seed)
     compacted_topic_survives(world, every=3)
     assert mended(world.cluster) > 0
 

@@ -1,4 +1,4 @@
-"""``min_insync_replicas = 1`` was taken for "a majority", because 1 equals True."""
+"""``min_insync_replicas = 1`` was mistaken for "a majority", because 1 equals True."""
 
 from streambus_broker.controller.election import min_in_sync_of
 from streambus_broker.controller.records import PartitionRecord

@@ -1,6 +1,6 @@
 """Acknowledged records were lost when a replica was taken from a broker and given back at once.
 
-The broker had old metadata and went on fetching, so it joined the in-sync set and was elected. Only
+The broker had old metadata and kept fetching, so it joined the in-sync set and was elected. Only
 then did it learn of the first move, and deleted its log. The other replicas truncated theirs.
 """
 

@@ -16,7 +16,7 @@ from streambus_client.errors import ClientError
 from tests.cluster.calm import CalmCluster
 
 TOPIC = "t"
-_SILENCE_S = 2.0  # the last answer to the dead connection has been sent
+_SILENCE_S = 2.0  # the last response to the dead connection has been sent
 
 
 def test_follower_with_new_disk_joins_isr_only_when_caught_up() -> None:

@@ -59,8 +59,8 @@ def test_header_of_an_unknown_request_can_be_read() -> None:
     with pytest.raises(UnsupportedKafkaVersionError) as caught:
         kafka.decode_request(newest)
     assert caught.value.kafka_code is kafka.KafkaErrorCode.UNSUPPORTED_VERSION
-    stranger = (999).to_bytes(2, "big") + frame[2:]
-    assert kafka.read_request_header(stranger).correlation_id == 77
+    unknown_api = (999).to_bytes(2, "big") + frame[2:]
+    assert kafka.read_request_header(unknown_api).correlation_id == 77
 
 
 @pytest.mark.parametrize(

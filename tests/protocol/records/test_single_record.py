@@ -60,13 +60,13 @@ def test_other_batches_fall_back_to_general_decoder() -> None:
 
 @given(st.data(), short, st.none() | short, st.booleans())
 def test_mutated_batch_matches_general_decoder(
-    data: st.DataObject, value: bytes, key: bytes | None, mend_checksum: bool
+    data: st.DataObject, value: bytes, key: bytes | None, fix_checksum: bool
 ) -> None:
     batch = encode_batch([value], None if key is None else [key], base_timestamp_ms=5)
     changed = bytearray(batch)
     for _ in range(data.draw(st.integers(1, 3))):
         changed[data.draw(st.integers(12, len(batch) - 1))] = data.draw(st.integers(0, 255))
-    if mend_checksum:
+    if fix_checksum:
         digest = xxh3_64_intdigest(bytes(changed[CHECKED_FROM:]))
         PREFIX.pack_into(changed, 0, 0, -1, digest)
     record = read_lone_record(bytes(changed))

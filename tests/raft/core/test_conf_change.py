@@ -301,7 +301,7 @@ def test_adding_voter_does_not_depose_leader(
     cluster.tick(10 + ticks_since_check)
     new = cluster.add(4)
     leader.core.propose_membership([Change(VOTER, NodeId(4))])
-    leader.core.tick(cluster.now)  # its answer takes longer than that
+    leader.core.tick(cluster.now)  # its response takes longer than that
     assert leader.role == Role.LEADER
     cluster.tick(30)
     assert leader.role == Role.LEADER

@@ -127,7 +127,7 @@ def test_read_request_to_a_node_that_does_not_lead_is_refused() -> None:
 def test_read_from_stale_leader_fails_immediately() -> None:
     cluster = Cluster()
     cluster.elect(1)
-    cluster.isolate(3)  # it goes on following node 1
+    cluster.isolate(3)  # it keeps following node 1
     cluster[1].core.transfer_leadership(NodeId(2))
     cluster.settle()
     cluster.cut = {(2, 3), (3, 2)}

@@ -419,13 +419,13 @@ def test_wiped_initial_member_does_not_bootstrap_again(tmp_path: Path) -> None:
     async def test() -> None:
         async with running(0, limits=DISK_LIMITS) as cluster:
             cluster.make_storage = lambda node: FileLogStorage(tmp_path / str(node), node_id=node)
-            founder = await cluster.start(1, [1])
-            await founder.wait_for_leader()
+            initial_voter = await cluster.start(1, [1])
+            await initial_voter.wait_for_leader()
             for node in (2, 3):
                 await cluster.start(node, (), join=True)
-                await founder.add_learner(node)
-                await founder.promote(node)
-            await founder.propose(put("a", 1))
+                await initial_voter.add_learner(node)
+                await initial_voter.promote(node)
+            await initial_voter.propose(put("a", 1))
             await cluster.stop(1)
             shutil.rmtree(tmp_path / "1")
             with pytest.raises(StorageEmptyError) as caught:

@@ -178,7 +178,7 @@ class Workload:
             for offset in range(0, snapshot.size_bytes, 30_000)
         )
         assert data == self.contents.get(snapshot[:2], b"")
-        first = storage.last_index() + 1  # it goes on as if nothing had happened
+        first = storage.last_index() + 1  # it continues as if nothing had happened
         more = [Entry(first, Term(99), EntryKind.COMMAND, b"more")]
         storage.write(Write(1, None, (), None, more, must_sync=True))
         storage.close()

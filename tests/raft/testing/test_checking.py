@@ -59,7 +59,7 @@ class EncodesTooLate(Words):
         return map(str.encode, map(json.dumps, [self.words]))
 
 
-class ForgetsInSilence(Words):
+class SilentlyDiverges(Words):
     """Returns correct results, but ends in a different state."""
 
     def add(self, word: str) -> Any:
@@ -92,7 +92,7 @@ def test_correct_state_machine_passes() -> None:
         (RestoresTooLittle, "same answers"),
         (ReadsOneChunk, "failed to restore"),
         (EncodesTooLate, r"let snapshot\(\) return a copy"),
-        (ForgetsInSilence, "end in different states"),
+        (SilentlyDiverges, "end in different states"),
         (Raises, "failed to apply at .*KeyError"),
     ],
 )

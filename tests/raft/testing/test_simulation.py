@@ -117,7 +117,7 @@ def test_command_continues_after_seed_that_fails(
         *(1010505, 1056746),  # an operation under way at the end was left out of the history
         2015725,  # the only founder came back with an empty disk and founded a second cluster
         2037188,  # by the word of a leader of the past one of two voters lost its disk
-        2071131,  # learners went on protecting a leader that was gone
+        2071131,  # learners kept protecting a leader that was gone
     ],
 )
 def test_25_regression_seeds_pass(seed: int) -> None:

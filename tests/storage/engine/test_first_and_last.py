@@ -60,6 +60,6 @@ def test_first_and_last_equal_a_scan(tmp_path: Path, seed: int) -> None:
 
 def test_first_of_a_closed_tree_and_of_a_wrong_type(tmp_path: Path) -> None:
     with LSMTree.open(str(tmp_path / "tree")) as tree, pytest.raises(InvalidTypeError):
-        tree.first("a")  # type: ignore[arg-type]  # what is tested
+        tree.first("a")  # type: ignore[arg-type]  # deliberate
     with pytest.raises(ClosedError):
         tree.last()

@@ -277,7 +277,7 @@ def test_range_deletes_continue_until_reserve_is_used_up() -> None:
         put_until_full(world, tree)
         world.scheduler.eagerness = 0.0
         with pytest.raises(DiskFullError):
-            for number in range(10_000):  # each counts 16 KiB in the memtable: flushes go on
+            for number in range(10_000):  # each counts 16 KiB in the memtable: flushes continue
                 tree.delete_range(b"z%05d" % number, b"z%05d" % (number + 1))
         assert number > 5
         world.disk.capacity_bytes = None

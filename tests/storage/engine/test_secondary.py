@@ -157,7 +157,7 @@ def test_reader_gives_up_on_a_writer_that_is_always_faster(
     with LSMTree.open(tmp_path / "tree", Options(helper_processes=False)) as tree:
 
         class Late(ThreadScheduler):
-            """While the reader pauses, the writer goes on."""
+            """While the reader pauses, the writer continues."""
 
             def pause(self, seconds: float) -> None:
                 tree.put(b"b", b"2")

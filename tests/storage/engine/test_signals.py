@@ -74,7 +74,7 @@ def writes(source: random.Random) -> Iterator[dict[bytes, bytes]]:
 
 
 # A signal during a callback of the garbage collector (hypothesis has one) raises there, and the
-# interpreter ignores that. The write goes on as if there had been none.
+# interpreter ignores that. The write continues as if there had been none.
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 @pytest.mark.parametrize("memtable_bytes", [1 << 20, 1 << 30])
 def test_interrupted_writes_are_atomic_and_isolated(tmp_path: Path, memtable_bytes: int) -> None:

@@ -165,13 +165,15 @@ def test_unpicklable_partitioner_falls_back_to_thread(tmp_path: Path) -> None:
     with LSMTree.open(str(tmp_path / "a"), Options(key_partitioner=lambda key: key[:1])) as tree:
         write_everything(tree)
         assert not running(tree)
-    with LSMTree.open(str(tmp_path / "b"), Options(key_partitioner=_Stranger())) as tree:
+    with LSMTree.open(
+        str(tmp_path / "b"), Options(key_partitioner=_UnloadablePartitioner())
+    ) as tree:
         expected = write_everything(tree)
         assert not running(tree)
         assert dict(tree.scan()) == expected
 
 
-class _Stranger:
+class _UnloadablePartitioner:
     """A partitioner that can be sent, and not be read."""
 
     def __call__(self, key: bytes) -> bytes:
@@ -378,7 +380,7 @@ def test_worker_yields_cpu_during_startup_then_stops_timer() -> None:
 
 
 def test_worker_reports_errors(tmp_path: Path, in_threads: None) -> None:
-    options = Options(key_partitioner=_Stranger())
+    options = Options(key_partitioner=_UnloadablePartitioner())
     with LSMTree.open(str(tmp_path / "unable"), options) as tree:
         expected = write_everything(tree)
         assert dict(tree.scan()) == expected

@@ -71,11 +71,11 @@ def test_flipped_bit_is_found_and_repaired(tmp_path: Path, share: float) -> None
         assert len(lost) < 100 or share == 1.0
         found = tree.locate_damage(CorruptionError(damage.path, damage.offset, "met by a reader"))
         assert found == damage
-        mend = WriteBatch()
-        mend.delete_range(damage.start, damage.stop)
+        fix = WriteBatch()
+        fix.delete_range(damage.start, damage.stop)
         for key, value in lost.items():
-            mend.put(key, value)
-        tree.write(mend)
+            fix.put(key, value)
+        tree.write(fix)
         assert damages(tree) == []
         for _ in range(2):
             assert dict(tree.scan()) == everything
@@ -116,7 +116,7 @@ def large_values(path: Path, *, in_log: bool = False) -> LSMTree:
     return tree
 
 
-def spoil(tree: LSMTree, *keys: bytes) -> None:
+def corrupt(tree: LSMTree, *keys: bytes) -> None:
     for key in keys:
         place = tree.locate(key)
         assert place is not None
@@ -132,20 +132,20 @@ def test_each_corrupt_value_of_block_is_reported_until_it_is_repaired(
     tmp_path: Path, in_log: bool
 ) -> None:
     with large_values(tmp_path, in_log=in_log) as tree:
-        spoil(tree, b"03", b"11")
+        corrupt(tree, b"03", b"11")
         assert ranges(tree) == [(b"03", b"03\0"), (b"11", b"11\0")]
         with pytest.raises(CorruptionError) as caught:
             tree.get(b"11")
         assert tree.locate_damage(caught.value) == damages(tree)[1]
-        with tree.batch() as mend:
-            mend.delete_range(b"03", b"03\0")
-            mend.put(b"03", b"from elsewhere")
+        with tree.batch() as fix:
+            fix.delete_range(b"03", b"03\0")
+            fix.put(b"03", b"from elsewhere")
         assert ranges(tree) == [(b"11", b"11\0")]
 
 
 def test_adjacent_corrupt_values_are_reported_together(tmp_path: Path) -> None:
     with large_values(tmp_path) as tree:
-        spoil(tree, b"03", b"04", b"05", b"07")
+        corrupt(tree, b"03", b"04", b"05", b"07")
         assert ranges(tree) == [(b"03", b"05\0"), (b"07", b"07\0")]
         with pytest.raises(CorruptionError) as caught:
             tree.get(b"04")
