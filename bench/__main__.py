@@ -13,11 +13,11 @@ from pathlib import Path
 from bench import tables
 
 _BY_NAME_ONLY = ("growth", "interpreters", "soak")
-"""They need 50 GB of disk, other interpreters, and an hour."""
+"""These suites need 50 GB of disk, other interpreters, and an hour."""
 
 
 def main(arguments: list[str]) -> int:
-    """Run the named suite, or the usual ones in alphabetical order."""
+    """Run the named suite, or the default suites in alphabetical order."""
     known = sorted(
         path.stem.removeprefix("bench_") for path in Path(__file__).parent.glob("bench_*.py")
     )

@@ -1,4 +1,4 @@
-"""``hatch run bench broker``: what a broker process costs: memory, start, pauses, disk."""
+"""``hatch run bench broker``: a broker's memory use, start time, pauses and disk use."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
     from bench.report import Row
 
-_OVERWRITTEN = 10  # times: each key of the compacted topic
+_OVERWRITTEN = 10  # writes per key of the compacted topic
 
 
 def main(arguments: list[str]) -> int:
@@ -26,16 +26,16 @@ def main(arguments: list[str]) -> int:
         "--seconds", type=float, default=10, help="how long to produce at full rate"
     )
     parser.add_argument(
-        "--gigabytes", type=float, default=10, help="data on disk for the start; 0 leaves it out"
+        "--gigabytes", type=float, default=10, help="data on disk for the start; 0 skips it"
     )
     parser.add_argument(
-        "--keys", type=int, default=1_000_000, help="keys of the compacted topic; 0 leaves it out"
+        "--keys", type=int, default=1_000_000, help="keys of the compacted topic; 0 skips it"
     )
     parser.add_argument(
         "--only", choices=["memory", "start", "pauses", "compaction"], help="one part alone"
     )
-    parser.add_argument("--record", action="store_true", help="keep the figures for the README")
-    parser.add_argument("--strict", action="store_true", help="exit 1 where a target is missed")
+    parser.add_argument("--record", action="store_true", help="save the results for the README")
+    parser.add_argument("--strict", action="store_true", help="exit 1 if a target is missed")
     options = parser.parse_args(arguments)
     report = Report(
         "broker",

@@ -20,11 +20,14 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--sends", type=int, default=3000, help="round trips in each round")
     parser.add_argument("--records", type=int, default=1_000_000, help="records in each round")
     parser.add_argument(
-        "--baseline-records", type=int, default=100_000, help="the same for the other systems"
+        "--baseline-records",
+        type=int,
+        default=100_000,
+        help="records in each round for the other systems",
     )
-    parser.add_argument("--only", choices=["latency", "throughput"], help="half of the suite")
-    parser.add_argument("--record", action="store_true", help="keep the figures for the README")
-    parser.add_argument("--strict", action="store_true", help="exit 1 where a target is missed")
+    parser.add_argument("--only", choices=["latency", "throughput"], help="run only this part")
+    parser.add_argument("--record", action="store_true", help="save the results for the README")
+    parser.add_argument("--strict", action="store_true", help="exit 1 if a target is missed")
     options = parser.parse_args(arguments)
     if options.record and options.only is not None:
         parser.error("--record needs the whole suite")

@@ -28,21 +28,23 @@ PARTS = ("latency", "failover", "catchup", "partitions")
 
 
 def main(arguments: list[str]) -> int:
-    """Measure the parts asked for, print the table, keep results and plots."""
+    """Measure the selected parts, print the table, and save results and plots."""
     parser = argparse.ArgumentParser(
         prog="hatch run bench cluster",
         description=__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("--only", nargs="+", choices=PARTS, default=PARTS)
-    parser.add_argument("--rounds", type=int, default=3, help="of latency and throughput")
+    parser.add_argument(
+        "--rounds", type=int, default=3, help="rounds of the latency and throughput measurements"
+    )
     parser.add_argument("--sends", type=int, default=300, help="single sends in a round")
     parser.add_argument("--batched", type=int, default=300_000, help="records in a round")
-    parser.add_argument("--kills", type=int, default=20, help="of the failover")
-    parser.add_argument("--gigabytes", type=float, default=1.0, help="to catch up with")
+    parser.add_argument("--kills", type=int, default=20, help="leader kills in the failover test")
+    parser.add_argument("--gigabytes", type=float, default=1.0, help="size of the catch-up backlog")
     parser.add_argument("--partitions", type=int, nargs="+", default=[10, 1_000, 10_000])
-    parser.add_argument("--kills-each", type=int, default=10, help="with each number of partitions")
-    parser.add_argument("--record", action="store_true", help="keep the figures for the README")
+    parser.add_argument("--kills-each", type=int, default=10, help="kills per partition count")
+    parser.add_argument("--record", action="store_true", help="save the results for the README")
     given = parser.parse_args(arguments)
     options = {
         "rounds": given.rounds, "sends": given.sends, "batched": given.batched,

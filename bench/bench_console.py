@@ -1,4 +1,4 @@
-"""``hatch run bench console``: a page of a large topic, a search, and what the console weighs."""
+"""``hatch run bench console``: page load on a large topic, search, and the console's memory use."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class Visitor:
         self._connection = HTTPConnection(address, timeout=120)
 
     def time_ms(self, page: str) -> float:
-        """Read a page; give how long that took."""
+        """Fetch a page; return the elapsed time."""
         began_s = time.perf_counter()
         self._connection.request("GET", f"/console/{page}")
         answer = self._connection.getresponse()
@@ -40,7 +40,7 @@ class Visitor:
 
 
 def _fill(address: str, records: int) -> int:
-    """Import orders of about 100 bytes, in batches with zstd; give the bytes of all values."""
+    """Import orders of about 100 bytes in zstd batches; return the total value bytes."""
     keys = [b"%d" % number for number in range(_BATCH_RECORDS)]
     values = [
         b'{"id": %s, "user": "user-%s", "note": "%s"}' % (key, key, b"x" * 64) for key in keys
@@ -92,7 +92,7 @@ def pages(records: int, repeats: int) -> list[Row]:
 
 
 def memory() -> list[Row]:
-    """Measure what the console adds to a broker that has hardly done anything else."""
+    """Measure the memory that the console adds to a nearly idle broker."""
     [http] = local_addresses(1)
     with tempfile.TemporaryDirectory(prefix="streambus-bench-") as folder:
         broker = BrokerProcess(folder, "--http", http)
@@ -115,8 +115,8 @@ def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser(prog="hatch run bench console", description=__doc__)
     parser.add_argument("--records", type=int, default=100_000_000, help="records in the topic")
     parser.add_argument("--repeats", type=int, default=50, help="views of the page")
-    parser.add_argument("--record", action="store_true", help="keep the figures for the README")
-    parser.add_argument("--strict", action="store_true", help="exit 1 where a target is missed")
+    parser.add_argument("--record", action="store_true", help="save the results for the README")
+    parser.add_argument("--strict", action="store_true", help="exit 1 if a target is missed")
     options = parser.parse_args(arguments)
     report = Report("console", title="Console", options={"records": options.records})
     report.add(*pages(options.records, options.repeats), *memory())

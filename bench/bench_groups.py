@@ -4,9 +4,9 @@
     hatch run bench groups --only commits --commits 400
     hatch run bench groups --only moves --partitions 12
 
-A commit, and a transaction, stand beside a ``send`` with ``acks=all`` to the same brokers, in
-turns. Moves are measured in seconds: until other members read a lost member's partitions, and until
-commits resume after a coordinator's death.
+Commits and transactions are compared with a ``send`` with ``acks=all`` to the same brokers, in
+interleaved rounds. Failovers are measured in seconds: until other members read a lost member's
+partitions, and until commits resume after a coordinator's death.
 """
 
 from __future__ import annotations
@@ -26,17 +26,19 @@ PARTS = ("commits", "moves", "many", "isolation", "kafka")
 
 
 def main(arguments: list[str]) -> int:
-    """Measure the parts asked for, print the table, keep the results."""
+    """Measure the selected parts, print the table, and save the results."""
     parser = argparse.ArgumentParser(
         prog="hatch run bench groups",
         description=__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("--only", nargs="+", choices=PARTS, default=PARTS)
-    parser.add_argument("--commits", type=int, default=100, help="in each of 25 rounds")
-    parser.add_argument("--partitions", type=int, default=100, help="of the topic that is shared")
-    parser.add_argument("--groups", type=int, default=1000, help="of ten members each")
-    parser.add_argument("--record", action="store_true", help="keep the figures for the README")
+    parser.add_argument("--commits", type=int, default=100, help="commits in each of 25 rounds")
+    parser.add_argument(
+        "--partitions", type=int, default=100, help="partitions of the shared topic"
+    )
+    parser.add_argument("--groups", type=int, default=1000, help="groups of ten members each")
+    parser.add_argument("--record", action="store_true", help="save the results for the README")
     given = parser.parse_args(arguments)
     options = {
         "commits": given.commits, "partitions": given.partitions, "groups": given.groups

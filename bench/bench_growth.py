@@ -41,7 +41,7 @@ def _curve(part: str) -> dict[int, Reading]:
 
 
 def _rows(part: str, curve: dict[int, Reading]) -> list[Row]:
-    """Compare the largest size with the smallest, latency in echoes of the same moment."""
+    """Compare the largest size with the smallest; latency is relative to the TCP echo's."""
     small, large = curve[min(curve)], curve[max(curve)]
     at, beside = f"{max(curve):,} {part}", f"with {min(curve):,}:"
     line = statistics.linear_regression([*curve], [each.memory_mib for each in curve.values()])
@@ -59,14 +59,14 @@ def main(arguments: list[str]) -> int:
     """Run the suite; returns an exit code."""
     parser = argparse.ArgumentParser(prog="hatch run bench growth", description=__doc__)
     parser.add_argument("--only", nargs="+", choices=_PARTS, default=_PARTS)
-    parser.add_argument("--record", action="store_true", help="keep the figures for the README")
-    parser.add_argument("--strict", action="store_true", help="exit 1 where a target is missed")
+    parser.add_argument("--record", action="store_true", help="save the results for the README")
+    parser.add_argument("--strict", action="store_true", help="exit 1 if a target is missed")
     options = parser.parse_args(arguments)
     report = Report("growth", title="A broker grows", options={"value_bytes": 100})
     for part in options.only:
         curve = _curve(part)
         if len(curve) < 2:
-            continue  # no room on the disk, as the part has said
+            continue  # not enough disk space; already reported
         report.add(*(replace(row, part=part) for row in _rows(part, curve)))
         if options.record:
             plots.over_size(part, curve)

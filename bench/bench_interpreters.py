@@ -32,7 +32,7 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("baseline", help="the interpreter to compare with")
     parser.add_argument("others", nargs="+", help="interpreters of other versions")
     parser.add_argument("--repeats", type=int, default=5, help="rounds of each measurement")
-    parser.add_argument("--record", action="store_true", help="keep the figures for the README")
+    parser.add_argument("--record", action="store_true", help="save the results for the README")
     options = parser.parse_args(arguments)
     report = Report("interpreters", title="Interpreters", options={"repeats": options.repeats})
     with ExitStack() as stack:

@@ -1,8 +1,8 @@
-"""``hatch run bench kafka``: the codec of Kafka's protocol beside kio and kafka-python.
+"""``hatch run bench kafka``: the Kafka protocol codec compared with kio and kafka-python.
 
 All three read and write the same bytes in the same run, in turns. A figure is the fastest of many
-short loops: other programs on the machine can only make one slower. Kafka's own bytes are read, and
-written back as they were; a contender that gives others is an error, no result.
+short loops: other programs on the machine can only slow a loop down. Kafka's own bytes are read,
+and written back as they were; different output is an error.
 """
 
 from __future__ import annotations
@@ -137,7 +137,7 @@ def rows(
     loops: int,
     targets: list[float],
 ) -> list[Row]:
-    """Measure each group of contenders in turns; the target stands with the first of them."""
+    """Measure each group of contenders in turns; the target applies to the first comparison."""
     found = []
     for (what, contenders), limit in zip(functions.items(), targets, strict=True):
         measured = {name: per_call(one, loops) for name, one in contenders.items()}
@@ -154,8 +154,8 @@ def main(arguments: list[str]) -> int:
     """Run the suite; returns an exit code."""
     parser = argparse.ArgumentParser(prog="hatch run bench kafka", description=__doc__)
     parser.add_argument("--repeats", type=int, default=5, help="rounds of each measurement")
-    parser.add_argument("--strict", action="store_true", help="exit 1 where a target is missed")
-    parser.add_argument("--record", action="store_true", help="keep the figures for the README")
+    parser.add_argument("--strict", action="store_true", help="exit 1 if a target is missed")
+    parser.add_argument("--record", action="store_true", help="save the results for the README")
     options = parser.parse_args(arguments)
     report = Report("kafka", title="Kafka's protocol", options={"repeats": options.repeats})
     small = kafka.encode_record_batch([b"x" * 30], base_timestamp_ms=_NOW_MS)

@@ -1,4 +1,4 @@
-"""``hatch run bench links``: a link copies a topic, beside a new replica that copies the same.
+"""``hatch run bench links``: a link's copy speed compared with a new replica's catch-up.
 
 Both read from the same broker, and write to one other process, which syncs. The time runs from the
 operator's request until the new replica is in sync, or the link's copy is committed.
@@ -34,7 +34,7 @@ def _seconds_until(holds: Callable[[], bool], began_s: float) -> float:
 
 
 class Copies:
-    """A topic on broker 1 of the source, which is copied again and again."""
+    """A topic on broker 1 of the source, which is copied repeatedly."""
 
     def __init__(self, address: str, source: Admin, target: Admin, megabytes: int) -> None:
         self._address = address
@@ -43,7 +43,7 @@ class Copies:
         self._megabytes = megabytes
 
     def fill(self, batch_records: int) -> None:
-        """Create the topic, with batches of so many records."""
+        """Create the topic, with the given number of records per batch."""
         self._source.create_topic(TOPIC, partitions=PARTITIONS, replication_factor=1)
         self._place((1,))
         values = [os.urandom(VALUE_BYTES) for _ in range(batch_records)]
@@ -60,13 +60,13 @@ class Copies:
         return _seconds_until(lambda: not admin.describe_cluster().troubles, began_s)
 
     def replicate(self) -> float:
-        """Add a second replica, and take it away again; give MB/s."""
+        """Add a second replica, then remove it; return MB/s."""
         taken_s = self._place((1, 2))
         self._place((1,))
         return self._megabytes / taken_s
 
     def link(self) -> float:
-        """Copy the topic over a new link, and delete the copy again; give MB/s."""
+        """Copy the topic over a new link, then delete the copy; return MB/s."""
         began_s, admin = time.perf_counter(), self._target
         admin.create_link("bench", self._address)
         taken_s = _seconds_until(
@@ -83,8 +83,8 @@ def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser(prog="hatch run bench links", description=__doc__)
     parser.add_argument("--repeats", type=int, default=5, help="rounds of each measurement")
     parser.add_argument("--megabytes", type=int, default=400, help="size of the topic")
-    parser.add_argument("--record", action="store_true", help="keep the figures for the README")
-    parser.add_argument("--strict", action="store_true", help="exit 1 where a target is missed")
+    parser.add_argument("--record", action="store_true", help="save the results for the README")
+    parser.add_argument("--strict", action="store_true", help="exit 1 if a target is missed")
     options = parser.parse_args(arguments)
     given = {"megabytes": options.megabytes, "repeats": options.repeats}
     report = Report("links", title="Links between clusters", options=given)

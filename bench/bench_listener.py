@@ -1,4 +1,4 @@
-"""``hatch run bench listener``: the listener for Kafka's clients beside Apache Kafka itself.
+"""``hatch run bench listener``: the Kafka listener compared with Apache Kafka.
 
 Both brokers run on this machine with their usual settings and one replica. The same clients use
 them in turns: Kafka's own ProducerPerformance and EndToEndLatency, and confluent-kafka. With
@@ -53,10 +53,10 @@ class Contender:
 
     Args:
         address: Where it listens for Kafka's clients.
-        pid: Its process.
+        pid: The process id.
 
     Attributes:
-        start_s: From its first instruction to its first acknowledged record.
+        start_s: Seconds from process start to the first acknowledged record.
     """
 
     def __init__(self, address: str, pid: int) -> None:
@@ -74,7 +74,7 @@ class Contender:
             client.create("echo")
 
     def _stat(self) -> list[str]:
-        """Its line in /proc, from the third field on."""
+        """The process's stat fields in /proc, from the third field on."""
         text = Path(f"/proc/{self.pid}/stat").read_text(encoding="ascii")
         return text.rpartition(") ")[2].split()
 
@@ -95,7 +95,7 @@ class Contender:
 
 
 def _tool(name: str, contender: Contender, *arguments: str) -> str:
-    """The output of one of Kafka's measuring programs."""
+    """The output of one of Kafka's performance tools."""
     command = (
         "java", "-Xmx512m", "-Dorg.slf4j.simpleLogger.defaultLogLevel=error", "-cp", f"{jars()}/*",
         f"org.apache.kafka.tools.{name}", "--bootstrap-server", contender.address,
@@ -134,7 +134,7 @@ def confluent_produces(contender: Contender, count: int, acks: str = "1") -> flo
 
 
 def confluent_consumes(contender: Contender, count: int) -> float:
-    """Records a second, from the first one on."""
+    """Records per second, measured from the first record."""
     library = import_module("confluent_kafka")
     settings = {"bootstrap.servers": contender.address, "group.id": "bench"}
     # By default librdkafka sleeps for a second when its queue is full, whatever the broker does.
@@ -235,7 +235,7 @@ def _start_ours(stack: ExitStack) -> Contender:
 
 
 def _child(word: str) -> int:
-    """The process of ours with this word in its command."""
+    """Find our process whose command line contains this word."""
     mine = os.getpid()
     children = Path(f"/proc/{mine}/task/{mine}/children").read_text(encoding="ascii").split()
     return next(int(pid) for pid in children if word in _command(pid))
@@ -251,8 +251,8 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--only", nargs="+", choices=PARTS, default=list(PARTS))
     parser.add_argument("--repeats", type=int, default=5, help="rounds of each measurement")
     parser.add_argument("--records", type=int, default=500_000, help="records of each round")
-    parser.add_argument("--strict", action="store_true", help="exit 1 where a target is missed")
-    parser.add_argument("--record", action="store_true", help="keep the figures for the README")
+    parser.add_argument("--strict", action="store_true", help="exit 1 if a target is missed")
+    parser.add_argument("--record", action="store_true", help="save the results for the README")
     options = parser.parse_args(arguments)
     report = Report(
         "listener",

@@ -1,7 +1,7 @@
-"""``hatch run bench migrate``: copy a Kafka topic, and verify it, beside a plain consumer.
+"""``hatch run bench migrate``: copy and verify a Kafka topic, compared with a plain consumer.
 
 Kafka and StreamBus run all the time; copier, verifier and consumer take turns. Kafka comes from
-Maven's jars. Without Java, Maven or confluent-kafka there is nothing to measure: the run says so.
+Maven's jars. Without Java, Maven or confluent-kafka the suite is skipped with a message.
 """
 
 from __future__ import annotations
@@ -39,12 +39,12 @@ _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 
 
 class Moves:
-    """A topic that is copied again and again.
+    """A topic that is copied repeatedly.
 
     Args:
         source: Address of Kafka.
         target: Address of StreamBus.
-        records: How many the topic has.
+        records: The number of records in the topic.
     """
 
     def __init__(self, source: str, target: str, records: int) -> None:
@@ -63,7 +63,7 @@ class Moves:
         producer = self._confluent.Producer(
             {"bootstrap.servers": self._source, "linger.ms": 50, "batch.size": 1_000_000}
         )
-        values = [random.randbytes(VALUE_BYTES) for _ in range(1000)]  # no codec makes it smaller
+        values = [random.randbytes(VALUE_BYTES) for _ in range(1000)]  # incompressible
         for number in range(records):
             producer.produce(TOPIC, values[number % 1000], partition=number // 2000 % PARTITIONS)
             if number % 50_000 == 0:
@@ -75,7 +75,7 @@ class Moves:
             return await make_plan(cluster, self._source, "", self._target, [TOPIC], 0)
 
     def consume(self) -> float:
-        """Read everything with a plain consumer; give MB/s."""
+        """Read everything with a plain consumer; return MB/s."""
         consumer = self._confluent.Consumer(
             {
                 "bootstrap.servers": self._source, "group.id": "bench",
@@ -94,7 +94,7 @@ class Moves:
         return rate
 
     def copy(self) -> float:
-        """Copy everything into a new topic; give MB/s."""
+        """Copy everything into a new topic; return MB/s."""
         with Admin(self._target) as admin:
             if any(each.name == TOPIC for each in admin.list_topics()):
                 admin.delete_topic(TOPIC)
@@ -119,7 +119,7 @@ class Moves:
         return self._megabytes / passed_s
 
     def verify(self) -> float:
-        """Compare the whole copy with its source; give MB/s of the source."""
+        """Compare the whole copy with its source; return MB/s of the source."""
         return asyncio.run(self._verify())
 
     async def _verify(self) -> float:
@@ -142,8 +142,8 @@ def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser(prog="hatch run bench migrate", description=__doc__)
     parser.add_argument("--repeats", type=int, default=5, help="rounds of each measurement")
     parser.add_argument("--records", type=int, default=500_000, help="records of 1 KiB")
-    parser.add_argument("--record", action="store_true", help="keep the figures for the README")
-    parser.add_argument("--strict", action="store_true", help="exit 1 where a target is missed")
+    parser.add_argument("--record", action="store_true", help="save the results for the README")
+    parser.add_argument("--strict", action="store_true", help="exit 1 if a target is missed")
     options = parser.parse_args(arguments)
     report = Report(
         "migrate",

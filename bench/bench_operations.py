@@ -1,4 +1,4 @@
-"""``hatch run bench operations``: what a backup costs and saves, and how the single file starts."""
+"""``hatch run bench operations``: backup cost and benefit, and the single file's start time."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser(prog="hatch run bench operations", description=__doc__)
     parser.add_argument("--only", choices=PARTS, action="append", help="one part; repeatable")
     parser.add_argument("--repeats", type=int, default=5)
-    parser.add_argument("--record", action="store_true", help="keep the figures for the README")
-    parser.add_argument("--strict", action="store_true", help="exit 1 where a target is missed")
+    parser.add_argument("--record", action="store_true", help="save the results for the README")
+    parser.add_argument("--strict", action="store_true", help="exit 1 if a target is missed")
     options = parser.parse_args(arguments)
     report = Report("operations", title="Operations", options={"repeats": options.repeats})
     for part in options.only or PARTS:

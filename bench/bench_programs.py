@@ -1,7 +1,7 @@
-"""``hatch run bench programs``: a record at a time, beside confluent-kafka with Apache Kafka.
+"""``hatch run bench programs``: per-record calls, compared with confluent-kafka on Kafka.
 
-Both systems run all the time, and the programs take turns. Kafka comes from Maven's jars. Where
-Java, Maven or confluent-kafka is missing, the parts that need them are skipped with a word.
+Both systems run all the time, and the programs take turns. Kafka comes from Maven's jars. If Java,
+Maven or confluent-kafka is missing, the parts that need them are skipped with a message.
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--only", nargs="+", choices=PARTS, default=PARTS)
     parser.add_argument("--repeats", type=int, default=5, help="rounds of each measurement")
     parser.add_argument("--records", type=int, default=500_000, help="records in each round")
-    parser.add_argument("--record", action="store_true", help="keep the figures for the README")
-    parser.add_argument("--strict", action="store_true", help="exit 1 where a target is missed")
+    parser.add_argument("--record", action="store_true", help="save the results for the README")
+    parser.add_argument("--strict", action="store_true", help="exit 1 if a target is missed")
     options = parser.parse_args(arguments)
     report = Report(
         "programs",

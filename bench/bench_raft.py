@@ -45,14 +45,14 @@ SIZES = {"16 B": 16, "1 KiB": 1024, "64 KiB": 65536}
 
 
 def main(arguments: list[str]) -> int:
-    """Run the parts asked for, print the table, write the JSON."""
+    """Run the selected parts, print the table, and write the JSON."""
     parser = argparse.ArgumentParser(prog="hatch run bench raft", description=__doc__)
     parser.add_argument("--only", nargs="+", choices=PARTS, default=PARTS)
-    parser.add_argument("--seconds", type=float, default=2.0, help="of each measurement")
+    parser.add_argument("--seconds", type=float, default=2.0, help="duration of each measurement")
     parser.add_argument("--repeats", type=int, default=3)
     parser.add_argument("--kills", type=int, default=20)
-    parser.add_argument("--megabytes", type=int, default=100, help="to catch up with")
-    parser.add_argument("--record", action="store_true", help="keep the figures for the README")
+    parser.add_argument("--megabytes", type=int, default=100, help="size of the catch-up backlog")
+    parser.add_argument("--record", action="store_true", help="save the results for the README")
     given = parser.parse_args(arguments)
     options = {"seconds": given.seconds, "repeats": given.repeats, "kills": given.kills}
     report = Report("raft", "Raft beside PySyncObj", options)
@@ -138,7 +138,7 @@ def memory(report: Report, given: argparse.Namespace) -> None:
 
 
 def sizes(report: Report, given: argparse.Namespace) -> None:
-    """Other numbers of nodes, other sizes, the loop of the standard library."""
+    """Vary the node count and command size, and use the standard asyncio loop."""
     for nodes in (1, 3, 5):
         for name, size in SIZES.items():
             for clients in (1, 1000):
@@ -178,7 +178,7 @@ def disk(report: Report, given: argparse.Namespace) -> None:
 
 
 def failover(report: Report, given: argparse.Namespace) -> None:
-    """The leader is killed: until the next write is acknowledged."""
+    """Measure the time from killing the leader to the next acknowledged write."""
     with (
         tempfile.TemporaryDirectory() as directory,
         processes.Processes(directory, tick_seconds=0.03) as nodes,
@@ -194,7 +194,7 @@ def failover(report: Report, given: argparse.Namespace) -> None:
 
 
 def catch_up(report: Report, given: argparse.Namespace) -> None:
-    """An empty follower joins a cluster with much to tell."""
+    """Measure an empty follower's catch-up on a large backlog."""
     for way in ("log", "snapshot"):
         times: list[float] = []
         for _ in range(given.repeats):
@@ -208,7 +208,7 @@ def catch_up(report: Report, given: argparse.Namespace) -> None:
 
 
 def simulator(report: Report, given: argparse.Namespace) -> None:
-    """Whole clusters in virtual time, every kind of fault, every rule checked after each event."""
+    """Measure the simulator, with all faults enabled and all invariants checked at each event."""
     rates = [simulating.hours_per_cpu_hour(100 * repeat, 100) for repeat in range(given.repeats)]
     sample = Sample(tuple(rates))
     what = "simulated hours in a CPU hour, with faults"

@@ -1,4 +1,4 @@
-"""``hatch run bench schemas``: how long the registry lets a serializer wait."""
+"""``hatch run bench schemas``: the latency of schema registry calls."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from streambus_broker.demo.cluster import local_addresses
 _TARGET_MS = 2
 _PATIENCE_S = 60.0
 _TURN_CALLS = 50
-_KINDS = {  # a schema, one of its fields, and what parts them
+_KINDS = {  # a schema, one of its fields, and the field separator
     "AVRO": ('{"type":"record","name":"R%d","fields":[%s]}', '{"name":"f#","type":"string"}', ","),
     "JSON": ('{"title":"R%d","type":"object","properties":{%s}}', '"f#":{"type":"string"}', ","),
     "PROTOBUF": ('syntax = "proto3"; message R%d { %s }', "string f# = #;", " "),
@@ -25,14 +25,14 @@ _KINDS = {  # a schema, one of its fields, and what parts them
 
 
 def schema(kind: str, number: int, fields: int) -> dict[str, str]:
-    """The request's body for a schema with so many fields; each number gives another one."""
+    """The request body for a schema with this many fields; each number gives a distinct schema."""
     whole, field, between = _KINDS[kind]
     listed = between.join(field.replace("#", str(each + 1)) for each in range(fields))
     return {"schema": whole % (number, listed), "schemaType": kind}
 
 
 class Serializer:
-    """Asks over one connection, as serializers do."""
+    """Sends requests over one connection, as serializers do."""
 
     def __init__(self, address: str) -> None:
         self._connection = HTTPConnection(address, timeout=120)
@@ -50,7 +50,7 @@ class Serializer:
                 return
 
     def time_ms(self, method: str, path: str, body: Any = None) -> float:
-        """Make a call; give how long it took."""
+        """Make a call; return the elapsed time."""
         began_s = time.perf_counter()
         self._connection.request(method, path, None if body is None else json.dumps(body))
         answer = self._connection.getresponse()
@@ -101,7 +101,7 @@ def _kind_rows(
 
 
 def calls(count: int, fields: int) -> list[Row]:
-    """Measure what serializers and deserializers ask for."""
+    """Measure the registry calls of serializers and deserializers."""
     [http] = local_addresses(1)
     with contextlib.ExitStack() as stack:
         folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="streambus-bench-"))
@@ -120,8 +120,8 @@ def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser(prog="hatch run bench schemas", description=__doc__)
     parser.add_argument("--count", type=int, default=300, help="schemas of each kind")
     parser.add_argument("--fields", type=int, default=1, help="fields of each schema")
-    parser.add_argument("--record", action="store_true", help="keep the figures for the README")
-    parser.add_argument("--strict", action="store_true", help="exit 1 where a target is missed")
+    parser.add_argument("--record", action="store_true", help="save the results for the README")
+    parser.add_argument("--strict", action="store_true", help="exit 1 if a target is missed")
     options = parser.parse_args(arguments)
     shown = {"count": options.count, "fields": options.fields}
     report = Report("schemas", title="Schemas", options=shown)

@@ -1,4 +1,4 @@
-"""``hatch run bench security``: what TLS and grants cost, against the same work without them."""
+"""``hatch run bench security``: the overhead of TLS and grants."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--records", type=int, default=500_000, help="records in each round")
     parser.add_argument("--short", type=int, default=100_000, help="short connections")
     parser.add_argument("--only", nargs="+", choices=PARTS, help="parts of the suite")
-    parser.add_argument("--record", action="store_true", help="keep the figures for the README")
-    parser.add_argument("--strict", action="store_true", help="exit 1 where a target is missed")
+    parser.add_argument("--record", action="store_true", help="save the results for the README")
+    parser.add_argument("--strict", action="store_true", help="exit 1 if a target is missed")
     options = parser.parse_args(arguments)
     report = Report(
         "security",

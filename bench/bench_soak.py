@@ -1,4 +1,4 @@
-"""``hatch run bench soak``: an hour under load. Is the broker at its end as at its beginning?
+"""``hatch run bench soak``: checks whether a broker degrades during an hour under load.
 
 The first sixth of the run warms up: caches fill, and retention begins. The table compares the
 median of the last sixth with the median of the second.
@@ -61,8 +61,8 @@ def main(arguments: list[str]) -> int:
     """Run the suite; returns an exit code."""
     parser = argparse.ArgumentParser(prog="hatch run bench soak", description=__doc__)
     parser.add_argument("--minutes", type=float, default=60, help="how long the load lasts")
-    parser.add_argument("--record", action="store_true", help="keep the figures for the README")
-    parser.add_argument("--strict", action="store_true", help="exit 1 where a target is missed")
+    parser.add_argument("--record", action="store_true", help="save the results for the README")
+    parser.add_argument("--strict", action="store_true", help="exit 1 if a target is missed")
     options = parser.parse_args(arguments)
     report = Report("soak", title="A long time under load", options={"minutes": options.minutes})
     moments = []

@@ -34,7 +34,7 @@ PARTS = ("points", "everyday", "range", "space", "open", "large", "log", "stalls
 
 
 def main(arguments: list[str]) -> int:
-    """Run the parts asked for, print the table, write JSON and plots."""
+    """Run the selected parts, print the table, and write JSON and plots."""
     parser = argparse.ArgumentParser(prog="hatch run bench storage", description=__doc__)
     parser.add_argument("--entries", type=int, default=1_000_000)
     parser.add_argument("--repeats", type=int, default=5)
@@ -45,10 +45,12 @@ def main(arguments: list[str]) -> int:
         "--open-gib", type=float, default=1.0, help="size for 'open with much data'"
     )
     parser.add_argument("--log-mib", type=int, default=512, help="bytes of each log workload")
-    parser.add_argument("--growth", type=int, default=1_000_000, help="the largest tree of growth")
+    parser.add_argument(
+        "--growth", type=int, default=1_000_000, help="largest tree in the growth part"
+    )
     parser.add_argument("--stall-seconds", type=float, default=15.0)
-    parser.add_argument("--directory", type=Path, help="on the disk that is to be measured")
-    parser.add_argument("--record", action="store_true", help="keep the figures for the README")
+    parser.add_argument("--directory", type=Path, help="a directory on the disk to measure")
+    parser.add_argument("--record", action="store_true", help="save the results for the README")
     given = parser.parse_args(arguments)
     scratch = Path(tempfile.mkdtemp(prefix="bench-storage-", dir=given.directory))
     makers: dict[str, Callable[..., contenders.Contender]] = {
@@ -62,7 +64,7 @@ def main(arguments: list[str]) -> int:
         makers = {n: makers[n] for n in makers if n in given.engines or n == StreamBus.name}
     try:
         arena = Arena(scratch, given.entries, given.repeats, given.seed, makers)
-        gc.freeze()  # the pairs of all contenders are not any contender's garbage
+        gc.freeze()  # keep the shared test data out of each contender's GC time
         return run(arena, given)
     finally:
         shutil.rmtree(scratch, ignore_errors=True)

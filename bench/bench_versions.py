@@ -1,7 +1,7 @@
-"""``hatch run bench versions``: this version beside an earlier one, in turns, on this machine.
+"""``hatch run bench versions``: this version compared with an earlier version on this machine.
 
-The earlier one comes out of git. By default that is the last version in which a broker on its own
-was another program than a broker of a cluster.
+The earlier version comes from git. By default that is the last version in which standalone and
+cluster brokers were separate programs.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 SINGLE_BROKER = "d22ac96"
 NOT_SLOWER = ratio_at_most(1.05)
-"""Two runs of one version differ by as much."""
+"""The noise between two runs of the same version."""
 _ROWS: tuple[tuple[str, str, str, Target | None], ...] = (
     *((name, what, unit, None) for name, what, unit in PROGRAMS),
     ("start", "start: exec to first acknowledged record", "s", NOT_SLOWER),
@@ -41,7 +41,7 @@ _ROWS: tuple[tuple[str, str, str, Target | None], ...] = (
 
 
 def _install(commit: str, directory: Path) -> str:
-    """Install an earlier version, with what it needs, and return its interpreter."""
+    """Install an earlier version with its dependencies, and return its interpreter."""
     packed = subprocess.run(
         ["git", "archive", "--format=zip", commit, "packages"],
         check=True,
@@ -59,7 +59,7 @@ def _install(commit: str, directory: Path) -> str:
 
 @contextlib.contextmanager
 def both_versions(commit: str, python: str | None) -> Iterator[dict[str, tuple[Side, Side]]]:
-    """Start ``this`` version and that of a commit: each on all cores, and on one."""
+    """Start ``this`` version and a commit's version, each on all cores and on one core."""
     with (
         tempfile.TemporaryDirectory(prefix="streambus-bench-") as name,
         contextlib.ExitStack() as stack,
@@ -82,11 +82,11 @@ def main(arguments: list[str]) -> int:
     """Run the suite; returns an exit code."""
     parser = argparse.ArgumentParser(prog="hatch run bench versions", description=__doc__)
     parser.add_argument("--commit", default=SINGLE_BROKER, help="the version to compare with")
-    parser.add_argument("--python", help="an interpreter that has that version; else one is made")
+    parser.add_argument("--python", help="an interpreter with that version; created by default")
     parser.add_argument("--repeats", type=int, default=7, help="rounds of each measurement")
     parser.add_argument("--only", nargs="+", choices=[each[0] for each in _ROWS])
-    parser.add_argument("--record", action="store_true", help="keep the figures for the README")
-    parser.add_argument("--strict", action="store_true", help="exit 1 where a target is missed")
+    parser.add_argument("--record", action="store_true", help="save the results for the README")
+    parser.add_argument("--strict", action="store_true", help="exit 1 if a target is missed")
     options = parser.parse_args(arguments)
     report = Report(
         "versions",

@@ -80,7 +80,7 @@ def measured() -> Speeds:
 
 
 def plan(load: Load, speeds: Speeds) -> dict[str, str]:
-    """Size a cluster: the lines of the answer, by their label."""
+    """Size a cluster; return the output lines by label."""
     rate = load.records_per_s * load.record_bytes
     writes, reads = load.replicas, load.replicas - 1 + load.readers
     busy_brokers = (
@@ -121,7 +121,7 @@ def _positive(text: str) -> float:
 
 
 def answer(arguments: list[str]) -> str:
-    """Return what the command prints."""
+    """Return the command's output."""
     parser = argparse.ArgumentParser(prog="hatch run capacity", description=__doc__)
     for name, text in _HELP.items():
         default = Load._field_defaults.get(name)

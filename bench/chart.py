@@ -1,7 +1,7 @@
-"""The charts of the project's first page, drawn from ``bench/results``.
+"""The README's charts, drawn from ``bench/results``.
 
-``python -m bench.tables`` writes them. Their colours are legible on light and on dark pages: a
-picture does not learn which of them a site shows.
+``python -m bench.tables`` writes them. Their colours are legible on light and on dark pages: an
+image cannot detect the site's theme.
 """
 
 from __future__ import annotations
@@ -113,7 +113,7 @@ def beside_kafka(content: dict[str, Any]) -> str:
 
 
 def _picture(title: str, lines: list[str], y: int, note: str) -> str:
-    """Put a note below lines that reach down to ``y``, and the frame around them."""
+    """Add a note below content that ends at ``y``, and wrap both in the SVG frame."""
     lines.append(f'  <text x="0" y="{y + 8}">{escape(note)}</text>')
     height = y + 16
     size = f'viewBox="0 0 {_WIDTH} {height}" width="{_WIDTH}" height="{height}"'

@@ -1,4 +1,4 @@
-"""The table that every benchmark prints, and the JSON that it leaves behind.
+"""The result table that every benchmark prints, and the JSON that it saves.
 
 A *row* is one figure, the baseline that was measured beside it in the same run, and the target that
 the design sets. A *target* bounds either the figure itself or the ratio figure ÷ baseline: ratios
@@ -12,8 +12,8 @@ report shows its median, and the spread is kept so that a reader can judge the n
     )
     return report.finish(save=options.record)
 
-Interleaving matters more than repeating: contenders that take turns meet the same neighbours on
-the machine, so a slow minute falls on all of them.
+Interleaving matters more than repeating: contenders that take turns see the same background load,
+so a slow minute affects all of them.
 """
 
 from __future__ import annotations
@@ -69,12 +69,12 @@ def at_least(limit: float) -> Target:
 
 
 def ratio_at_most(limit: float) -> Target:
-    """Bound figure ÷ baseline from above: right for times, sizes and amplifications."""
+    """Set an upper bound on figure ÷ baseline, for times, sizes and amplifications."""
     return Target("ratio", "≤", limit)
 
 
 def ratio_at_least(limit: float) -> Target:
-    """Bound figure ÷ baseline from below: right for throughputs."""
+    """Set a lower bound on figure ÷ baseline, for throughputs."""
     return Target("ratio", "≥", limit)
 
 
@@ -86,7 +86,7 @@ class Sample:
 
     @property
     def median(self) -> float:
-        """The middle value; of an even number, the mean of the two in the middle."""
+        """The median of the repeats."""
         return statistics.median(self.values)
 
     @property
@@ -118,16 +118,16 @@ class Row:
     sample: Sample | None = None
     baseline_sample: Sample | None = None
     part: str = ""
-    """The part of its suite, where parts can be measured alone; see `Report.save`."""
+    """The row's part, if the suite's parts can run separately; see `Report.save`."""
 
     @property
     def ratio(self) -> float | None:
-        """Figure ÷ baseline, or None where there is no baseline (or it is zero)."""
+        """Figure ÷ baseline, or None if there is no baseline (or it is zero)."""
         return self.figure / self.baseline if self.baseline else None
 
     @property
     def met(self) -> bool | None:
-        """Whether the target is met; None without a target, or where its ratio is missing."""
+        """Whether the target is met; None without a target, or if its ratio is missing."""
         if self.target is None:
             return None
         value = self.figure if self.target.of == "figure" else self.ratio
@@ -174,7 +174,7 @@ def interleave(
     Args:
         contenders: name to measurement; each call measures once and returns the figure.
         repeats: rounds, at least 1; each contender is measured once a round.
-        warm_up: measure every contender once more beforehand, and forget the result.
+        warm_up: measure every contender once more beforehand, and discard the result.
 
     Returns:
         Each contender's repeats, in the order of the rounds.
@@ -225,7 +225,7 @@ def percentile(values: Sequence[float], share: float) -> float:
 
 
 def _merged(before: list[dict[str, Any]], rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Put the new rows of each part where its old ones stood; new parts come last."""
+    """Replace each part's old rows with its new rows, in place; new parts come last."""
     fresh: dict[str, list[dict[str, Any]]] = {}
     for row in rows:
         fresh.setdefault(row["part"], []).append(row)
@@ -240,7 +240,7 @@ def _merged(before: list[dict[str, Any]], rows: list[dict[str, Any]]) -> list[di
 
 
 def machine() -> dict[str, Any]:
-    """The facts that a figure depends on. No host name and no path: results are published."""
+    """Describe the machine, without host name or paths, because results are published."""
     facts: dict[str, Any] = {
         "python": platform.python_version(),
         "implementation": platform.python_implementation(),
@@ -362,8 +362,8 @@ class Report:
         """Print the table, save the JSON, and return an exit code.
 
         Args:
-            save: Write the results file: only where somebody asked for it, with ``--record``.
-            strict: return 1 where a target is missed, for a pipeline that guards a figure.
+            save: Write the results file; set only by ``--record``.
+            strict: return 1 if a target is missed, for a pipeline that guards a figure.
         """
         width = None if sys.stdout.isatty() else 140
         Console(width=width).print(self.table())

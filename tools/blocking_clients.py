@@ -1,7 +1,7 @@
-"""Write the blocking clients from the async ones: ``python -m tools.blocking_clients``.
+"""Generate the blocking clients from the async clients: ``python -m tools.blocking_clients``.
 
-The signatures, options and docstrings of producer, consumer and admin stand once, in ``_aio``. The
-blocking ones differ by ``await``, and by the sentences below.
+The signatures, options and docstrings of producer, consumer and admin are written once, in
+``_aio``. The blocking clients differ by ``await``, and by the sentences below.
 """
 
 from __future__ import annotations
@@ -79,11 +79,11 @@ SENTENCES = {
 
 
 def blocking(name: str) -> str:
-    """The text of a blocking surface, not formatted yet."""
+    """Return the unformatted source of a blocking client."""
     text = (HOME / "_aio" / f"{name}.py").read_text(encoding="utf-8")
     text = text.replace("The async", "The blocking", 1).replace(TITLE, NOTE.rstrip("\n") + "\n", 1)
     for ours, theirs in SENTENCES.get(name, {}).items():
-        assert text.count(ours) == 1, f"{name}: {ours!r} is not there once any more"
+        assert text.count(ours) == 1, f"{name}: {ours!r} must occur exactly once"
         text = text.replace(ours, theirs)
     for pattern, replacement in RULES:
         text = re.sub(pattern, replacement, text)
@@ -91,7 +91,7 @@ def blocking(name: str) -> str:
 
 
 def meaning(text: str) -> str:
-    """What a formatter leaves alone: the code, its imports in any order."""
+    """Normalise source for comparison, ignoring formatting and import order."""
     tree = ast.parse(text)
     blocks = [tree.body, *(node.body for node in tree.body if isinstance(node, ast.If))]
     for block in blocks:

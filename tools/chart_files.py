@@ -31,7 +31,7 @@ CHECKS = """\
 
 
 def values() -> str:
-    """The defaults, each with what it is for."""
+    """The default values, each with a comment on its purpose."""
     lines = [HEAD.rstrip()]
     for name, choice in CHOICES.items():
         lines += ["", f"# {choice.meaning}", f"{name}: {json.dumps(choice.default)}"]
@@ -39,7 +39,7 @@ def values() -> str:
 
 
 def schema() -> str:
-    """The JSON Schema by which Helm refuses unknown names and wrong types."""
+    """The JSON Schema that makes Helm reject unknown names and wrong types."""
     properties = {
         name: {"description": choice.meaning, **type_of(name).schema()}
         for name, choice in CHOICES.items()
@@ -59,7 +59,7 @@ def schema() -> str:
 
 
 def defaults_of_chart() -> dict[str, object]:
-    """The values that the written chart has."""
+    """The values of the generated chart."""
     lines = (FOLDER / "values.yaml").read_text(encoding="utf-8").splitlines()
     pairs = (line.split(": ", 1) for line in lines if line and not line.startswith("#"))
     return {name: json.loads(value) for name, value in pairs}

@@ -24,12 +24,12 @@ API_KEYS = (
     *(30, 31, 32, 33, 34, 35, 36, 37, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 55, 60, 61, 65, 66),
     *(68, 69, 74, 75),
 )
-"""What clients and their tools ask a broker for."""
+"""The APIs that clients and their tools use."""
 
 _COMMENT = re.compile(r"^\s*//.*$", re.MULTILINE)
 _WORD = re.compile(r"(?<=[a-z0-9])(?=[A-Z])")
 _RENAMED = {"count": "partition_count", "index": "partition_index"}
-"""A tuple has methods of these names."""
+"""Field names that collide with tuple methods."""
 _NUMBERS = {
     **{name: name.replace("int", "Int") for name in ("int8", "int16", "int32", "int64")},
     "uint16": "UInt16",
@@ -72,7 +72,7 @@ class Versions(NamedTuple):
 
 
 def note_of(versions: Versions, within: Versions) -> str:
-    """Say which versions are meant; nothing where it is all of them."""
+    """Format a version range; empty if it covers all versions."""
     if versions == within:
         return ""
     if versions.last == within.last:
@@ -86,7 +86,7 @@ def snake(name: str) -> str:
 
 
 class Module:
-    """The declarations of one API, the inner ones before those that use them."""
+    """The declarations of one API, with nested structures before their users."""
 
     def __init__(self, request: dict[str, Any], response: dict[str, Any]) -> None:
         self.name = request["name"].removesuffix("Request")
@@ -150,7 +150,7 @@ class Module:
         return f"    {name}: {hint} = {self._default(field, kind)}"
 
     def _structure(self, name: str, field: dict[str, Any], user: str, within: Versions) -> str:
-        """Declare an inner structure unless it is there; its name, made unique where needed."""
+        """Declare a nested structure if it is new; return its name, made unique if needed."""
         inner = field.get("fields")
         if inner is None:
             inner, within = self._known[name], self.versions  # several fields use it
@@ -223,7 +223,7 @@ def render_apis(pairs: list[tuple[dict[str, Any], dict[str, Any]]]) -> str:
 
 
 def render_errors() -> str:
-    """The table of error codes; Kafka's own classes say which are worth another attempt."""
+    """The table of error codes; Kafka's exception classes determine which are retriable."""
     with tempfile.TemporaryDirectory() as folder:
         program = Path(folder) / "Codes.java"
         program.write_text(_ERRORS_PROGRAM, encoding="utf-8")
@@ -265,7 +265,7 @@ def render_errors() -> str:
 
 
 def render(*, with_errors: bool = True) -> dict[str, str]:
-    """Every file by its path below the package, not formatted yet; the errors need a Java."""
+    """The unformatted files by path within the package; the error codes need Java."""
     known = schemas()
     names = {one["apiKey"]: name for name, one in known.items() if one["type"] == "request"}
     pairs = [

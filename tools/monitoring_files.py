@@ -20,7 +20,7 @@ _HEAD = "# Written by `python -m tools.monitoring_files`; do not edit by hand.\n
 
 
 def rules() -> str:
-    """The alert rules, as YAML that is JSON within its values."""
+    """The alert rules as YAML, with values in JSON syntax."""
     lines = [_HEAD + "groups:", "  - name: streambus", "    rules:"]
     for row in TABLE:
         for alarm in row.alarms:
@@ -42,7 +42,7 @@ def _rule(alarm: Alarm) -> list[str]:
 
 
 def scraping() -> str:
-    """A configuration of Prometheus, to be filled in: groups are asked of every broker, too."""
+    """A Prometheus configuration template; group metrics are scraped from every broker, too."""
     jobs = "".join(
         f"  - job_name: {name}\n    metrics_path: {path}\n"
         "    scrape_interval: 15s\n"  # a rate needs two samples in a minute
@@ -78,7 +78,7 @@ def dashboard(name: str) -> str:
 
 
 def of_one_cluster(expression: str) -> str:
-    """Limit a curve to the chosen cluster, and let its rates cover each step of the graph."""
+    """Restrict a query to the selected cluster, and match its rate windows to the graph's step."""
     expression = re.sub(r"\b(streambus|process)_\w+", r'\g<0>{job="$cluster"}', expression)
     expression = re.sub(r"\bkafka_\w+", r'\g<0>{job="${cluster}-groups"}', expression)
     return expression.replace("[1m]", "[$__rate_interval]")

@@ -1,6 +1,6 @@
-"""The monitored metrics: one row for each curve of the dashboards, with its alarms.
+"""The monitored metrics: one row for each dashboard panel, with its alerts.
 
-`monitoring_files` writes dashboards and alert rules out of this table.
+`monitoring_files` generates dashboards and alert rules from this table.
 """
 
 from __future__ import annotations
@@ -12,15 +12,15 @@ CLUSTER, TRAFFIC, BROKERS = "cluster", "traffic", "brokers"
 
 
 class Alarm(NamedTuple):
-    """When somebody has to be told.
+    """A Prometheus alert rule.
 
     Attributes:
         name: The alert's name.
-        when: The expression that is true then.
-        lasts: For how long, before it is told.
+        when: The expression that triggers the alert.
+        lasts: How long the expression must hold before the alert fires.
         urgent: Whether records cannot be written or read, or may be lost.
         says: The alert's text; ``$labels`` and ``$value`` as in Prometheus.
-        do: The way out.
+        do: The remedy.
     """
 
     name: str
@@ -32,14 +32,14 @@ class Alarm(NamedTuple):
 
 
 class Row(NamedTuple):
-    """One curve.
+    """One dashboard panel.
 
     Attributes:
-        dashboard: Where it is shown.
+        dashboard: The dashboard that shows the panel.
         title: The panel's title.
-        unit: As Grafana names it.
+        unit: The Grafana unit.
         curves: Expression and name of each line.
-        alarms: The panel's alarms.
+        alarms: The panel's alerts.
     """
 
     dashboard: str
@@ -50,7 +50,7 @@ class Row(NamedTuple):
 
 
 _BROKER_JOBS = '{job=~"streambus.*", job!~".*-groups"}'
-"""Selects metrics that other programs have, too. Each cluster has a job of its own."""
+"""The selector for metrics that other programs also export. Each cluster has its own job."""
 _HANDLING = (
     "sum by (api) (rate(streambus_request_handling_seconds_sum[1m]))"
     " / (sum by (api) (rate(streambus_request_handling_seconds_count[1m])) > 0)"
@@ -62,7 +62,7 @@ TABLE = (
         (("max by (job) (streambus_cluster_can_write)", "write"),
          ("max by (job) (streambus_cluster_can_read)", "read"),
          ("max by (job) (streambus_cluster_can_lose_broker)", "lose a broker")),
-        (  # The maximum, because a broker that is cut off sees an outage that clients do not have.
+        (  # Use the maximum: a partitioned broker reports an outage that clients do not see.
             Alarm(
                 "StreambusCannotWrite", "max by (job) (streambus_cluster_can_write) == 0",
                 "1m", True, "Partitions of {{ $labels.job }} accept no records.", _SEE_HEALTH,
@@ -102,18 +102,20 @@ TABLE = (
         (
             Alarm(
                 "StreambusBrokerAway", 'max by (job) (streambus_brokers{state="fenced"}) > 0',
-                "5m", False, "{{ $value }} broker(s) of {{ $labels.job }} are away.",
-                "Start them again; for one that does not come back: streambus cluster replace.",
+                "5m", False, "{{ $value }} broker(s) of {{ $labels.job }} are down.",
+                "Restart them; if a broker is lost, run streambus cluster replace.",
             ),
             Alarm(
                 "StreambusBrokerReadOnly",
                 'max by (job) (streambus_brokers{state="read_only"}) > 0',
-                "5m", True, "The storage of {{ $value }} broker(s) takes no writes.",
-                "Make room on their disks, or replace them: streambus cluster members names them.",
+                "5m", True, "The storage of {{ $value }} broker(s) rejects writes.",
+                "Free space on their disks, or replace them: streambus cluster members names "
+"them.",
             ),
             Alarm(
                 "StreambusBrokerDown", f"up{_BROKER_JOBS} == 0", "5m", False,
-                "{{ $labels.instance }} does not answer.", "See its log and whether it runs.",
+                "{{ $labels.instance }} does not respond.",
+                "Check that the broker is running, and read its log.",
             ),
         ),
     ),
@@ -124,7 +126,7 @@ TABLE = (
             Alarm(
                 "StreambusPartitionsOffline",
                 'max by (job) (streambus_troubled_partitions{problem="offline"}) > 0',
-                "1m", True, "{{ $value }} partition(s) have no leader: nobody can use them.",
+                "1m", True, "{{ $value }} partition(s) have no leader and are offline.",
                 "Bring back the brokers that hold them: streambus cluster check names them.",
             ),
             Alarm(
@@ -137,7 +139,8 @@ TABLE = (
                 "StreambusPartitionsUnderReplicated",
                 'max by (job) (streambus_troubled_partitions{problem="under_replicated"}) > 0',
                 "15m", False, "{{ $value }} partition(s) have too few replicas in sync.",
-                "See streambus cluster check; streambus cluster copies tells what is on its way.",
+                "See streambus cluster check; streambus cluster copies shows the catch-up "
+"progress.",
             ),
             Alarm(
                 "StreambusMoveTakesLong",
@@ -168,7 +171,7 @@ TABLE = (
             Alarm(
                 "StreambusRecordsDamaged", "streambus_damaged_places > 0", "10m", True,
                 "{{ $labels.instance }} has damaged records that no other broker could replace.",
-                "streambus cluster health names them and the way out.",
+                "streambus cluster health names them and the remedy.",
             ),
             Alarm(
                 "StreambusDiskLosesBits", "increase(streambus_damage_found_total[7d]) > 2",
@@ -178,18 +181,18 @@ TABLE = (
         ),
     ),
     Row(
-        CLUSTER, "Since everything was read and compared", "s",
+        CLUSTER, "Time since the last full scrub", "s",
         (("streambus_scrub_age_seconds", "{{instance}}"),),
         (
             Alarm(
                 "StreambusNotScrubbed", "streambus_scrub_age_seconds > 30 * 86400", "1h", False,
-                "{{ $labels.instance }} has not read all its records for a month.",
+                "{{ $labels.instance }} has not completed a scrub for a month.",
                 "Raise scrub_bytes_per_s: a round has to end before the broker restarts.",
             ),
         ),
     ),
     Row(
-        CLUSTER, "Level of the cluster", "short",
+        CLUSTER, "Cluster level", "short",
         (
             ("max by (job) (streambus_cluster_level)", "in force"),
             ("min by (job) (streambus_cluster_level_possible)", "possible"),
@@ -199,8 +202,8 @@ TABLE = (
                 "StreambusUpgradeNotEnded",
                 "min by (job) (streambus_cluster_level_possible)"
                 " > max by (job) (streambus_cluster_level)",
-                "7d", False, "An upgrade of {{ $labels.job }} was not ended.",
-                "Run streambus cluster upgrade --finalize, or go back.",
+                "7d", False, "An upgrade of {{ $labels.job }} was not finalized.",
+                "Run streambus cluster upgrade --finalize, or downgrade.",
             ),
         ),
     ),
@@ -226,7 +229,7 @@ TABLE = (
                 "min_over_time(kafka_consumergroup_lag_sum[1h]) > 1000"
                 " and delta(kafka_consumergroup_lag_sum[1h]) > 0",
                 "1h", False, "{{ $labels.consumergroup }} falls behind in {{ $labels.topic }}.",
-                "See streambus group describe: add members, or look why they are slow.",
+                "See streambus group describe: add members, or find out why they are slow.",
             ),
         ),
     ),
@@ -248,7 +251,7 @@ TABLE = (
             Alarm(
                 "StreambusTransactionHangs", "streambus_transaction_open_seconds_max > 3600",
                 "5m", False, "A transaction has been open for an hour: its readers wait.",
-                "See streambus transaction list, and abort it there.",
+                "Find it with streambus transaction list, then abort it.",
             ),
         ),
     ),
@@ -257,13 +260,13 @@ TABLE = (
         (
             Alarm(
                 "StreambusBrokerNotReady", "streambus_ready == 0", "5m", True,
-                "{{ $labels.instance }} runs, and cannot serve.",
+                "{{ $labels.instance }} is running, but not ready.",
                 "streambus cluster health says why.",
             ),
         ),
     ),
     Row(
-        BROKERS, "Room on the disk", "percentunit",
+        BROKERS, "Free disk space", "percentunit",
         (("streambus_disk_free_bytes / streambus_disk_bytes", "{{instance}}"),),
         (
             Alarm(
@@ -284,18 +287,18 @@ TABLE = (
           "{{instance}}"),),
     ),
     Row(
-        BROKERS, "Delay of the event loop", "s",
+        BROKERS, "Event loop lag", "s",
         (("streambus_loop_lag_max_seconds", "{{instance}}"),),
         (
             Alarm(
                 "StreambusBrokerOverloaded", "streambus_loop_lag_max_seconds > 0.5", "10m", False,
-                "{{ $labels.instance }} answers half a second late.",
-                "It needs a faster core, or fewer partitions to lead.",
+                "The event loop of {{ $labels.instance }} lags by half a second.",
+                "Use a faster core, or move partition leadership to other brokers.",
             ),
         ),
     ),
     Row(
-        BROKERS, "Errors of its own", "short",
+        BROKERS, "Internal errors", "short",
         (
             ("increase(streambus_unexpected_errors_total[5m])", "{{instance}} requests"),
             ("sum by (instance) (increase(streambus_job_failures_total[5m]))", "{{instance}} jobs"),
@@ -304,7 +307,7 @@ TABLE = (
             Alarm(
                 "StreambusUnexpectedErrors",
                 "increase(streambus_unexpected_errors_total[15m]) > 0", "0m", False,
-                "{{ $labels.instance }} met errors that should not be.",
+                "{{ $labels.instance }} had internal errors.",
                 "Run streambus diagnose, and report them.",
             ),
             Alarm(
@@ -359,7 +362,8 @@ TABLE = (
                 "max by (job) (streambus_backup_exact_age_seconds) > 60"
                 " unless max by (job) (streambus_backup_age_seconds) > 60",
                 "5m", True,
-                "The backup of {{ $labels.job }} has had no exact moment for {{ $value }} seconds.",
+                "The backup of {{ $labels.job }} has had no exact restore point for {{ $value }} "
+"seconds.",
                 "A partition is offline or cannot commit: streambus cluster check names it.",
             ),
             Alarm(
@@ -382,7 +386,7 @@ TABLE = (
             Alarm(
                 "StreambusFilesRunOut",
                 f"process_open_fds{_BROKER_JOBS} / process_max_fds > 0.9", "5m", False,
-                "{{ $labels.instance }} has nearly as many files open as it may.",
+                "{{ $labels.instance }} is close to its open file limit.",
                 "Raise LimitNOFILE of its service.",
             ),
         ),
@@ -394,13 +398,14 @@ TABLE = (
         (
             Alarm(
                 "StreambusCertificateEnds", "streambus_certificate_expires_seconds < 7 * 86400",
-                "1h", True, "{{ $labels.instance }}: the {{ $labels.kind }} certificate ends soon.",
-                "Brokers renew theirs by themselves: see streambus security check.",
+                "1h", True,
+                "{{ $labels.instance }}: the {{ $labels.kind }} certificate expires soon.",
+                "Brokers renew certificates automatically: see streambus security check.",
             ),
             Alarm(
                 "StreambusAuditLogFails", "streambus_audit_problem == 1", "1m", True,
                 "{{ $labels.instance }} cannot write its audit log, and refuses changes.",
-                "Make room on its disk: its log says what it met.",
+                "Free space on the broker's disk; its log shows the error.",
             ),
         ),
     ),

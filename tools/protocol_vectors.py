@@ -97,7 +97,7 @@ MESSAGES: dict[str, tuple[Any, ...]] = {
 
 
 def messages() -> list[dict[str, Any]]:
-    """Each of them in every version."""
+    """Each of these messages in every version."""
     fetch = APIS[ApiKey.FETCH]
     return [
         {
@@ -115,13 +115,13 @@ def unhex(text: str | None) -> bytes | None:
 
 
 def frame_of(vector: dict[str, Any]) -> bytes:
-    """Encode what a frame vector describes."""
+    """Encode the frame that a vector describes."""
     fields = (vector["api"], vector["version"], vector["flags"], vector["correlation_id"])
     return encode_frame(*fields, bytes.fromhex(vector["body"]))
 
 
 def batch_of(vector: dict[str, Any]) -> bytes:
-    """Encode what a batch vector describes."""
+    """Encode the batch that a vector describes."""
     if vector.get("flags", 0) & BatchFlags.THINNED:
         return thinned_of(vector)
     headers = vector.get("headers")
@@ -141,7 +141,7 @@ def batch_of(vector: dict[str, Any]) -> bytes:
 
 
 def thinned_of(vector: dict[str, Any]) -> bytes:
-    """Encode a whole batch, and take out what the vector lacks."""
+    """Encode a whole batch, then remove the records that the vector omits."""
     places, count = vector["offset_deltas"], vector["last_offset_delta"] + 1
     whole: dict[str, Any] = {"offset_deltas": None, "flags": 0}
     for name in ("values", "keys"):

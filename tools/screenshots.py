@@ -1,4 +1,4 @@
-"""Make the pictures of the console that the documents show: ``hatch run screenshots``.
+"""Generate the console screenshots for the documentation: ``hatch run screenshots``.
 
 Starts a broker with invented orders, a working group and a hanging group. Captures its pages with
 the Chromium that the tests use, too.
@@ -29,7 +29,7 @@ SEED = 7
 WIDTH, HEIGHT = 1280, 720
 _PATIENCE_MS = 120_000
 _CURVES_S = 90.0
-"""The group hangs for more than a minute by then, and the curves have some length."""
+"""By this time the group has been stalled for over a minute, and the graphs have enough data."""
 PICTURES: Mapping[str, tuple[str, dict[str, str], str]] = {
     "console-topic": ("topic", {"name": "orders", "q": "value.status = failed"}, "light"),
     "console-group": ("group", {"name": "shipping"}, "light"),
@@ -55,7 +55,7 @@ def order(random: Random, number: int) -> bytes:
 
 
 class Shop:
-    """Programs that write orders and read them, until they are told to stop."""
+    """Clients that produce and consume orders until stopped."""
 
     def __init__(self, address: str) -> None:
         self._address = address
@@ -86,7 +86,7 @@ class Shop:
                 producer.flush()
 
     def _read(self, group: str, client: str, hangs_after: int) -> None:
-        """Read as a member; hang at a record where that is asked for."""
+        """Consume as a group member, optionally hanging on one record."""
         with Consumer(
             self._address, "orders", group=group, start="earliest", client_id=client
         ) as consumer:
@@ -100,9 +100,9 @@ class Shop:
 
 
 def main() -> int:
-    """Write the pictures; returns an exit code."""
+    """Write the screenshots; return an exit code."""
     if not CHROMIUM:
-        print("there is no Chromium here: apt-get install chromium")
+        print("Chromium is not installed: apt-get install chromium")
         return 1
     FOLDER.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory(prefix="streambus-pictures-") as folder:
@@ -124,7 +124,7 @@ def _take(console: str) -> None:
         for name, (path, query, scheme) in PICTURES.items():
             context = browser.new_context(
                 viewport={"width": WIDTH, "height": HEIGHT},
-                color_scheme=scheme,  # type: ignore[arg-type]  # one of its words
+                color_scheme=scheme,  # type: ignore[arg-type]  # a valid literal
             )
             context.set_default_timeout(_PATIENCE_MS)
             page = context.new_page()

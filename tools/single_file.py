@@ -1,7 +1,7 @@
 """Build ``streambus.pyz``, StreamBus in one file: ``hatch run single-file [FILE]``.
 
-Everything but Python is in it: broker, client and what they need, compiled modules included. So it
-runs where system, processor and minor version of Python are those of the machine that built it.
+The file contains broker, client and their dependencies, including compiled modules, but not Python.
+It needs the operating system, CPU architecture and Python minor version of the build machine.
 """
 
 from __future__ import annotations
@@ -28,18 +28,17 @@ MEMBERS = ("protocol", "storage", "raft", "client", "broker", "migrate")
 EXTRAS = "streambus-broker[backup,kubernetes,oauth,schemas,tracing]"
 """Nothing can be installed into the file later."""
 EPOCH = (1980, 1, 1, 0, 0, 0)
-"""The time of every entry: the same modules give the same file."""
+"""A fixed timestamp for all entries, which makes the build reproducible."""
 
 
 def install(folder: Path, packages: Sequence[Path]) -> None:
-    """Install packages and what they need into a folder, compiled to bytecode."""
+    """Install packages and their dependencies into a folder, compiled to bytecode."""
     uv = [sys.executable, "-m", "uv", "pip", "install", "--quiet", "--python", sys.executable]
     subprocess.run([*uv, "--target", folder, *packages, EXTRAS], check=True)
-    # Bytecode that is never compared with its source: the cache is not changed, and times of files
-    # do not survive an archive.
+    # Use unchecked bytecode: the cache never changes, and the archive does not preserve file times.
     compiling = [sys.executable, "-m", "compileall", "-q", "--invalidation-mode", "unchecked-hash"]
     bare = {name: value for name, value in os.environ.items() if not name.startswith("PYTHON")}
-    subprocess.run([*compiling, "-f", folder], check=False, env=bare)  # templates are no modules
+    subprocess.run([*compiling, "-f", folder], check=False, env=bare)  # templates are not modules
 
 
 def pack(folder: Path) -> bytes:
@@ -57,7 +56,7 @@ def build(target: Path, packages: Sequence[Path]) -> None:
     """Write the file.
 
     Args:
-        target: Where to.
+        target: The output path.
         packages: The distributions: their folders, or wheels of them.
     """
     with tempfile.TemporaryDirectory() as folder:

@@ -1,7 +1,7 @@
-"""Starts StreamBus out of one file: this is the ``__main__`` of ``streambus.pyz``.
+"""Starts StreamBus from a single file: this is the ``__main__`` of ``streambus.pyz``.
 
 Python cannot load compiled modules from an archive. So the first start unpacks everything into a
-cache, once for each build. Later ones find it there, and are as fast as an installation.
+cache, once for each build. Later starts reuse the cache, and are as fast as an installation.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ VARIABLE = "STREAMBUS_CACHE"
 
 
 def this_machine() -> str:
-    """What compiled modules depend on."""
+    """The platform properties that compiled modules depend on."""
     return f"{sys.implementation.cache_tag} {sys.platform} {os.uname().machine}"
 
 
 def cache_folder() -> str:
-    """Where builds are unpacked."""
+    """The cache directory into which builds are unpacked."""
     chosen = os.environ.get(VARIABLE)
     if chosen:
         return chosen
@@ -33,10 +33,10 @@ def cache_folder() -> str:
 
 
 def check(folder: str) -> None:
-    """End where others could put their code in the place of ours."""
+    """Exit if other users could replace the code in the cache."""
     found = os.stat(folder)
     if found.st_uid != os.getuid() or found.st_mode & 0o022:
-        remedy = f"set {VARIABLE} to a directory that is yours alone"
+        remedy = f"set {VARIABLE} to a directory that only you can write to"
         sys.exit(f"streambus: others may write to {folder}; {remedy}")
 
 
@@ -44,7 +44,7 @@ def unpack(archive: str, site: str) -> None:
     """Unpack the modules atomically, even if another process does so concurrently.
 
     Raises:
-        OSError: There is no room, or no right to write there.
+        OSError: The disk is full, or the directory is not writable.
     """
     import io
     import shutil
@@ -76,7 +76,7 @@ def main() -> None:
     if not os.path.isdir(site):
         unpack(sys.path[0], site)
     check(site)
-    sys.path[0] = os.environ["PYTHONPATH"] = site  # the demo starts further Pythons
+    sys.path[0] = os.environ["PYTHONPATH"] = site  # the demo starts Python subprocesses
     from streambus_client._cli import main as run
 
     run()

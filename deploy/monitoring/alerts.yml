@@ -42,28 +42,28 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} broker(s) of {{ $labels.job }} are away."
-          description: "Start them again; for one that does not come back: streambus cluster replace."
+          summary: "{{ $value }} broker(s) of {{ $labels.job }} are down."
+          description: "Restart them; if a broker is lost, run streambus cluster replace."
       - alert: StreambusBrokerReadOnly
         expr: "max by (job) (streambus_brokers{state=\"read_only\"}) > 0"
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "The storage of {{ $value }} broker(s) takes no writes."
-          description: "Make room on their disks, or replace them: streambus cluster members names them."
+          summary: "The storage of {{ $value }} broker(s) rejects writes."
+          description: "Free space on their disks, or replace them: streambus cluster members names them."
       - alert: StreambusBrokerDown
         expr: "up{job=~\"streambus.*\", job!~\".*-groups\"} == 0"
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not answer."
-          description: "See its log and whether it runs."
+          summary: "{{ $labels.instance }} does not respond."
+          description: "Check that the broker is running, and read its log."
       - alert: StreambusPartitionsOffline
         expr: "max by (job) (streambus_troubled_partitions{problem=\"offline\"}) > 0"
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} partition(s) have no leader: nobody can use them."
+          summary: "{{ $value }} partition(s) have no leader and are offline."
           description: "Bring back the brokers that hold them: streambus cluster check names them."
       - alert: StreambusPartitionsUnderMinInSync
         expr: "max by (job) (streambus_troubled_partitions{problem=\"under_min_in_sync\"}) > 0"
@@ -78,7 +78,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} partition(s) have too few replicas in sync."
-          description: "See streambus cluster check; streambus cluster copies tells what is on its way."
+          description: "See streambus cluster check; streambus cluster copies shows the catch-up progress."
       - alert: StreambusMoveTakesLong
         expr: "max by (job) (streambus_troubled_partitions{problem=\"reassigning\"}) > 0"
         for: 1d
@@ -99,7 +99,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has damaged records that no other broker could replace."
-          description: "streambus cluster health names them and the way out."
+          description: "streambus cluster health names them and the remedy."
       - alert: StreambusDiskLosesBits
         expr: "increase(streambus_damage_found_total[7d]) > 2"
         for: 0m
@@ -112,35 +112,35 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has not read all its records for a month."
+          summary: "{{ $labels.instance }} has not completed a scrub for a month."
           description: "Raise scrub_bytes_per_s: a round has to end before the broker restarts."
       - alert: StreambusUpgradeNotEnded
         expr: "min by (job) (streambus_cluster_level_possible) > max by (job) (streambus_cluster_level)"
         for: 7d
         labels: {severity: warning}
         annotations:
-          summary: "An upgrade of {{ $labels.job }} was not ended."
-          description: "Run streambus cluster upgrade --finalize, or go back."
+          summary: "An upgrade of {{ $labels.job }} was not finalized."
+          description: "Run streambus cluster upgrade --finalize, or downgrade."
       - alert: StreambusGroupFallsBehind
         expr: "min_over_time(kafka_consumergroup_lag_sum[1h]) > 1000 and delta(kafka_consumergroup_lag_sum[1h]) > 0"
         for: 1h
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.consumergroup }} falls behind in {{ $labels.topic }}."
-          description: "See streambus group describe: add members, or look why they are slow."
+          description: "See streambus group describe: add members, or find out why they are slow."
       - alert: StreambusTransactionHangs
         expr: "streambus_transaction_open_seconds_max > 3600"
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "A transaction has been open for an hour: its readers wait."
-          description: "See streambus transaction list, and abort it there."
+          description: "Find it with streambus transaction list, then abort it."
       - alert: StreambusBrokerNotReady
         expr: "streambus_ready == 0"
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} runs, and cannot serve."
+          summary: "{{ $labels.instance }} is running, but not ready."
           description: "streambus cluster health says why."
       - alert: StreambusDiskFills
         expr: "streambus_disk_free_bytes / streambus_disk_bytes < 0.1"
@@ -161,14 +161,14 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} answers half a second late."
-          description: "It needs a faster core, or fewer partitions to lead."
+          summary: "The event loop of {{ $labels.instance }} lags by half a second."
+          description: "Use a faster core, or move partition leadership to other brokers."
       - alert: StreambusUnexpectedErrors
         expr: "increase(streambus_unexpected_errors_total[15m]) > 0"
         for: 0m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} met errors that should not be."
+          summary: "{{ $labels.instance }} had internal errors."
           description: "Run streambus diagnose, and report them."
       - alert: StreambusJobFails
         expr: "increase(streambus_job_failures_total[15m]) > 3 and increase(streambus_job_failures_total[5m]) > 0"
@@ -210,7 +210,7 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "The backup of {{ $labels.job }} has had no exact moment for {{ $value }} seconds."
+          summary: "The backup of {{ $labels.job }} has had no exact restore point for {{ $value }} seconds."
           description: "A partition is offline or cannot commit: streambus cluster check names it."
       - alert: StreambusBackupFails
         expr: "max by (job) (streambus_backup_failing) == 1"
@@ -224,19 +224,19 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has nearly as many files open as it may."
+          summary: "{{ $labels.instance }} is close to its open file limit."
           description: "Raise LimitNOFILE of its service."
       - alert: StreambusCertificateEnds
         expr: "streambus_certificate_expires_seconds < 7 * 86400"
         for: 1h
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }}: the {{ $labels.kind }} certificate ends soon."
-          description: "Brokers renew theirs by themselves: see streambus security check."
+          summary: "{{ $labels.instance }}: the {{ $labels.kind }} certificate expires soon."
+          description: "Brokers renew certificates automatically: see streambus security check."
       - alert: StreambusAuditLogFails
         expr: "streambus_audit_problem == 1"
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} cannot write its audit log, and refuses changes."
-          description: "Make room on its disk: its log says what it met."
+          description: "Free space on the broker's disk; its log shows the error."

@@ -50,7 +50,7 @@ def test_group_resumes_at_the_divergence_point_of_a_truncated_log(
             out_of_range=out_of_range,  # type: ignore[arg-type]  # one of them
         ) as consumer:
             if out_of_range == "error":
-                with pytest.raises(OffsetOutOfRangeError, match="lost what came after 10"):
+                with pytest.raises(OffsetOutOfRangeError, match="lost the records after 10"):
                     while True:
                         assert not consumer.poll(timeout=1.0)
                 consumer.seek("t", 0, 10)

@@ -154,7 +154,7 @@ def test_recreated_topic_is_stopped(
     said = move.run("copy", "--until-caught-up", code=7)
     assert "again is stopped: it was deleted in the source and created again" in said
     assert "gone is stopped: it was deleted in the source" in said
-    assert "grown is stopped: it has 2 partitions" in said
+    assert "grown is stopped: it now has 2 partitions" in said
     with Importer(move.target) as importer:
         ends = [
             importer.position(TopicPartition(name, 0)).next_offset for name in ("again", "fine")

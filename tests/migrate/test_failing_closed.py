@@ -98,7 +98,9 @@ def test_a_rollback_waits_for_transactions_and_translates_offsets(
     assert values_of(source) == [b"%d" % number for number in range(6)]
     assert read(source.address, 1, group="new") == [(4, b"4")]
     write(source, b"6", b"7", b"8")  # the copy's markers have taken two of these offsets
-    assert "a rollback has left other offsets" in copied.run("copy", "--until-caught-up", code=7)
+    assert "a rollback has left different offsets" in copied.run(
+        "copy", "--until-caught-up", code=7
+    )
     copied.run("rollback")
     assert len(values_of(source)) == 9
 
@@ -147,7 +149,7 @@ def test_a_rollback_knows_partitions_without_a_checkpoint(
         admin.alter_topic("t", partitions=2, config={"importing": None})
         for partition in range(2):
             producer.send("t", b"new", partition=partition)
-    assert "2 partitions by now: add them in Kafka" in copied.run("rollback", code=7)
+    assert "now has 2 partitions: add them in Kafka" in copied.run("rollback", code=7)
     with Admin(source.address) as admin:
         admin.alter_topic("t", partitions=2)
         copied.run("rollback")

@@ -36,7 +36,7 @@ def test_conflicting_schema_id_aborts_migration() -> None:
     target.add("other", 1, 3, '"another schema"')
     with playing(source) as one, playing(target) as other:
         said = run("schemas", "--from", one, "--to", other, code=1)
-    assert "has another schema with id 3: nothing was written" in said
+    assert "has a different schema with id 3: nothing was written" in said
     assert list(target.versions) == ["other"]
 
 

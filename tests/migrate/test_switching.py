@@ -52,7 +52,7 @@ def test_cutover_and_rollback(
 
     said = move.run("cutover", "--quiet", "0.1")
     assert "10 records are the same" in said
-    assert "cut over before" in move.run("cutover", "--quiet", "0.1", "--topic", "t")
+    assert "already cut over" in move.run("cutover", "--quiet", "0.1", "--topic", "t")
     assert "cut over" in move.run("status")
     assert read(target.address, 3, group="readers") == [(4, b"4"), (5, b"5"), (6, b"6")]
 

@@ -73,7 +73,7 @@ def test_rewritten_log_does_not_match_cluster_state() -> None:
         again, seal = seal_entry(entry | {"who": "nobody"}, seal)
         forged.append(again)
     assert problems(forged) == []
-    assert problems(forged, head) == ["entry 12 is not the one that the cluster knows"]
+    assert problems(forged, head) == ["entry 12 differs from the entry that the cluster recorded"]
 
 
 def test_truncated_head_and_tail_are_detected() -> None:

@@ -44,7 +44,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: streambus}
             exp_annotations:
-              summary: "2 partition(s) have no leader: nobody can use them."
+              summary: "2 partition(s) have no leader and are offline."
               description: >-
                 Bring back the brokers that hold them: streambus cluster check names them.
   - interval: 30s

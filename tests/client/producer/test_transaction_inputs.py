@@ -96,7 +96,7 @@ def test_named_records_are_checked(address, new_topic):
                 producer.transaction(owner, records=records)
         with (
             producer.transaction(consumer, records=[first]),
-            pytest.raises(TransactionStateError, match="names its records"),
+            pytest.raises(TransactionStateError, match="explicit list of records"),
         ):
             consumer.poll()
         with pytest.raises(TransactionStateError, match="done already"):

@@ -108,7 +108,7 @@ def test_log_with_missing_middle_or_later_records(sequence: int, durable: int) -
     report = RecoveryReport()
     segments = [Segment(1)]
     if durable:
-        with pytest.raises(CorruptionError, match="sequence 9 was durable, 2 is the last"):
+        with pytest.raises(CorruptionError, match="sequence 9 was durable, but the log ends at 2"):
             replay(LogFiles(disk, "/"), segments, 0, report)
         return
     found = replay(LogFiles(disk, "/"), segments, 0, report)

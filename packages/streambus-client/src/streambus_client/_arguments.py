@@ -172,7 +172,7 @@ def check_function(argument: str, value: object, *, awaited: bool = False) -> No
 
 
 def not_awaited(argument: str) -> InvalidArgumentError:
-    """The error for an async callback where only a plain one works."""
+    """The error for an async callback passed in place of a plain function."""
     return InvalidArgumentError(argument, "is async, and nothing awaits it; use a plain function")
 
 

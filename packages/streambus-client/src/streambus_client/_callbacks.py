@@ -19,7 +19,7 @@ def call_back(callbacks: Iterable[Callable[[], None]]) -> None:
     for callback in callbacks:
         try:
             callback()
-        except Exception:  # noqa: BLE001 - it is the user's, and may raise anything
+        except Exception:  # noqa: BLE001 - user code may raise anything
             _log.exception("a done callback raised")
 
 

@@ -1,6 +1,6 @@
 """Client options, validated at construction: every wrong value has its own message.
 
-Durations are milliseconds in the options, because people write them, and seconds everywhere below.
+Durations are milliseconds in the options, because people write them, and seconds internally.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ class ClientOptions:
 
     @property
     def login(self) -> Security | None:
-        """How to log in on each connection; None if the client need not."""
+        """The login credentials for each connection; None if no login is needed."""
         return self.security if self.security is not None and self.security.logs_in else None
 
     @classmethod
@@ -95,7 +95,7 @@ class ClientOptions:
             InvalidArgumentError: an argument is invalid.
         """
         connect_timeout_ms = duration("connect_timeout_ms", connect_timeout_ms)
-        # Requests carry it in 32 bits; a longer time, such as math.inf, means 24 days.
+        # Requests carry the timeout in 32 bits; a longer time, such as math.inf, means 24 days.
         request_timeout_ms = min(duration("request_timeout_ms", request_timeout_ms), INT_32_MAX)
         retry_backoff_ms = duration("retry_backoff_ms", retry_backoff_ms)
         retry_backoff_ms_max = duration("retry_backoff_ms_max", retry_backoff_ms_max)

@@ -64,7 +64,7 @@ class ClientClosedError(ClientError):
 
 
 class OtherProcessError(ClientError):
-    """The result belongs to the process that forked this one; ask for it there.
+    """The result belongs to the parent process; retrieve it there.
 
     Blocking clients that were made before a fork work in the child too. Only the futures of records
     that were submitted before the fork fail with this error in the child: the parent sends those.
@@ -218,7 +218,7 @@ class MissingKeyError(BrokerError):
 
 
 class OffsetOutOfRangeError(BrokerError):
-    """An offset is before the first retained record, or after the last; seek to another."""
+    """The offset is outside the log's retained range; seek to a valid offset."""
 
 
 class NotLeaderError(BrokerError):
@@ -296,7 +296,7 @@ class GroupNotEmptyError(GroupError):
 
 
 class MemberExistsError(GroupError):
-    """Another live member of the group has this ``member_name``: give each its own."""
+    """Another live member of the group has this ``member_name``; names must be unique."""
 
 
 class PartitionLostError(GroupError):

@@ -4,7 +4,7 @@ StreamBus has only grants, so some rules have no counterpart:
 
 - Rules that deny. Permissions that overlap them are not granted either.
 - Rules for one host, or for everybody.
-- Rules that allow a part of what a grant allows, such as to alter a topic and not to delete it.
+- Rules narrower than any grant, such as altering a topic without deleting it.
 - Rules for a name that a grant would interpret differently, such as a literal ``orders*``.
 - Rules of several principals that would become one user.
 - Rules for ``__consumer_offsets``, which is a view of a topic that holds more.
@@ -88,7 +88,7 @@ def grants_of(rules: Iterable[Rule]) -> Permissions:
     """Convert all rules of a cluster."""
     rules = list(rules)
     denying = [rule for rule in rules if rule.permission == DENY]
-    undecided = [(rule, "a grant cannot deny: decide yourself") for rule in denying]
+    undecided = [(rule, "grants cannot deny access: review manually") for rule in denying]
     allowed: dict[tuple[str, int, str], list[Rule]] = defaultdict(list)
     principals = Counter(map(user_of, {rule.principal for rule in rules}))
     for rule in rules:
@@ -99,17 +99,19 @@ def grants_of(rules: Iterable[Rule]) -> Permissions:
         if not user:
             reason = "it applies to all users: grant it to a role, and give users that role"
         elif principals[user] > 1:
-            reason = f"another principal would become the user {user}, too"
+            reason = f"another principal also maps to the user {user}"
         elif not _can_be_named(rule):
             reason = "no grant has this name; Kafka takes a * within a name literally"
         elif rule.host != "*":
             reason = "grants cannot be restricted to hosts"
         elif any(_overlaps(rule, each) for each in denying):
-            reason = "another rule denies a part of it"
+            reason = "another ACL denies part of this access"
         elif rule.resource not in _KINDS:
-            reason = "there is no such resource here"
+            reason = "StreamBus has no such resource type"
         elif (rule.resource, rule.name) == (TOPIC, "__consumer_offsets"):
-            reason = "`read __coordination` opens it here, and shows transactions too: decide"
+            reason = (
+                "`read __coordination` allows this, but also shows transactions: review manually"
+            )
         if reason:
             undecided.append((rule, reason))
         else:
@@ -144,7 +146,7 @@ def _can_be_named(rule: Rule) -> bool:
 def _permissions(resource: int, operations: set[int]) -> tuple[list[str], dict[int, str]]:
     """Map the operations on one resource to permissions, with a reason for each unmapped one."""
     if resource == CLUSTER:
-        reason = "`monitor`, `operate` and `admin` allow more: decide yourself"
+        reason = "`monitor`, `operate` and `admin` allow more: review manually"
         return [], dict.fromkeys(operations - _NOT_NEEDED, reason)
     if ALL in operations:
         rights = {TOPIC: ["read", "write", "manage"], GROUP: ["read", "manage"]}
@@ -159,7 +161,9 @@ def _permissions(resource: int, operations: set[int]) -> tuple[list[str], dict[i
     if managing >= _MANAGING:
         found.append("manage")
     else:
-        left = dict.fromkeys(managing, "`manage` allows to create, alter and delete: decide")
+        left = dict.fromkeys(
+            managing, "`manage` allows create, alter and delete together: review manually"
+        )
     if not found:
         reason = "there is no describe-only grant; `read` includes it"
         left |= dict.fromkeys(operations & _IMPLIED, reason)

@@ -45,7 +45,7 @@ class NotPropertiesError(MigrateError):
 
 
 class UnknownKindError(MigrateError):
-    """The kind of a file cannot be detected from its content. Say so with ``--kind``."""
+    """The kind of a file cannot be detected from its content. Specify it with ``--kind``."""
 
     exit_code = 2
 

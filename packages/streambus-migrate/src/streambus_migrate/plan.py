@@ -34,7 +34,7 @@ class PlannedTopic:
 
     Attributes:
         name: The topic name on both clusters.
-        id: Kafka's topic id, as 32 hexadecimal digits; a re-created topic has another.
+        id: Kafka's topic id, as 32 hexadecimal digits; a re-created topic gets a new id.
         partitions: The partition count.
         moves: Whether to migrate the topic; the operator may edit this.
         reason: Why the topic is excluded, or a note about it.
@@ -70,8 +70,8 @@ class PlannedTopic:
             return "it was deleted in the source and created again: delete its copy, and plan again"
         if len(found.partitions) != self.partitions:
             return (
-                f"it has {len(found.partitions)} partitions in the source by now, not"
-                f" {self.partitions}: plan again, then run `migrate topics`"
+                f"it now has {len(found.partitions)} partitions in the source, not "
+                f"{self.partitions}: plan again, then run `migrate topics`"
             )
         return ""
 
@@ -83,7 +83,7 @@ class Plan:
     Attributes:
         source: Addresses of Kafka brokers, with commas between them.
         source_config: A client's properties file with TLS and SASL settings; empty for neither.
-        source_cluster: The id of the Kafka cluster: another one is refused.
+        source_cluster: The id of the Kafka cluster: a different cluster is rejected.
         target: Addresses of StreamBus brokers.
         topics: All topics of the source that the plan knows.
         groups: Consumer groups to move.

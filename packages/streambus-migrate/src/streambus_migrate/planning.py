@@ -23,8 +23,8 @@ if TYPE_CHECKING:
     from streambus_migrate.source.cluster import KafkaCluster
     from streambus_protocol.kafka.messages.metadata import MetadataResponseTopic
 
-_OF_KAFKA = "belongs to Kafka's brokers; its groups and transactions are moved by other means"
-_NOT_CHOSEN = "was not asked for"
+_OF_KAFKA = "is internal to Kafka; groups and transactions are migrated separately"
+_NOT_CHOSEN = "was not selected"
 
 
 async def make_plan(

@@ -37,8 +37,8 @@ _OBSTACLES = {
     State.MISSING: "it is not on the target: `migrate topics` creates it",
     State.SWITCHED: "it was cut over",
     State.ROLLED_BACK: (
-        "a rollback has left other offsets or timestamps in Kafka: let `migrate rollback` finish,"
-        " and delete the topic on the target before it is copied again"
+        "a rollback has left different offsets or timestamps in Kafka: let `migrate rollback` "
+        "finish, and delete the topic on the target before it is copied again"
     ),
     State.FOREIGN: "the target's topic of this name is not a copy of this Kafka topic",
 }

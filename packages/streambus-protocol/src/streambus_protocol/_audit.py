@@ -1,4 +1,4 @@
-"""The audit log: lines of JSON, each sealed with a hash over itself and the one before it.
+"""The audit log: JSON lines, each sealed with a hash of the line and the previous hash.
 
 A line ends with ``,"hash":"H"}``. H is the SHA-256, in hex, of the hash before it followed by the
 line up to that comma. The first line of each file also has ``"follows"``, the hash before it, so
@@ -91,8 +91,8 @@ class AuditReader:
             self._kept_from = max(self._kept_from, int(entry.get("kept_from", 1)))
         if entry.get("event") == "missing" and not entry.get("new_directory"):
             self.problems.append(
-                f"the log was cut or replaced before entry {number}: the cluster knew another"
-                f" entry {entry.get('known')}"
+                f"the log was cut or replaced before entry {number}: the cluster recorded a "
+                f"different entry {entry.get('known')}"
             )
         if number in self._heads:
             self._seals[number] = found
@@ -118,5 +118,5 @@ class AuditReader:
                     f"entries {self.number + 1} to {number} are missing: the cluster knows of them"
                 )
             elif number >= self._first and self._seals.get(number) != seal:
-                problems.append(f"entry {number} is not the one that the cluster knows")
+                problems.append(f"entry {number} differs from the entry that the cluster recorded")
         return problems

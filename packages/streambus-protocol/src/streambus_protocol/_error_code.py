@@ -93,7 +93,7 @@ _RETRIABLE = frozenset(
         ErrorCode.UNKNOWN_LEADER_EPOCH,
         ErrorCode.REQUEST_TIMED_OUT,
         ErrorCode.STORAGE_FULL,
-        ErrorCode.STORAGE_FAILED,  # another replica may take over, or an operator restart it
+        ErrorCode.STORAGE_FAILED,  # another replica may take over, or the broker may restart
         ErrorCode.BROKER_SHUTTING_DOWN,
         ErrorCode.TOO_BUSY,
         ErrorCode.NOT_CONTROLLER,
@@ -120,7 +120,7 @@ _ADVICE: dict[ErrorCode, str] = {
     ErrorCode.INVALID_PARTITIONS: "The partition count must be at least 1, and cannot decrease.",
     ErrorCode.INVALID_REPLICATION_FACTOR: "Use a factor between 1 and the number of brokers.",
     ErrorCode.INVALID_CONFIG: "A setting is unknown or out of its range.",
-    ErrorCode.INVALID_REQUEST: "The request contradicts itself.",
+    ErrorCode.INVALID_REQUEST: "The request has conflicting fields.",
     ErrorCode.OFFSET_OUT_OF_RANGE: "The offset is outside the range that the log retains.",
     ErrorCode.NOT_LEADER: "Another broker leads this partition; refresh the metadata.",
     ErrorCode.LEADER_NOT_AVAILABLE: "The partition has no leader at the moment; try again.",
@@ -145,7 +145,7 @@ _ADVICE: dict[ErrorCode, str] = {
     ErrorCode.UNKNOWN_BROKER: "There is no broker of this id; see the list of members.",
     ErrorCode.NO_REASSIGNMENT: "No reassignment of this partition is under way.",
     ErrorCode.OFFSET_NOT_AVAILABLE: "The offset is not available on this broker yet; try again.",
-    ErrorCode.DUPLICATE_SEQUENCE: "The batch is in the log already, its offset is not known.",
+    ErrorCode.DUPLICATE_SEQUENCE: "The batch is already in the log, at an unknown offset.",
     ErrorCode.MISSING_KEY: "A compacted topic requires a key on every record.",
     ErrorCode.UNKNOWN_SCHEMA: "The topic takes only records that name one of its schemas.",
     ErrorCode.NOT_AUTHENTICATED: "The client is not authenticated; log in.",

@@ -1,6 +1,6 @@
 """The exceptions of this package, which share one base class.
 
-The place where an error is raised shows which side is at fault. A broker answers an undecodable
+The place where an error is raised shows which side is at fault. A broker responds to an undecodable
 request with ``error.code``, and continues. A client closes the connection after an undecodable
 response, because it cannot interpret the following bytes.
 """

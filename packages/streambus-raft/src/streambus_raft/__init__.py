@@ -71,7 +71,7 @@ if TYPE_CHECKING:
     from streambus_raft._transport.memory import MemoryNetwork, MemoryTransport
     from streambus_raft._transport.tcp import TcpOptions, TcpTransport
 else:
-    # A program that uses `RaftCore` alone shall not load the event loop, sockets and TLS.
+    # A program that uses `RaftCore` alone should not load the event loop, sockets and TLS.
     _LOADED_AT_FIRST_USE = {
         "ClientSession": "_server.server",
         "FileLogStorage": "_storage.file",

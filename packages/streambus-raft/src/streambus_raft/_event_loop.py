@@ -258,7 +258,7 @@ class Signal:
         return self._is_set
 
     def set(self) -> None:
-        """Wake the task that waits, or the next one. Call it on the loop's thread."""
+        """Wake the current or next waiting task. Call on the loop's thread."""
         if not self._is_set:
             self._is_set = True
             waiter = self._waiter

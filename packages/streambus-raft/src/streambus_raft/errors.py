@@ -293,8 +293,8 @@ class EnvelopeError(RaftError):
 class EnvelopeVersionError(EnvelopeError):
     """A newer version of this library wrote a committed entry.
 
-    This node cannot know what the others apply there, so it stops participating before the entry.
-    Upgrade it and start it again.
+    This node cannot know how other nodes apply the entry, so it stops participating before the
+    entry. Upgrade it and start it again.
     """
 
     def __init__(self, version: int) -> None:

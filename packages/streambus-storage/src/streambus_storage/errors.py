@@ -147,8 +147,8 @@ class NotATreeError(StorageError):
 class CorruptionError(StorageError):
     """Data that had been made durable is corrupt or missing.
 
-    The engine never skips such bytes. Restore the file from a checkpoint, or salvage what
-    ``python -m streambus_storage dump`` can still read.
+    The engine never skips such bytes. Restore the file from a checkpoint, or salvage the entries
+    that ``python -m streambus_storage dump`` can still read.
 
     Attributes:
         path: The corrupt file.

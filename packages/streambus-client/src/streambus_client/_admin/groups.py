@@ -238,7 +238,7 @@ def describe_group(
     queries = {TopicPartition(each.topic, each.partition): LATEST for each in group.partitions}
     try:
         ends = yield from list_offsets(session, queries, deadline)
-    except BrokerError:  # a topic was deleted meanwhile: its offsets go, too
+    except BrokerError:  # a topic was deleted meanwhile: its offsets are deleted
         ends = {}
     markers = yield from _count_markers(session, group, ends, deadline)
     ages_ms: dict[TopicPartition, int | None] = {}

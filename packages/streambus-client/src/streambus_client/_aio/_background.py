@@ -67,7 +67,7 @@ class AsyncBackground:
             while True:
                 try:
                     await step(*arguments)
-                except Exception as error:  # noqa: BLE001 - a bug of ours, which must not be silent
+                except Exception as error:  # noqa: BLE001 - an internal error must not be silent
                     _log.exception("the producer's background sender failed")
                     failed = ClientError(f"the background sender failed: {error!r}")
                     self._finish(self._core.abandon(failed))
@@ -83,8 +83,8 @@ class AsyncBackground:
         left = sum(batch.count for batch in self._core.accumulator.pending())
         if left and not self._tasks.ending:
             _log.error(
-                "the event loop ended before %d submitted record(s) were acknowledged; they may be "
-                "lost: await flush() or close() before the end",
+                "the event loop ended before %d submitted record(s) were acknowledged; they may "
+                "be lost: await flush() or close() first",
                 left,
             )
             self._core.accumulator.drain()  # report only once
@@ -146,7 +146,7 @@ class AsyncBackground:
                 result = await self._exchange(call)
             except ClientError as error:
                 result = error
-            except Exception as error:  # noqa: BLE001 - a bug of ours ends these batches alone
+            except Exception as error:  # noqa: BLE001 - a bug fails only these batches
                 result = ClientError(f"the background sender failed: {error!r}")
         callbacks = core.sender.report(call, result, core.session.clock())
         self.work.notify()

@@ -4,7 +4,7 @@ Rules:
     1. The connection's own task reads the responses, so cancelling a waiting caller does no harm.
        Cancelling a caller during its write closes the connection.
     2. Requests may overlap; each waits for its own response.
-    3. Only what anyio's TCP streams offer is used, so that the connection works on a simulated
+    3. Only anyio's TCP stream interface is used, so that the connection works on a simulated
        loop.
 """
 
@@ -89,7 +89,7 @@ class Reply:
 
 
 class AsyncConnection:
-    """A connection, after ``open``.
+    """A connection to one broker; call ``open`` before use.
 
     Args:
         address: the broker's address.
@@ -101,7 +101,7 @@ class AsyncConnection:
         self.name = str(address)
         self.core = ConnectionCore(self.name, session.options.client_id, session.cluster.cluster_id)
         self.closed = False
-        self.session_s = math.inf  # after which the client logs in again
+        self.session_s = math.inf  # until the client reauthenticates
         self._session = session
         self._replies: dict[int, Reply] = {}
         self._send_lock = anyio.Lock(fast_acquire=True)  # writing yields anyway
@@ -326,13 +326,13 @@ class AsyncConnection:
             self._replies.clear()
             await self.close(str(error))
         finally:
-            if not self.closed:  # the event loop ends, and nobody has closed the client
+            if not self.closed:  # the event loop is ending with the client still open
                 with anyio.CancelScope(shield=True):
                     await self.close("its event loop has ended")
 
 
 def reason_of(error: BaseException) -> str:
-    """Why a stream ended, for a message."""
+    """Describe why a stream ended, for an error message."""
     if isinstance(error, anyio.EndOfStream):
         return "the broker closed it"
     error = error.__cause__ or error  # the cause has more detail than anyio's error

@@ -197,7 +197,7 @@ class AsyncFetchingClient(AsyncClient):
             fetcher.raise_failure()
             await self._settle(deadline)
             fetcher.raise_failure()
-            # A fetch that is answered or abandoned frees its broker for the next one.
+            # A completed or abandoned fetch frees its broker for the next fetch.
             await self._look_after_overdue()
             self._collect()
             await self._send_due()

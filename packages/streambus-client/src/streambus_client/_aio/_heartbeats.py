@@ -101,7 +101,7 @@ class AsyncHeartbeats:
                 await step()
             except ClientClosedError:
                 return
-            except Exception:  # noqa: BLE001 - a bug of ours, or out of a signal handler
+            except Exception:  # noqa: BLE001 - a bug, or a signal handler's error
                 _log.exception("a background heartbeat or commit failed")
                 await anyio.sleep(_AFTER_BUG_S)
 

@@ -80,7 +80,7 @@ class AsyncLinkClient(AsyncClient):
                     Call(parse_addresses(address)[0], request, timeout_s)
                 )
         finally:
-            # A timeout of anyio swallows a ``Task.cancel`` that comes in the same turn of the loop.
+            # An anyio timeout swallows a ``Task.cancel`` in the same event loop iteration.
             task = asyncio.current_task()
             if task is not None and task.cancelling():
                 raise asyncio.CancelledError

@@ -80,7 +80,7 @@ class AsyncConnectionPool:
         except ConnectionLostError as error:
             session.circuits.failed(address, error.reason, session.clock())
             raise
-        except BaseException:  # a signal's handler raised, and nobody else has the connection
+        except BaseException:  # a signal handler raised before the connection was handed over
             await connection.close("opening was interrupted")
             raise
         await connection.close("the client was closed")

@@ -76,8 +76,8 @@ class AsyncSendingClient(AsyncClient):
         self._core = ProducerCore(self._session, options)
         self._sends = anyio.Semaphore(_SENDS_AT_ONCE_MAX)
         self._sequencers: list[Sequencer] = []  # idle sequencers
-        self._pause_at = 0.0  # from then on ``submit`` lets the event loop run
-        self._closing = False  # from then on records are refused: the last flush would miss them
+        self._pause_at = 0.0  # when ``submit`` next yields to the event loop
+        self._closing = False  # once set, records are rejected: the last flush would miss them
         self._send_pool = AsyncConnectionPool(self._session, self._tasks)
         self._batch_pool = AsyncConnectionPool(self._session, self._tasks)
         self._background = AsyncBackground(self._core, self._batch_pool, self._tasks, self._run)

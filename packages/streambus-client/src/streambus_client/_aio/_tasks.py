@@ -165,8 +165,8 @@ class Tasks:
             try:
                 work.begun = True
                 await work.function(*work.arguments)
-            except Exception:  # noqa: BLE001 - a bug of ours: neither silent, nor the program's end
-                _log.exception("a task in the client's background failed")
+            except Exception:  # noqa: BLE001 - a bug is logged, but is not fatal
+                _log.exception("a background task of the client failed")
                 work.begun = not work.kept
             finally:
                 if work.begun:
@@ -224,7 +224,7 @@ class Tasks:
         for work in list(self._works):
             if work.scope is not None:
                 work.scope.cancel()
-        if self._held:  # a signal handler may have ended one before it did anything
+        if self._held:  # a signal handler may have ended a task before it started
             await asyncio.wait(self._held)
         elif self._works:
             await self._none_left.wait()

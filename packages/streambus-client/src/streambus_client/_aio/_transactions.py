@@ -96,7 +96,7 @@ class AsyncTransactingClient(AsyncSendingClient):
         try:
             await self._run(self.transactions.abort())
         except asyncio.CancelledError:
-            # asyncio's cancellation passes anyio's shield. An open transaction holds up readers.
+            # asyncio's cancellation bypasses anyio's shield. An open transaction blocks readers.
             with contextlib.suppress(ClientClosedError):
                 await self._run(self.transactions.abort())
             raise
@@ -215,7 +215,9 @@ class AsyncTransaction:
                 consumption = self._consumption
                 if consumption is None or not (consumption.repeats and repeats(error)):
                     raise
-                _log.warning("a transaction failed; its input records will come again: %s", error)
+                _log.warning(
+                    "a transaction failed; its input records will be redelivered: %s", error
+                )
             else:
                 self.committed = True
                 if self._consumption is not None:

@@ -121,7 +121,7 @@ class Background:
         if left:
             _log.error(
                 "the program ends before %d submitted record(s) were acknowledged%s; they may be "
-                "lost: call flush() or close() before the end",
+                "lost: call flush() or close() before exiting",
                 left,
                 interrupted,
             )
@@ -150,7 +150,7 @@ class Background:
                 if not step(waiter, *arguments):
                     self.work.dismiss(waiter)
                     return
-            except Exception as error:  # noqa: BLE001 - a bug of ours, which must not be silent
+            except Exception as error:  # noqa: BLE001 - an internal error must not be silent
                 _log.exception("the producer's background sender failed")
                 failed = ClientError(f"the background sender failed: {error!r}")
                 with self._lock:
@@ -233,7 +233,7 @@ class Background:
             return self._rest(waiter, pause_s)
         try:
             result = self._deliver(call)
-        except Exception as error:  # noqa: BLE001 - a bug of ours ends these batches, and no others
+        except Exception as error:  # noqa: BLE001 - a bug fails only these batches
             result = ClientError(f"the background sender failed: {error!r}")
         callbacks = self._report(call, result)
         self.work.notify()

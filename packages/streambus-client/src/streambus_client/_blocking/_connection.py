@@ -47,14 +47,14 @@ RECEIVE_BYTES_MIN = 16 * 1024
 RECEIVE_BYTES_MAX = 1024 * 1024
 """The read size starts small to limit allocation, and grows for large responses."""
 IDLE_S = 0.5
-"""A connection that was idle for longer is checked before use; no broker closes one sooner."""
+"""A connection idle for longer is checked before use; no broker's idle timeout is shorter."""
 _SHORT_RESPONSE_BYTES = 4096
 _TIMEVAL = struct.Struct("ll")
 _DONT_WAIT = getattr(socket, "MSG_DONTWAIT", 0)
 
 
 class BlockingConnection:
-    """A connection, after ``open``.
+    """A connection to one broker; call ``open`` before use.
 
     Args:
         address: the broker's address.
@@ -69,7 +69,7 @@ class BlockingConnection:
         self.name = str(address)
         self.core = ConnectionCore(self.name, options.client_id, cluster_id)
         self.closed = False
-        self.renew_at = math.inf  # from then on the client should log in on a new connection
+        self.renew_at = math.inf  # when the client must reauthenticate on a new connection
         self.idle_since = math.inf  # when the pool got it back
         self._options = options
         self._timeout_s: float | None = None
@@ -85,7 +85,7 @@ class BlockingConnection:
 
         Raises:
             ConnectionLostError: the connection could not be opened, or was shut meanwhile.
-            RequestTimedOutError: the handshake was not answered in time.
+            RequestTimedOutError: the handshake timed out.
             ProtocolViolationError: the peer is not a StreamBus broker.
         """
         deadline = time.monotonic() + timeout_s
@@ -365,7 +365,7 @@ class BlockingConnection:
         """Receive until a response is complete, times out or is abandoned."""
         until = deadline if watch is None else min(watch[0].at, deadline)
         while True:
-            # In whole milliseconds: most requests then find their timeout set already.
+            # Round to milliseconds, so that most requests can reuse the socket's current timeout.
             responses = self.receive(max(math.ceil((until - time.monotonic()) * 1000), 0) / 1000)
             if responses:
                 return self._expected(responses, correlation_id)

@@ -78,7 +78,7 @@ class Runner:
                 time.sleep(effect.seconds)
 
     def _run_all(self, operations: list[Operation[T]]) -> list[T | ClientError]:
-        from concurrent.futures import ThreadPoolExecutor  # few programs need it
+        from concurrent.futures import ThreadPoolExecutor  # few programs need this import
 
         def run(operation: Operation[T]) -> T | ClientError:
             try:

@@ -134,9 +134,9 @@ class FastPaths:
 
         Args:
             fast_path: the fast path of the request.
-            connection: where it was sent.
+            connection: the connection that carries the request.
             correlation_id: the request's correlation id.
-            timeout_s: how long the response may take in all; seconds.
+            timeout_s: how long the response may take in total, in seconds.
 
         Raises:
             ClientError: no response came.

@@ -98,7 +98,7 @@ class Heartbeats:
         me = threading.current_thread()
         with contextlib.suppress(ClientClosedError):
             while self._threads.get(name) is me and not self._ending.is_set():
-                step()  # a start that was interrupted may have been repeated: then this one ends
+                step()  # exit if an interrupted start was repeated by another thread
 
     def _beat(self) -> None:
         pause_s = self._runner.run(self.group.beat())

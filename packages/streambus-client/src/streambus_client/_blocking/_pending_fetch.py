@@ -67,7 +67,7 @@ def _wait_readable(numbers: list[int], timeout_s: float) -> set[int]:
 
 
 class FastFetch:
-    """The prepared request of a single partition, valid while nothing of the cluster changes.
+    """A prepared single-partition fetch, valid until the cluster metadata changes.
 
     Attributes:
         reader: The partition.
@@ -98,7 +98,7 @@ class FastFetch:
         self.answer = response
 
     def serves(self, reader: PartitionReader, changes: int, now: float) -> bool:
-        """Whether the prepared request still matches what the general path would send."""
+        """Whether the prepared request still equals the request of the general path."""
         return (
             reader is self.reader
             and changes == self._changes

@@ -65,7 +65,7 @@ class ConnectionPool:
     def idle(self, address: Address) -> list[BlockingConnection]:
         """The idle connections to an address; callers ``pop`` one and check that it is usable.
 
-        The list is the same one for as long as the pool lives.
+        The list object stays the same for the pool's lifetime.
         """
         return self._idle[address]
 
@@ -245,6 +245,6 @@ class ConnectionPool:
                 raise ConnectionLostError(str(address), refusal)
             fresh = BlockingConnection(address, session.options, session.cluster.cluster_id)
             self._living = [weakref.ref(connection) for connection in (*living, fresh)]
-        if self.closed:  # a close from a signal handler may not have seen this one
+        if self.closed:  # a signal handler's close may have missed this connection
             raise ConnectionLostError(str(address), "the client was closed")
         return fresh

@@ -502,7 +502,7 @@ class SendingClient(Client):
             self._abandon()
 
     def _close_beside(self, timeout: float | None) -> None:
-        with contextlib.suppress(ClientError):  # futures and the log tell of failures
+        with contextlib.suppress(ClientError):  # futures and the log report failures
             self._close(timeout)
 
     def __exit__(

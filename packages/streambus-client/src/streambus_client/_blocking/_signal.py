@@ -42,7 +42,7 @@ class Signal:
 
     def enrol(self, waiter: threading.Lock) -> None:
         """Make the next ``notify`` release this waiter; ``acquire`` on it waits for that."""
-        waiter.acquire(blocking=False)  # it is held already if its last wait took too long
+        waiter.acquire(blocking=False)  # already held if its last wait timed out
         self._waiters[waiter] = None
 
     def dismiss(self, waiter: threading.Lock) -> None:

@@ -175,7 +175,7 @@ class Transaction:
         self._core = client.transactions
         self._thread: int | None = None
         self._owns = False  # whether the client's open transaction is this one
-        self._decided = False  # whether its commit or abort has come to an end
+        self._decided = False  # whether its commit or abort has finished
 
     def __enter__(self) -> Self:
         client = self._client
@@ -261,7 +261,7 @@ class Transaction:
             self._abort(error)
             if consumption is None or not (consumption.repeats and repeats(error)):
                 raise
-            _log.warning("a transaction failed; its input records will come again: %s", error)
+            _log.warning("a transaction failed; its input records will be redelivered: %s", error)
         else:
             self._settle(self.committed)
 

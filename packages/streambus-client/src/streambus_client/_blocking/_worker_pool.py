@@ -107,7 +107,7 @@ class WorkerThreads:
         try:
             done = self._try(task)
         finally:
-            with lock:  # one step: a partition without a busy worker may go back at once
+            with lock:  # one step: a partition with no busy worker may be released at once
                 if done:
                     group.handled(claim, task.record.offset)
                 claim.worker_ends(task.record.offset, time.monotonic())
@@ -136,7 +136,7 @@ class WorkerThreads:
         if self._dead_letter is not None and isinstance(error, Exception):
             try:
                 self._dead_letter(task, error)
-            except Exception as unburied:  # noqa: BLE001 - the same
+            except Exception as unburied:  # noqa: BLE001 - raised by `run`
                 error = unburied
             else:
                 return True

@@ -1,7 +1,7 @@
 """Candidates for tab completion: the output of ``streambus --complete LINE``.
 
-Commands and options come from what `--help` knows, names of topics and groups from the cluster, if
-it responds within a second. Typer is loaded only if a subcommand is being completed.
+Commands and options come from the same data as `--help`. Topic and group names come from the
+cluster, if it responds within a second. Typer is loaded only if a subcommand is being completed.
 """
 
 from __future__ import annotations

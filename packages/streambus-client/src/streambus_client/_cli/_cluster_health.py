@@ -75,7 +75,7 @@ def check(
 ) -> None:
     """Check partitions and compare replicas.
 
-    Reports what `cluster health` does, then compares the committed records of all replicas byte by
+    Runs the checks of `cluster health`, then compares the committed records of all replicas byte by
     byte. Exits with code 8 if there is a problem, or if replicas differ.
     """
     with admin_of(brokers, min(timeout_s, _CONTACT_S)) as admin:
@@ -118,7 +118,7 @@ def _report(found: ClusterHealth) -> None:
 def _compare(
     admin: Admin, found: ClusterHealth, topics: list[str] | None
 ) -> list[dict[str, object]]:
-    """Compare the responding replicas; leave out what would wait for a quorum or a leader."""
+    """Compare the responding replicas; skip checks that would wait for a quorum or a leader."""
     if any(
         each.code in ("no_quorum", "no_controller", "second_cluster") for each in found.problems
     ):

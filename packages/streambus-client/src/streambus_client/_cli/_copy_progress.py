@@ -32,7 +32,7 @@ def copy_facts(copies: Iterable[ReplicaCopy]) -> list[dict[str, Any]]:
 
 
 def summary(progress: CopyProgress) -> str:
-    """All copies in one sentence."""
+    """Summarise all replica copies in one sentence."""
     throttle = progress.throttle_bytes_per_s
     limit = "" if throttle < 0 else f", limit {sized(throttle)}/s for each leader"
     if not progress.copies:

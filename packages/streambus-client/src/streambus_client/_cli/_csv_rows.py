@@ -38,8 +38,8 @@ class RowSplitter:
     """Splits chunks of a CSV file into rows.
 
     A quote opens a field only at the start of a row, after the key, or after the file's delimiter.
-    A ``sep=`` line names that delimiter. Otherwise it is the one of comma, semicolon, tab and
-    vertical bar that the rows share. A row is refused if its end depends on a choice among several.
+    A ``sep=`` line names that delimiter. Otherwise the delimiter is inferred from the rows: comma,
+    semicolon, tab or vertical bar. A row is refused if its end depends on a choice among several.
 
     After an invalid row, the rows before it are returned, and the next call raises.
 
@@ -54,7 +54,7 @@ class RowSplitter:
         self._held = b""  # a CR at the end of a chunk: its LF may follow
         self._row = bytearray()  # the lines so far of a row with an open quote
         self._first = 1
-        self._delimiters = _DELIMITERS  # those that are still possible
+        self._delimiters = _DELIMITERS  # the remaining candidates
         self._is_declared = False
         self._error: QuoteError | None = None
 

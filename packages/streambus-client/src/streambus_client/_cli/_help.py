@@ -53,7 +53,7 @@ class _HelpContext(typer.Context):
     """A context that renders help with `help_of`."""
 
     def get_help(self) -> str:
-        """Write what ``--help`` prints."""
+        """Return the output of ``--help``."""
         return help_of(self)
 
 

@@ -29,7 +29,7 @@ class Lines(NamedTuple):
     Attributes:
         numbers: the line number at which each entry starts, from 1.
         texts: the lines, without their delimiters.
-        too_long: numbers of lines that were left out, because no topic would take them.
+        too_long: numbers of lines that were left out, because no topic would accept them.
     """
 
     numbers: Sequence[int]

@@ -102,7 +102,7 @@ def as_member(
 
 
 def _all_read(consumer: Consumer) -> bool:
-    """Whether a member has partitions, and has read all that they hold."""
+    """Whether a member has partitions, and has read each to its end."""
     positions = consumer.positions()
     ends = consumer.latest() if positions else {}
     return bool(ends) and all(positions.get(where, 0) >= end for where, end in ends.items())

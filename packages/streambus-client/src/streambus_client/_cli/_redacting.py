@@ -12,7 +12,7 @@ _WORDS = "password|passwd|secret|token|credential|authorization|(?:api|access|ac
 _NAMES = rf"[\w.-]*(?:{_WORDS})[\w.-]*"
 _VALUE = r"""(?:"(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)*'|\([^)]*\)|[^\s,;}\]]+)"""
 _RULES = (
-    # A key or certificate, also where a log line holds its line breaks as \n.
+    # A key or certificate, even if a log line has escaped its line breaks as \n.
     (re.compile(r"-----BEGIN [^-]+-----.*?(?:-----END [^-]+-----|\Z)", re.DOTALL), LEFT_OUT),
     (re.compile(r"(?i)\b(basic|bearer)\s+[\w.+/=~-]{6,}"), rf"\1 {LEFT_OUT}"),
     (re.compile(rf"(?i)(\b{_NAMES}[\"']?\s*[:=]\s*){_VALUE}"), rf'\1"{LEFT_OUT}"'),

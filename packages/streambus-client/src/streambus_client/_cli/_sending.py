@@ -210,7 +210,7 @@ class Sender:
             rows[1].append(number)
             rows[2].append(key)
             rows[3].append(value)
-        for place in found:  # lines without a key go elsewhere next time
+        for place in found:  # the next keyless lines use another partition
             self._partitioner.batch_closed(self._topic, place)
         return list(found.values())
 

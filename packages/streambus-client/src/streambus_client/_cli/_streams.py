@@ -65,7 +65,7 @@ def forget_output() -> None:
 
 
 def reader_is_gone() -> bool:
-    """Whether standard output is a pipe or socket that nobody reads any more."""
+    """Whether stdout is a pipe or socket whose reader has closed it."""
     if not hasattr(select, "poll"):  # Windows: the next write reports it
         return False
     poll = select.poll()

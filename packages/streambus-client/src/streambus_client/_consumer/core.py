@@ -142,7 +142,7 @@ class ConsumerCore:
         wanted = {*fetcher.topics_without_leader(now), *self._outdated(now)}
         if wanted:
             topics = sorted(wanted)
-            try:  # a broker far away needs more time than a short poll has
+            try:  # a distant broker needs more time than a short poll allows
                 yield from refresh(session, topics, deadline, session.attempt_s)
                 yield from confirm_missing(session, fetcher.readers, deadline, session.attempt_s)
             except ClientError as error:
@@ -176,7 +176,7 @@ class ConsumerCore:
     def _begin_anew(self, topic: str, known: PartitionReader) -> None:
         """Record the topic's id; if the topic was re-created, restart at its first record.
 
-        Everything in it was written after this consumer had begun to read.
+        Every record in the new topic was written after this consumer had begun to read.
         """
         topic_id = self.session.cluster.topic_id(topic)
         if known.topic_id:
@@ -335,7 +335,7 @@ def offsets_for(
     late = [where for where, offset in found.items() if offset < 0]
     if late:
         ends = yield from list_offsets(session, dict.fromkeys(late, LATEST), deadline)
-        # Ask again: a record that is late enough may have been written before that end.
+        # Ask again: a matching record may have been written between the two requests.
         again = yield from list_offsets(session, {each: queries[each] for each in late}, deadline)
         found |= {where: ends[where] if offset < 0 else offset for where, offset in again.items()}
     return found

@@ -27,7 +27,7 @@ CONTROL = int(BatchFlags.CONTROL)
 
 
 _MADE_MAX = 200
-_make: Any = partial(tuple.__new__, Record)  # half the time of the constructor, which is Python
+_make: Any = partial(tuple.__new__, Record)  # twice as fast as the Python-level constructor
 
 
 class OpenBatch:

@@ -404,7 +404,7 @@ class Fetcher(FetchBuffer):
                 self._send_on(reader, result.preferred_read_replica, now)
             if result.batches:
                 self._keep(reader, result.batches)
-            if result.next_offset > reader.fetch_offset:  # the broker has left something out
+            if result.next_offset > reader.fetch_offset:  # the response is incomplete
                 reader.fetch_offset = result.next_offset
                 if not reader.batches and (self._open is None or self._open[0] is not reader):
                     reader.position = result.next_offset
@@ -478,7 +478,7 @@ class Fetcher(FetchBuffer):
         if replica in cluster.brokers:
             epoch, lasts_s = cluster.leader_epoch(reader.where), self._place_s
             reader.place.prefer(replica, epoch, now, lasts_s)
-        else:  # it is newer than the client's metadata
+        else:  # the broker is newer than the cached metadata
             cluster.mark_stale(reader.where.topic)
             reader.place.failed(now)
 
@@ -497,7 +497,7 @@ class Fetcher(FetchBuffer):
                     continue
                 reader.fetch_offset = header.next_offset
                 if header.flags & CONTROL and not reader.batches and self._open is None:
-                    reader.position = header.next_offset  # nothing before it waits to be taken
+                    reader.position = header.next_offset  # no earlier record is buffered
                     continue
                 reader.batches.append(view)
                 reader.buffered_bytes += len(view)
@@ -549,7 +549,7 @@ class Fetcher(FetchBuffer):
     def _out_of_range(
         self, reader: PartitionReader, error: BrokerError, end: int, now: float
     ) -> None:
-        if reader.doubted != reader.fetch_offset:  # it may be the offset of a deleted topic
+        if reader.doubted != reader.fetch_offset:  # the offset may belong to a deleted topic
             reader.doubted = reader.fetch_offset
             self._session.cluster.mark_stale(reader.where.topic)
             return

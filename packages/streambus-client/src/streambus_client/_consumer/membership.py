@@ -52,7 +52,7 @@ FIRST_SESSION_MS = 10_000
 class Stage(Enum):
     """The lifecycle stage of a claim."""
 
-    GAINED = "gained"  # the program does not know of it yet
+    GAINED = "gained"  # not yet reported to the program
     READ = "read"
     ASKED_BACK = "asked back"
 

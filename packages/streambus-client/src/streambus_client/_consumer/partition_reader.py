@@ -86,7 +86,7 @@ class PartitionReader:
         self.start = start
 
     def passed(self, offset: int) -> None:
-        """Advance to an offset before which every record was delivered or skipped.
+        """Advance to an offset; all earlier records must be delivered or skipped.
 
         The broker may have omitted records after the last batch.
         """

@@ -95,7 +95,7 @@ class Progress:
         return self.done_to
 
     def is_finished(self, offset: int) -> bool:
-        """Whether a record that comes next was finished before, by this member or another."""
+        """Whether an upcoming record is already finished, by this member or another."""
         if offset < self.done_to:
             return True
         place = bisect_left(self._finished, (offset + 1,)) - 1

@@ -78,7 +78,7 @@ class GroupCore:
         delivers: true from taking records until the I/O layer reports that the program has them.
         revoked: revoked partitions not yet reported to the program.
         assigned: assigned partitions not yet reported to the program.
-        unchecked: assigned partitions that `check_begun` has not looked at.
+        unchecked: assigned partitions that `check_begun` has not checked.
     """
 
     def __init__(
@@ -278,8 +278,8 @@ class GroupCore:
             self._out_of_range[claim] = OffsetOutOfRangeError(
                 ErrorCode.OFFSET_OUT_OF_RANGE,
                 str(claim.where),
-                f"the group had read to offset {claim.begins}, and the log has lost what came after"
-                f" {end}: seek to that offset to read the current records",
+                f"the group had read to offset {claim.begins}, and the log has lost the records "
+                f"after {end}: seek to that offset to read the current records",
             )
         self.unchecked = [
             where for where in self.unchecked if where in claims and claims[where] not in gained
@@ -567,7 +567,7 @@ class GroupCore:
             PartitionLostError: the record's partition was reassigned.
         """
         if not isinstance(record, Record):
-            raise InvalidArgumentError("record", f"is {record!r}; use one that was read")
+            raise InvalidArgumentError("record", f"is {record!r}; pass a consumed record")
         self._refuse_within_transaction()
         claim = self.claim_of(record)
         self.membership.asks(now)
@@ -606,7 +606,7 @@ class GroupCore:
             claim.where for claim, _, _ in self._in_hand if claims.get(claim.where) is not claim
         ]
         if self.membership.parallel:
-            unsaved = []  # records that wait for a worker were never the caller's
+            unsaved = []  # records queued for workers were never delivered to the caller
         else:
             stops = self._undelivered() if amid_call or self.delivers else {}
             for claim in claims.values():
@@ -646,6 +646,6 @@ def _expired(group: str, where: TopicPartition) -> OffsetOutOfRangeError:
     return OffsetOutOfRangeError(
         ErrorCode.OFFSET_OUT_OF_RANGE,
         str(where),
-        f"group {group!r} had no members for so long that its offset has expired; seek to one, or "
-        'open the consumer with out_of_range="earliest" or "latest"',
+        f"group {group!r} had no members for so long that its offset has expired; seek to an "
+        'offset, or open the consumer with out_of_range="earliest" or "latest"',
     )

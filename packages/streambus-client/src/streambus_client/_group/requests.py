@@ -101,7 +101,7 @@ def cut_below(
 ) -> Operation[None]:
     """Find committed offsets that an unclean election has truncated from the log (KIP-320).
 
-    Only partitions with another leader since the commit are asked about.
+    Only partitions whose leader has changed since the commit are queried.
 
     Args:
         session: the client's session.

@@ -204,7 +204,7 @@ class _Named(_Selection):
 
     def asks(self) -> None:
         raise TransactionStateError(
-            "the open transaction names its records: read more after the end of its block"
+            "the open transaction has an explicit list of records: read more after its block ends"
         )
 
 

@@ -2,7 +2,7 @@
 
 Rules:
     1. A broker counts only if it has responded. The metadata alone may be stale: without a quorum,
-       nobody is fenced.
+       no broker is fenced.
     2. A verdict is "no" exactly if a finding prevents it. So every "no" comes with a remedy.
     3. A lack of redundancy is a warning, because it may be intended. Its causes can be problems.
 """
@@ -189,7 +189,7 @@ def _of_links(facts: ClusterFacts) -> Iterator[HealthProblem]:
 def _of_broker(
     facts: ClusterFacts, node: int, status: BrokerStatusResponse
 ) -> Iterator[HealthProblem]:
-    """What a broker reports about itself, and about the partitions that it leads."""
+    """The findings that a broker reports about itself and the partitions that it leads."""
     explained = {"partitions"}
     if facts.topics is not None or any(_of_links(facts)):
         explained.add("links")
@@ -219,7 +219,7 @@ def _of_partitions(
     facts: ClusterFacts, statuses: _Statuses, able: _Able
 ) -> tuple[list[HealthProblem], list[PartitionTrouble]]:
     """One finding for all partitions that have the same problem because of the same brokers."""
-    # Coordinators may write below the floor of free space.
+    # Coordinators may still write when free disk space is below the minimum.
     full = {n for n in able.serving if any(e.code == "disk_full" for e in statuses[n].conditions)}
     coordinating = able._replace(writing=able.writing | full)
     grouped: dict[tuple[str, frozenset[int]], list[TopicPartition]] = defaultdict(list)

@@ -54,8 +54,8 @@ KINDS = {
     ),
     "partition_offline": Kind(
         "{partitions} {has} no leader; the election waits for {brokers}",
-        "Bring back {brokers}. Otherwise another replica, if one runs, can lead with a loss of"
-        " records: `streambus cluster elect-unclean {topic} {partition}`.",
+        "Bring back {brokers}. Otherwise elect another live replica, which can lose records: "
+        "`streambus cluster elect-unclean {topic} {partition}`.",
         (WRITE, READ),
     ),
     "leader_unavailable": Kind(

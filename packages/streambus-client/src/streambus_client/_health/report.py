@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class ClusterFacts:
-    """What an observer has gathered about a cluster.
+    """The facts that an observer has gathered about a cluster.
 
     Attributes:
         layout: the newest metadata that a broker gave.

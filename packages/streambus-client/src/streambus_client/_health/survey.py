@@ -1,7 +1,7 @@
 """The operation that gathers the facts about a cluster's health.
 
 All brokers are asked at the same time, and no request needs a controller or a leader. So a broken
-cluster costs one timeout for the known addresses, and one for the brokers that these name.
+cluster costs one timeout for the known addresses, and one for the brokers discovered through them.
 """
 
 from __future__ import annotations
@@ -92,7 +92,7 @@ def _assess(
 
 
 class _Survey:
-    """The responses so far. The client's cluster, or else the first to be named, is assessed."""
+    """The responses so far, for the client's cluster or else the first cluster reported."""
 
     def __init__(self, session: Session) -> None:
         self.foreign: set[str] = set()

@@ -2,7 +2,7 @@
 
 Rules:
     1. Bytes in, responses out; the I/O layers move the bytes.
-    2. The first request is the handshake; no other is made before it was answered.
+    2. The first request is the handshake; other requests wait for its response.
     3. Correlation ids count up and wrap at 32 bits; a response with an unknown one is a violation.
     4. After any error that this module raises the stream is out of sync: close the connection.
 """

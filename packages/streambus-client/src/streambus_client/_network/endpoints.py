@@ -1,6 +1,6 @@
 """Rotates connection attempts through the addresses of a host name. Pure.
 
-A resolver often gives the same order each time, and at the first address something may accept
+A resolver often gives the same order each time, and the first address may accept
 connections and never respond.
 """
 

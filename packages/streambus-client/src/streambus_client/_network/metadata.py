@@ -122,7 +122,7 @@ class ClusterView:
         return route.topic_id if route is not None else b""
 
     def leader(self, where: TopicPartition) -> int | None:
-        """Node id of the leader; None if none is known, or the knowledge is stale."""
+        """The leader's node id; None if it is unknown or the metadata is stale."""
         route = self.topics.get(where.topic)
         if route is None or route.stale or where.partition >= len(route.partitions):
             return None
@@ -154,7 +154,7 @@ class ClusterView:
         return min(configured_s, SMALL_CLUSTER_AGE_S_MAX) if is_small else configured_s
 
     def needs_refresh(self, topics: Iterable[str], now: float, age_s_max: float) -> list[str]:
-        """Those of ``topics`` that are unknown, stale or too old."""
+        """The given topics whose metadata is missing, stale or expired."""
         wanted = []
         for name in topics:
             route = self.topics.get(name)

@@ -248,7 +248,7 @@ def ask_any(
         BrokerUnreachableError: none responded before the deadline. A client that has never reached
             its cluster has tried every address then.
         CertificateRefusedError: certificate verification failed with every reachable broker.
-        ClientError: a broker refused the request for a reason that another would repeat.
+        ClientError: a broker refused the request with an error that any broker would return.
     """
     reasons: dict[str, str] = {}
     patience_s = ANSWER_S
@@ -311,7 +311,7 @@ def refresh(
     request = MetadataRequest(asked, session.creates)
     response, address = yield from ask_any(session, request, deadline, attempt_s_min)
     session.cluster.apply(response, asked, address, session.clock())
-    return response  # type: ignore[no-any-return]  # ask_any carries every type of answer
+    return response  # type: ignore[no-any-return]  # ask_any carries every type of response
 
 
 def confirm_missing(

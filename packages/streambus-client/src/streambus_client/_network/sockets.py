@@ -1,7 +1,7 @@
 """Socket options that detect dead connections, and descriptions of socket and TLS errors.
 
 A firewall, a NAT or a load balancer silently drops idle connections. Keepalive probes prevent that,
-and detect dead connections. Bytes that nobody acknowledges end a connection after
+and detect dead connections. Unacknowledged bytes close a connection after
 `UNACKNOWLEDGED_S`.
 """
 

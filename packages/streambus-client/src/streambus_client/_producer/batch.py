@@ -181,7 +181,7 @@ class PendingBatch:
 
     @property
     def hurried(self) -> bool:
-        """Whether two of the last three records came in the same millisecond."""
+        """Whether two of the last three records arrived in the same millisecond."""
         deltas = self.timestamp_deltas
         if deltas is None or self.count < 3:
             return self.count > 1 and deltas is None

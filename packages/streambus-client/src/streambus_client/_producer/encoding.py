@@ -108,7 +108,7 @@ class _Shape:
     """The frame of one plain record whose value has a certain length: two structs and constants.
 
     Attributes:
-        checked: Packs what the batch's checksum covers.
+        checked: Packs the checksummed part of the batch.
         head: Its bytes before the timestamps.
         mark: Its bytes between the header and the value.
         frame: Packs the bytes that precede the checksummed part.

@@ -1,7 +1,7 @@
 """Sequence numbers for idempotent produce: a retry neither duplicates nor reorders.
 
-A broker remembers, for each producer id and partition, which sequence number comes next, and what
-the last batches were. A duplicate batch is acknowledged with its original offset.
+A broker remembers, for each producer id and partition, the next sequence number and the most recent
+batches. A duplicate batch is acknowledged with its original offset.
 
 Rules:
     1. Pure, and not thread-safe: a sequencer has one user at a time.
@@ -113,9 +113,9 @@ class Sequencer:
 class Verdict(Enum):
     """The meaning of a sequence error for a batch."""
 
-    RENUMBER = "it is not in the log: send it with a new number, in the next epoch"
-    WRITTEN = "it is in the log, at an offset that nobody remembers"
-    UNKNOWN = "it may be in the log; the caller has to judge"
+    RENUMBER = "the batch is not in the log: resend with a new sequence and epoch"
+    WRITTEN = "the batch is in the log, but its offset is no longer known"
+    UNKNOWN = "the batch may be in the log; the caller must decide"
 
 
 def judge(code: int, *, uncertain: bool) -> Verdict:

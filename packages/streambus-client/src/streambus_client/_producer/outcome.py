@@ -39,7 +39,7 @@ class Outcome:
         base_offset: the offset of the first record; -1 before completion, with ``acks=0``, or if
             the batch was split.
         partition: the new partition of rerouted records; None if there are none.
-        error: why it failed, or why the first part that failed did; None otherwise.
+        error: the error of the batch, or of its first failed part; None otherwise.
         observed: whether the result was retrieved from a future; an unobserved failure is raised by
             ``flush``.
         on_failure: called under the I/O layer's lock, before any thread can see that the batch has
@@ -182,7 +182,7 @@ Origin = tuple[Outcome, "TopicPartition", int, Any]
 class Submitted:
     """The state that both kinds of future keep about their record.
 
-    Most futures are never looked at. So they are cheap to make: there is no ``__init__``, and all
+    Most futures are never inspected. So they are cheap to make: there is no ``__init__``, and all
     futures of a burst share one origin.
 
     Attributes:

@@ -148,7 +148,7 @@ class Crc32Partitioner:
 
 
 class RoundRobinPartitioner:
-    """Each record to the next partition of its topic; keys are ignored."""
+    """Assigns each record to the next partition of its topic; keys are ignored."""
 
     __slots__ = ("_next",)
 
@@ -167,7 +167,7 @@ class RoundRobinPartitioner:
 
 
 class StickyPartitioner:
-    """One partition until its batch closes, then another; keys are ignored."""
+    """Uses one partition until its batch closes, then switches; keys are ignored."""
 
     __slots__ = ("_sticky",)
 
@@ -184,7 +184,7 @@ class StickyPartitioner:
 
 
 class CustomPartitioner:
-    """A caller's own function of topic, key and partition count, its result checked."""
+    """Wraps a user's function of topic, key and partition count, and checks its result."""
 
     __slots__ = ("_choose",)
 

@@ -40,7 +40,7 @@ def move(
     """
     try:
         places = [choose(key) for key in batch.keys or repeat(None, batch.count)]
-    except Exception as error:  # noqa: BLE001 - a partitioner of the caller's
+    except Exception as error:  # noqa: BLE001 - a user's partitioner
         return batch.outcome.fail(error)
     refused = Outcome()
     parts: list[Part] = []

@@ -4,8 +4,8 @@ Rules:
     1. Pure, and not thread-safe: the I/O layer calls it under its lock, and calls the returned
        callbacks without it.
     2. One request per broker is in flight at a time; it carries a batch of every partition that is
-       due and led there.
-    3. A batch that was given out comes back exactly once, by ``succeeded`` or ``failed``.
+       due and led by that broker.
+    3. The result of each dispatched batch is reported exactly once, by ``succeeded`` or ``failed``.
     4. A batch ends with its offset, with the first error that is not retriable, or with
        ``DeliveryTimedOutError`` at its deadline. Nothing else ends it, so no future is lost.
     5. A batch that is too large for its topic is divided and sent again (KIP-126). A single
@@ -389,7 +389,7 @@ class Sender:
     def expire(self, now: float) -> Callbacks | None:
         """Fail the batches whose deadline has passed; None if there are none.
 
-        Otherwise the I/O layer has to wake its waiters, also if no batch has a callback.
+        Otherwise the I/O layer has to wake its waiters, even if no batch has a callback.
         """
         overdue = self._accumulator.expired(now)
         callbacks: Callbacks = []

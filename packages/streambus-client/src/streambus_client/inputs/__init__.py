@@ -1,4 +1,4 @@
-"""Readers for what users supply: paths, text files, times, durations and sizes.
+"""Readers for user input: paths, text files, times, durations and sizes.
 
 Every command and setting of the client, the broker and the migration tools uses these, so a form
 that works in one place works in all. An ordinary variant (a byte order mark, CRLF, ``1h30m``) gives

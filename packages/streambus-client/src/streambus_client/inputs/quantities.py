@@ -144,7 +144,7 @@ def _scaled(number: str, factor: int) -> tuple[int, int]:
 
 
 def _rounded(text: str, numerator: int, denominator: int, unit: str) -> int:
-    if 0 < numerator < denominator:  # 0 has a meaning of its own in many settings
+    if 0 < numerator < denominator:  # 0 has a special meaning in many settings
         raise invalid(text, f"is less than one {unit}")
     return (2 * numerator + denominator) // (2 * denominator)
 

@@ -29,8 +29,9 @@ def make_report(
 
     Returns:
         The report, to be written as JSON. ``holds``: the records copied so far match. ``whole``:
-        nothing is left to copy, and all groups are where they were. ``seal``: SHA-256 of everything
-        else, see `seal_of`; a report that was changed afterwards no longer matches this hash.
+        nothing is left to copy, and no group is behind its source offsets. ``seal``: SHA-256 of
+        everything else, see `seal_of`; a report that was changed afterwards no longer matches this
+        hash.
     """
     report: dict[str, Any] = {
         "format": FORMAT,

@@ -161,7 +161,7 @@ async def _compare(clusters: Clusters, proof: PartitionProof, lane: str, *, comp
             mine, yours = comparison.waiting
             source = None if mine else await ours.next()
             copy = None if yours else await theirs.next()
-            if not (source or copy):  # one side has ended: the rest of the other one counts, too
+            if not (source or copy):  # one side has ended: compare the rest of the other side
                 comparison.drain()
                 source, copy = await ours.next(), await theirs.next()
                 if not (source or copy):

@@ -67,7 +67,7 @@ def users(plan_file: PlanFile, output_format: Format = OutputFormat.TABLE) -> No
             found = await read_users(clusters.source)
             for rule in await read_rules(clusters.source):
                 if name := user_of(rule.principal):
-                    found.setdefault(name, "named by access rules")
+                    found.setdefault(name, "named by ACLs")
             known = {each.name for each in await clusters.admin.list_users()}
         rows = [
             {

@@ -33,13 +33,13 @@ if TYPE_CHECKING:
 _UNWRAPPED = 10_000
 """The table width for piped output, so that a long topic name never wraps a row."""
 
-PlanFile = Annotated[str, typer.Argument(metavar="PLAN", help="The plan, as `plan` wrote it.")]
+PlanFile = Annotated[str, typer.Argument(metavar="PLAN", help="The plan file written by `plan`.")]
 Topics = Annotated[
     list[str] | None, typer.Option("--topic", "-t", metavar="NAME", help="Only this topic.")
 ]
 Format = Annotated[
     OutputFormat,
-    typer.Option("-o", "--output-format", metavar="table|json|jsonl", help="How to show results."),
+    typer.Option("-o", "--output-format", metavar="table|json|jsonl", help="Output format."),
 ]
 
 
@@ -102,9 +102,7 @@ def plan(
     source: Annotated[str, typer.Option("--from", metavar="HOST:PORT", help="Kafka brokers.")],
     output: Annotated[
         str,
-        typer.Option(
-            parser=options.optional_path, metavar="FILE", help="Where the plan is written."
-        ),
+        typer.Option(parser=options.optional_path, metavar="FILE", help="The plan file to write."),
     ],
     brokers: Annotated[
         str,

@@ -50,7 +50,9 @@ def groups(
 
 def status(
     plan_file: PlanFile,
-    live: Annotated[bool, typer.Option("--live", help="Refresh it until interrupted.")] = False,
+    live: Annotated[
+        bool, typer.Option("--live", help="Refresh the status until interrupted.")
+    ] = False,
     output_format: Format = OutputFormat.TABLE,
 ) -> None:
     """Show the progress of each topic and group."""
@@ -84,7 +86,7 @@ def cutover(
     only_groups: Annotated[
         list[str] | None,
         typer.Option(
-            "--group", "-g", metavar="NAME", help="Move this group; producers can stay on."
+            "--group", "-g", metavar="NAME", help="Move this group; producers can keep running."
         ),
     ] = None,
     quiet_s: Annotated[

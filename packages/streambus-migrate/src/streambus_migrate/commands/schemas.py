@@ -18,7 +18,8 @@ def schemas(
     """Copy schemas between registries with Confluent's REST API.
 
     Ids, versions, references, rules, metadata, deleted versions and configuration are copied and
-    compared. The command is safe to repeat. Nothing is written if an id means another schema there.
+    compared. The command is safe to repeat. Nothing is written if an id belongs to a different
+    schema in the target.
     """
     from streambus_migrate.schemas.copying import copy_schemas
     from streambus_migrate.schemas.registry import Registry

@@ -14,7 +14,7 @@ EXIT_CHECK_FAILED = 8
 
 
 class OutputFormat(enum.StrEnum):
-    """How findings are shown."""
+    """The output format of findings."""
 
     TABLE = "table"
     JSON = "json"
@@ -50,6 +50,6 @@ def write_new(path: str, content: str, *, overwrite: bool) -> None:
                 os.unlink(file.name)
                 raise
     except PermissionError as exc:
-        raise OutputError(path, "may not be written by this user", EXIT_NOT_ALLOWED) from exc
+        raise OutputError(path, "is not writable by this user", EXIT_NOT_ALLOWED) from exc
     except OSError as exc:
         raise OutputError(path, f"cannot be written: {exc.strerror or exc}", 1) from exc

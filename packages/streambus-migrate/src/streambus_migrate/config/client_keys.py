@@ -61,7 +61,7 @@ def kept_closed(values: Mapping[str, str]) -> dict[str, str]:
 
 def shared_client() -> Rows:
     """Rules that apply to producers and consumers alike."""
-    brokers = "name the StreamBus brokers here when you move"
+    brokers = "replace with the StreamBus brokers' addresses at cutover"
     yield from becomes("bootstrap.servers", "brokers", servers, brokers)
     yield from becomes("client.id", "client_id", text)
     yield from becomes("request.timeout.ms", "request_timeout_ms", integer)
@@ -70,16 +70,16 @@ def shared_client() -> Rows:
     yield from becomes("metadata.max.age.ms", "metadata_age_ms_max", integer)
     yield from becomes("socket.connection.setup.timeout.ms", "connect_timeout_ms", integer)
     yield from not_needed(
-        "a new attempt waits as after any other failure: retry_backoff_ms",
+        "reconnects use the same backoff as other retries: retry_backoff_ms",
         "reconnect.backoff.ms reconnect.backoff.max.ms",
     )
     yield from not_needed(
-        "the time to connect does not grow; connect_timeout_ms is the limit of each attempt",
+        "the connection timeout is fixed: connect_timeout_ms limits each attempt",
         "socket.connection.setup.timeout.max.ms",
     )
     yield from not_needed("every address that a name resolves to is tried", "client.dns.lookup")
     yield from not_needed(
-        "the operating system sizes them", "send.buffer.bytes receive.buffer.bytes"
+        "the operating system sizes socket buffers", "send.buffer.bytes receive.buffer.bytes"
     )
     yield from not_needed(
         "the broker closes idle connections (idle_timeout_ms), and clients reconnect",
@@ -95,7 +95,7 @@ def shared_client() -> Rows:
         "there are no interceptors; wrap the call in your program", "interceptor.classes", [""]
     )
     yield from not_needed(
-        "clients that lost every broker begin again from the addresses they were given",
+        "clients always bootstrap again when no known broker is reachable",
         "metadata.recovery.strategy metadata.recovery.rebootstrap.trigger.ms",
     )
     yield from client_security()

@@ -32,7 +32,7 @@ BYTE_DESERIALIZERS = [
     f"org.apache.kafka.common.serialization.{name}".lower()
     for name in ("ByteArrayDeserializer", "BytesDeserializer", "ByteBufferDeserializer")
 ]
-ASSIGNED = "the brokers assign partitions, one by one, and look after members by themselves"
+ASSIGNED = "the brokers assign partitions incrementally and manage group membership"
 
 CONSUMER_TARGETS = {
     **CLIENT_TARGETS,
@@ -55,7 +55,9 @@ def start(value: str) -> str:
     """Convert ``auto.offset.reset`` for a partition without a position."""
     word = value.lower()
     if word == "none":
-        raise NoCounterpartError("a consumer without a position always starts at one end")
+        raise NoCounterpartError(
+            "a consumer without an offset always starts at the beginning or end of the log"
+        )
     return _reset(word)
 
 
@@ -69,7 +71,7 @@ def _reset(word: str) -> str:
     if word.startswith("by_duration:"):
         raise NoCounterpartError("start from a time in your program: start=Timestamp(ms)")
     if word not in {"earliest", "latest"}:
-        raise InvalidValueError("is none of earliest, latest, none")
+        raise InvalidValueError("is not one of earliest, latest, none")
     return word
 
 
@@ -79,7 +81,7 @@ def fetch_bytes(value: str) -> int:
 
 
 def fetch_minimum(value: str) -> int:
-    """Convert ``fetch.min.bytes``; 0 and 1 both respond at once when a record is there."""
+    """Convert ``fetch.min.bytes``; with 0 or 1, a fetch returns as soon as it has a record."""
     return max(integer(value), 1)
 
 
@@ -98,7 +100,7 @@ def isolation(value: str) -> str:
 
 
 def commit(value: str) -> str:
-    """Convert ``enable.auto.commit``: without it the program marks records as done."""
+    """Convert ``enable.auto.commit``; if false, the program marks records as done."""
     return "done" if boolean(value) else "manual"
 
 
@@ -111,8 +113,8 @@ CONSUMER = Table(
     pairs=(("retry_backoff_ms", "retry_backoff_ms_max"),),
     rules=table(
         shared_client(),
-        becomes("auto.offset.reset", "start", start, "where a partition has no position"),
-        becomes("auto.offset.reset", "out_of_range", out_of_range, "where a position is gone"),
+        becomes("auto.offset.reset", "start", start, "if a partition has no committed offset"),
+        becomes("auto.offset.reset", "out_of_range", out_of_range, "if the offset is out of range"),
         becomes("fetch.max.wait.ms", "fetch_wait_ms", integer),
         becomes("fetch.min.bytes", "fetch_bytes_min", fetch_minimum),
         becomes("fetch.max.bytes", "fetch_bytes_max", fetch_bytes, "at most 16 MiB, a frame"),
@@ -122,8 +124,8 @@ CONSUMER = Table(
             fetch_bytes,
             "at most 16 MiB, a frame",
         ),
-        not_needed("each call of poll says it: poll(max_records=…)", "max.poll.records"),
-        not_needed("each call that waits takes its own timeout", "default.api.timeout.ms"),
+        not_needed("set it per call: poll(max_records=…)", "max.poll.records"),
+        not_needed("each blocking call takes its own timeout", "default.api.timeout.ms"),
         not_needed("patterns never match internal topics", "exclude.internal.topics"),
         becomes("isolation.level", "isolation", isolation),
         not_needed("a consumer never creates a topic", "allow.auto.create.topics"),
@@ -131,7 +133,7 @@ CONSUMER = Table(
         becomes("group.id", "group", name),
         becomes("group.instance.id", "member_name", name),
         becomes("enable.auto.commit", "commit", commit, "only finished records are committed"),
-        becomes("max.poll.interval.ms", "handler_timeout_ms", integer, "for each single record"),
+        becomes("max.poll.interval.ms", "handler_timeout_ms", integer, "applies to each record"),
         not_needed(
             ASSIGNED,
             """session.timeout.ms heartbeat.interval.ms group.protocol group.remote.assignor
@@ -143,7 +145,7 @@ CONSUMER = Table(
             BYTES_ONLY, "key.deserializer value.deserializer", harmless=[*BYTE_DESERIALIZERS, ""]
         ),
         not_needed(
-            "the consumer that needed ZooKeeper is long gone from Kafka too",
+            "Kafka has also removed the ZooKeeper-based consumer",
             """zookeeper.connect zookeeper.session.timeout.ms zookeeper.connection.timeout.ms
             zookeeper.sync.time.ms auto.commit.enable consumer.timeout.ms""",
         ),

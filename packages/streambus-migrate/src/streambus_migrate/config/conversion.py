@@ -122,14 +122,14 @@ def _finding(entry: Entry, rule: Rule, table: Table) -> Finding:
     if "${" in value and not rule.target:
         return base
     if "${" in value:
-        reason = "its value is fetched from elsewhere; write the value itself into the file"
+        reason = "its value is an external reference; write the actual value into the file"
         return replace(base, fate=Fate.NOT_SUPPORTED, reason=reason)
     if shown is None and rule.target:
-        reason = "its value is, or holds, a secret; set it by hand"
+        reason = "its value contains a secret; set it by hand"
         return replace(base, fate=Fate.NOT_SUPPORTED, reason=reason)
     if not rule.target:
         if rule.fate is Fate.NOT_SUPPORTED and rule.harmless(value.lower()):
-            reason = f"this value needs nothing; of any other it holds that {rule.reason}"
+            reason = f"this value needs no setting; other values are unsupported: {rule.reason}"
             return replace(base, fate=Fate.NOT_NEEDED, reason=reason)
         return base
     return _converted(base, value, rule, table)
@@ -160,18 +160,18 @@ def _written(value: Value) -> str:
 def _unknown(entry: Entry) -> Finding:
     """Report a key that no table knows, without repeating text that may be part of a secret."""
     if entry.key.startswith((BYTE_ORDER_MARK, "\ufeff")):
-        reason = "the file begins with a byte order mark, which Kafka takes for part of this key"
+        reason = "the file begins with a byte order mark, which Kafka reads as part of this key"
     elif not entry.value and not _KEY_SHAPE.fullmatch(entry.key):
-        reason = "no '=' and no key: a line that lost the backslash before it?"
+        reason = "not a key=value line: is a backslash missing on the previous line?"
     else:
-        reason = "no Kafka key that this version knows; a plugin of yours, or misspelt"
+        reason = "unknown Kafka key; it may belong to a plugin, or be misspelt"
     return Finding(entry.line, _shown_key(entry.key), Fate.UNKNOWN, reason, None)
 
 
 def _shown_key(key: str) -> str:
     if _KEY_SHAPE.fullmatch(key) and len(key) <= VALUE_CHARACTERS_MAX:
         return key
-    return f"({len(key)} characters that are no key)"
+    return f"({len(key)} characters that are not a key)"
 
 
 def _shortened(value: str) -> str:
@@ -204,7 +204,7 @@ def _resolve_ranks(findings: list[Finding], ranks: dict[int, int]) -> list[Findi
         if winner == index:
             resolved.append(finding)
             continue
-        reason = f"Kafka obeys {findings[winner].key} where both are set"
+        reason = f"Kafka uses {findings[winner].key} if both are set"
         resolved.append(
             replace(finding, fate=Fate.OVERRIDDEN, reason=reason, setting="", value=None)
         )
@@ -221,7 +221,7 @@ def _defaults(findings: list[Finding], given: dict[str, Entry], table: Table) ->
         for rule in table.find(key):
             finding = _finding(Entry(DEFAULT_LINE, key, value), rule, table)
             if rule.target not in decided and finding.value != table.targets[rule.target].default:
-                because = "the default of Kafka, which differs from that of StreamBus"
+                because = "Kafka's default, which differs from StreamBus's"
                 reason = f"{because}; {rule.reason}" if rule.reason else because
                 implied.append(replace(finding, fate=Fate.CONVERTED, reason=reason))
     return implied

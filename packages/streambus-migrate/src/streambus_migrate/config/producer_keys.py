@@ -53,14 +53,14 @@ def acks(value: str) -> Value:
     """Convert ``acks``; ``all`` and -1 are equivalent."""
     known: dict[str, Value] = {"all": "all", "-1": "all", "0": 0, "1": 1}
     if value not in known:
-        raise InvalidValueError("is none of all, -1, 0, 1")
+        raise InvalidValueError("is not one of all, -1, 0, 1")
     return known[value]
 
 
 def codec(value: str) -> str:
     """Convert ``compression.type`` of a producer."""
     if value not in CODECS:
-        raise InvalidValueError("is no compression type of a producer")
+        raise InvalidValueError("is not a valid producer compression type")
     return value
 
 
@@ -74,9 +74,7 @@ def partitioner(value: str) -> str:
         "UniformStickyPartitioner": "sticky",
     }
     if name not in known:
-        raise NoCounterpartError(
-            "a partitioner of your own is a Python function: partitioner=function"
-        )
+        raise NoCounterpartError("a custom partitioner is a Python function: partitioner=function")
     return known[name]
 
 
@@ -102,27 +100,27 @@ PRODUCER = Table(
     ),
     rules=table(
         shared_client(),
-        becomes("acks", "acks", acks, "all waits for the disk here, in Kafka only for memory"),
+        becomes("acks", "acks", acks, "acks=all waits for fsync in StreamBus, but not in Kafka"),
         becomes("compression.type", "compression", codec),
         becomes("linger.ms", "linger_ms", integer),
-        becomes("batch.size", "batch_bytes_max", batch_bytes, "of one batch, before compression"),
+        becomes("batch.size", "batch_bytes_max", batch_bytes, "per batch, before compression"),
         becomes("buffer.memory", "buffer_bytes_max", integer),
         becomes("delivery.timeout.ms", "delivery_timeout_ms", integer),
         becomes("retries", "retries_max", integer),
-        becomes("enable.idempotence", "idempotent", boolean, "on by itself with acks=all"),
+        becomes("enable.idempotence", "idempotent", boolean, "enabled automatically with acks=all"),
         becomes(
             "partitioner.class",
             "partitioner",
             partitioner,
-            "keys go to the partitions to which Kafka's producer sends them",
+            "keys map to the same partitions as with Kafka's producer",
         ),
         becomes("partitioner.ignore.keys", "partitioner", ignored_keys, rank=1),
         not_needed(
-            "one batch of each partition is under way at a time, so that order holds",
+            "one batch per partition is in flight at a time, which preserves order",
             "max.in.flight.requests.per.connection",
         ),
         not_needed(
-            "the topic's max_message_bytes and the broker's request_bytes_max decide",
+            "the topic's max_message_bytes and the broker's request_bytes_max set the limit",
             "max.request.size",
         ),
         not_needed("metadata of idle topics costs next to nothing", "metadata.max.idle.ms"),
@@ -130,9 +128,7 @@ PRODUCER = Table(
             "batches follow the partitioner, not the load of brokers",
             "partitioner.adaptive.partitioning.enable partitioner.availability.timeout.ms",
         ),
-        not_supported(
-            "submit waits for room in the buffer, without a limit of its own", "max.block.ms"
-        ),
+        not_supported("submit waits for buffer space, with no separate timeout", "max.block.ms"),
         not_supported(
             BYTES_ONLY, "key.serializer value.serializer", harmless=[*BYTE_SERIALIZERS, ""]
         ),
@@ -142,11 +138,11 @@ PRODUCER = Table(
             "transaction.timeout.ms",
             harmless=["", "60000"],
         ),
-        not_supported("codecs run at one fixed level", "compression.gzip.level", harmless=["-1"]),
-        not_supported("codecs run at one fixed level", "compression.lz4.level", harmless=["9"]),
-        not_supported("codecs run at one fixed level", "compression.zstd.level", harmless=["3"]),
+        not_supported("compression levels are fixed", "compression.gzip.level", harmless=["-1"]),
+        not_supported("compression levels are fixed", "compression.lz4.level", harmless=["9"]),
+        not_supported("compression levels are fixed", "compression.zstd.level", harmless=["3"]),
         not_needed(
-            "Kafka removed it long ago; submit waits for room",
+            "removed from Kafka; submit waits for buffer space",
             "block.on.buffer.full metadata.fetch.timeout.ms timeout.ms",
         ),
     ),

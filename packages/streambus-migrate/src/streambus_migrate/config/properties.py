@@ -49,7 +49,7 @@ class Entry:
 
     Attributes:
         line: Number of the line on which it begins, from 1.
-        key: Unescaped; never empty in a file that makes sense, but Java allows it.
+        key: Unescaped; never empty in a useful file, but Java allows it.
         value: Unescaped; white space at its end is kept, as Java keeps it.
         hidden: True if the source itself says that the value is secret.
     """
@@ -97,7 +97,7 @@ def read_bytes(path: str) -> bytes:
     except FileNotFoundError as exc:
         raise UnreadableFileError(path, "does not exist", EXIT_NOT_FOUND) from exc
     except PermissionError as exc:
-        raise UnreadableFileError(path, "may not be read by this user", EXIT_NOT_ALLOWED) from exc
+        raise UnreadableFileError(path, "is not readable by this user", EXIT_NOT_ALLOWED) from exc
     except OSError as exc:
         raise UnreadableFileError(path, f"cannot be read: {exc}", 1) from exc
     except InputError as exc:
@@ -118,7 +118,7 @@ def parse(path: str, content: bytes) -> list[Section]:
         problem = "is not a properties file: it holds NUL bytes (UTF-16?); save it as ISO-8859-1"
         raise NotPropertiesError(path, problem)
     if re.match(rb"\s*[#!]|[ \t]*[\r\n]", content.removeprefix(BOM_UTF8)):
-        content = content.removeprefix(BOM_UTF8)  # before a comment or blank line it hides no key
+        content = content.removeprefix(BOM_UTF8)  # harmless before a comment or blank line
     lines = [line.decode("latin-1") for line in content.removeprefix(BOM_UTF8).splitlines()]
     if any(_DESCRIBE_HEADING.match(line) or _DESCRIBE_ENTRY.match(line) for line in lines):
         return _parse_description(lines)
@@ -135,7 +135,7 @@ def _parse_properties(path: str, content: bytes) -> list[Entry]:
                 entries.append(Entry(line, element.key, element.value))
             line += _line_count(element.source)
     except javaproperties.InvalidUEscapeError as exc:
-        problem = "a \\u that is not followed by four hexadecimal digits; Java refuses the file too"
+        problem = "a \\u that is not followed by four hexadecimal digits; Java rejects the file too"
         raise NotPropertiesError(path, problem, line) from exc
     return entries
 
@@ -159,7 +159,7 @@ def _line_count(source: str) -> int:
 def _parse_description(lines: list[str]) -> list[Section]:
     """Split a listing at its headings; lines before the first heading make a section of their own.
 
-    A value that is an object's ``null`` in a secret entry was never shown by Kafka: it is hidden.
+    Kafka prints ``null`` for a secret value; such an entry is marked hidden.
     """
     found: list[tuple[str, str | None, list[Entry], list[tuple[int, str]]]] = [("", None, [], [])]
     for number, line in enumerate(lines, 1):

@@ -73,9 +73,9 @@ class Rule:
         fate: The outcome; CONVERTED if there is a ``target`` (which may turn out SAME).
         reason: Why, or how it is converted; one sentence without a full stop.
         target: Name of the StreamBus setting.
-        convert: Text to value; raises what `values` defines.
+        convert: Text to value; raises the errors of `values`.
         rank: If several keys feed one target, the lowest rank wins, as in Kafka.
-        harmless: Whether a value (in lower case) asks for nothing special.
+        harmless: Whether a value (in lower case) matches StreamBus's behaviour.
     """
 
     fate: Fate
@@ -159,6 +159,6 @@ def table(*groups: Rows) -> dict[str, list[Rule]]:
         for key, rule in group:
             others = rules.setdefault(key, [])
             if others and (not rule.target or rule.target in {other.target for other in others}):
-                raise ValueError(f"{key} stands twice in the table")
+                raise ValueError(f"{key} appears twice in the table")
             others.append(rule)
     return rules

@@ -6,8 +6,8 @@ import re
 
 from streambus_migrate.config.rules import Rows, not_supported
 
-OWN_TLS = "StreamBus makes its certificates itself: see `streambus security init`"
-NO_SASL = "logins must be set up again: see `streambus user add`, or the oauth_* settings"
+OWN_TLS = "StreamBus issues its own certificates: see `streambus security init`"
+NO_SASL = "authentication must be set up again: see `streambus user add`, or the oauth_* settings"
 
 _SECRET_KEY = re.compile(
     r"password|secret|jaas|credential|token|passphrase|private|user\.?info|api[._-]?key"
@@ -49,11 +49,13 @@ def shared_security() -> Rows:
     """Rules that apply to brokers and clients alike."""
     yield from not_supported(OWN_TLS, SSL_KEYS)
     yield from not_supported(NO_SASL, SASL_KEYS)
-    yield from not_supported("Java security providers have no meaning here", "security.providers")
+    yield from not_supported(
+        "Java security providers do not apply to StreamBus", "security.providers"
+    )
 
 
 def client_security() -> Rows:
-    """Rows that only clients have."""
+    """Rules that apply only to clients."""
     yield from shared_security()
     yield from not_supported(OWN_TLS, "security.protocol", harmless=["plaintext"])
     yield from not_supported(NO_SASL, "sasl.mechanism")

@@ -11,22 +11,24 @@ from streambus_migrate.config.values import (
 
 
 def node_id(value: str) -> int:
-    """Convert a broker's number: Kafka counts from 0, StreamBus from 1."""
+    """Convert a node id: Kafka counts from 0, StreamBus from 1."""
     number = integer(value)
     if number < -1:
         raise InvalidValueError("is a negative number")
     if number == -1:
-        raise NoCounterpartError("numbers are not handed out; give each broker one from 1 on")
+        raise NoCounterpartError("node ids are not generated; give each broker an id of 1 or more")
     return number or 1
 
 
 def data_dir(value: str) -> str:
-    """Name a directory beside Kafka's: the two must never share one."""
+    """Choose a directory beside Kafka's: the two brokers must never share a directory."""
     directories = items(value)
     if not directories:
         raise InvalidValueError("names no directory")
     if len(directories) > 1:
-        raise NoCounterpartError("a broker has one data directory; join the disks, or choose one")
+        raise NoCounterpartError(
+            "a broker has one data directory; combine the disks, or choose one"
+        )
     if "\0" in directories[0]:
         raise InvalidValueError("holds a NUL character")
     return directories[0].rstrip("/") + "-streambus"

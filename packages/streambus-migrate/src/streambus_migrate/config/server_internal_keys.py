@@ -20,16 +20,16 @@ from streambus_migrate.config.topic_keys import (
 )
 from streambus_migrate.config.values import integer, minutes, seconds
 
-GROUPS = "groups work within fixed bounds, and their log keeps itself short"
+GROUPS = "group limits are fixed, and the coordinator's log is trimmed automatically"
 NO_SHARE_GROUPS = "this version has no share groups"
 TRANSACTIONS = "transactions are always available, and their coordinators need no tuning"
 NO_ZOOKEEPER = "there is no ZooKeeper"
-REPLICATION = "followers fetch by long poll, within fixed bounds"
-CONTROLLER = "every broker takes part in the metadata quorum; there are no controllers of their own"
+REPLICATION = "followers use long polling with fixed limits"
+CONTROLLER = "every broker takes part in the metadata quorum; there are no dedicated controllers"
 
 
 def internal_rows() -> Rows:
-    """Rows about everything that is neither network, topic, identity nor security."""
+    """Rules for all keys except network, topic, identity and security keys."""
     yield from _log_files()
     yield from _replication()
     yield from _controllers()
@@ -65,9 +65,9 @@ def _log_files() -> Rows:
         log.message.timestamp.after.max.ms""",
         harmless=[str(INT64_MAX)],
     )
-    yield from not_supported("codecs run at one fixed level", "compression.gzip.level", ["-1"])
-    yield from not_supported("codecs run at one fixed level", "compression.lz4.level", ["9"])
-    yield from not_supported("codecs run at one fixed level", "compression.zstd.level", ["3"])
+    yield from not_supported("compression levels are fixed", "compression.gzip.level", ["-1"])
+    yield from not_supported("compression levels are fixed", "compression.lz4.level", ["9"])
+    yield from not_supported("compression levels are fixed", "compression.zstd.level", ["3"])
     yield from not_supported(NO_TIERING, "remote.log.storage.system.enable", harmless=["false"])
     yield from not_supported(
         NO_TIERING,
@@ -102,7 +102,7 @@ def _replication() -> Rows:
         "leader.replication.throttled.rate",
         "replication_throttle_bytes_per_s",
         integer,
-        "for every replica that is not in sync",
+        "applies to all out-of-sync replicas",
     )
     yield from not_supported(
         "leadership always goes back to preferred replicas",
@@ -110,7 +110,7 @@ def _replication() -> Rows:
         harmless=["true"],
     )
     yield from not_supported(
-        "a replica that lacks acknowledged records never leads",
+        "unclean leader election is never automatic",
         "unclean.leader.election.enable",
         harmless=["false"],
     )
@@ -124,7 +124,7 @@ def _replication() -> Rows:
         replica.lag.max.messages eligible.leader.replicas.enable""",
     )
     yield from not_needed(
-        "requests that wait are kept by what they wait for, not purged by count",
+        "delayed requests are indexed by the event they wait for, and need no purge interval",
         """fetch.purgatory.purge.interval.requests producer.purgatory.purge.interval.requests
         delete.records.purgatory.purge.interval.requests
         share.fetch.purgatory.purge.interval.requests""",
@@ -140,17 +140,17 @@ def _replication() -> Rows:
         harmless=[str(INT64_MAX)],
     )
     yield from not_needed(
-        "shutdown hands leadership over and finishes what was accepted (shutdown_timeout_ms)",
+        "shutdown transfers leadership and completes accepted requests (shutdown_timeout_ms)",
         """controlled.shutdown.enable controlled.shutdown.max.retries
         controlled.shutdown.retry.backoff.ms""",
     )
     yield from not_needed(
-        "each request says how long it may take",
+        "each request carries its own timeout",
         """request.timeout.ms socket.connection.setup.timeout.ms
         socket.connection.setup.timeout.max.ms""",
     )
     yield from not_needed(
-        "fetches carry their positions; there are no sessions",
+        "there are no fetch sessions; each fetch carries its offsets",
         "max.incremental.fetch.session.cache.slots max.request.partition.size.limit",
     )
 
@@ -184,13 +184,13 @@ def _controllers() -> Rows:
         controller.performance.sample.period.ms controller.performance.always.log.threshold.ms""",
     )
     yield from not_supported(
-        "set voters = ID@HOST:PORT,… with the addresses of the brokers themselves; Kafka names the"
-        " ports of controllers",
+        "set voters = ID@HOST:PORT,… with the brokers' addresses; Kafka's value lists controller "
+        "ports",
         "controller.quorum.voters controller.quorum.bootstrap.servers",
         harmless=lambda voters: "," not in voters,
     )
     yield from not_needed(
-        "metadata lies in the data directory, and the engine chooses its files",
+        "metadata is stored in the data directory, in files managed by the storage engine",
         """metadata.log.dir metadata.log.max.snapshot.interval.ms
         metadata.log.max.record.bytes.between.snapshots metadata.log.segment.min.bytes
         metadata.log.segment.bytes metadata.log.segment.ms metadata.max.retention.bytes
@@ -255,12 +255,12 @@ def _groups_and_transactions() -> Rows:
 
 def _metrics() -> Rows:
     yield from not_needed(
-        "metrics are at /metrics of the http address, for Prometheus to fetch",
+        "metrics are at /metrics of the http address, for Prometheus to scrape",
         """metrics.sample.window.ms metrics.num.samples metrics.recording.level
         kafka.metrics.polling.interval.secs auto.include.jmx.reporter telemetry.max.bytes""",
     )
     yield from not_supported(
-        "reporters are Java classes; metrics are at /metrics, for Prometheus to fetch",
+        "reporters are Java classes; metrics are at /metrics, for Prometheus to scrape",
         "metric.reporters kafka.metrics.reporters",
         harmless=[""],
     )

@@ -69,20 +69,19 @@ SERVER_TARGETS = {
 PER_LISTENER = "settings apply to listen and kafka_listen alike, not to one listener"
 ELSEWHERE = {
     "confluent.": "belongs to Confluent Platform, not to Kafka",
-    "config.providers": "values are not fetched from elsewhere; write them into the file",
+    "config.providers": "config providers are not supported; write the values into the file",
     "metrics.context.": "metrics carry the labels that Prometheus gives them",
     "rsm.config.": "this version has no tiered storage",
     "rlmm.config.": "this version has no tiered storage",
-    "kafka.metrics.": "metrics are at /metrics, for Prometheus to fetch",
+    "kafka.metrics.": "metrics are at /metrics, for Prometheus to scrape",
 }
 
 
 def _network() -> Rows:
     open_address = (
-        "the listener for StreamBus's clients; for Kafka's clients set kafka_listen, on another"
-        " port; a controller needs none of its own; an address that others"
-        " reach needs `streambus security init`, or insecure = true; set advertise where it is"
-        " 0.0.0.0"
+        "the listener for StreamBus's clients; for Kafka's clients set kafka_listen, on another "
+        "port; no controller listener is needed; a non-loopback address needs `streambus security"
+        " init`, or insecure = true; set advertise if the host is 0.0.0.0"
     )
     yield from becomes("listeners", "listen", listen, open_address)
     yield from becomes(
@@ -99,15 +98,15 @@ def _network() -> Rows:
     yield from becomes("queued.max.request.bytes", "queued_bytes_max", unlimited_bytes)
     yield from becomes("fetch.max.bytes", "fetch_bytes_max", integer)
     yield from not_supported(
-        "new connections are limited per address (connections_new_per_address_per_s_max), not in"
-        " all",
+        "new connections are limited per address (connections_new_per_address_per_s_max), not in "
+        "total",
         "max.connection.creation.rate",
         harmless=[str(2**31 - 1)],
     )
     yield from not_supported(
         "the limit is the same for every address", "max.connections.per.ip.overrides", [""]
     )
-    yield from not_needed("the operating system sizes them", _SOCKET_BUFFERS)
+    yield from not_needed("the operating system sizes socket buffers", _SOCKET_BUFFERS)
     yield from not_needed("one event loop serves all connections, without threads", _THREADS)
     yield from not_needed("the broker listens when it is ready", "early.start.listeners")
 
@@ -142,11 +141,11 @@ def _topics() -> Rows:
         "log.cleaner.max.compaction.lag.ms", "default_max_compaction_lag_ms", compaction_lag
     )
     yield from becomes(
-        "message.max.bytes", "default_max_message_bytes", integer, "of a batch, as it travels"
+        "message.max.bytes", "default_max_message_bytes", integer, "per batch, as sent on the wire"
     )
     yield from becomes("compression.type", "default_compression", stored_codec)
     yield from not_supported(
-        "topics can always be deleted; limit who may with `streambus grant`",
+        "topics can always be deleted; restrict deletion with `streambus grant`",
         "delete.topic.enable",
         harmless=["true"],
     )
@@ -158,14 +157,17 @@ def _topics() -> Rows:
 
 
 def _identity() -> Rows:
-    beside = "a new directory beside Kafka's, which stays as it is; check that the disk is right"
+    beside = (
+        "a new directory beside Kafka's, which is not modified; check that it is on the intended "
+        "disk"
+    )
     yield from becomes("log.dirs", "data_dir", data_dir, beside)
     yield from becomes("log.dir", "data_dir", data_dir, beside, rank=1)
-    counted = "StreamBus counts from 1: 0 becomes 1; if another broker is 1, renumber"
+    counted = "StreamBus node ids start at 1: 0 becomes 1; if another broker is 1, renumber"
     yield from becomes("node.id", "node_id", node_id, counted)
     yield from becomes("broker.id", "node_id", node_id, counted, rank=1)
     yield from not_needed(
-        "each broker is given its number", "broker.id.generation.enable reserved.broker.max.id"
+        "node ids are set explicitly", "broker.id.generation.enable reserved.broker.max.id"
     )
     yield from becomes("broker.rack", "rack", text)
 

@@ -27,14 +27,17 @@ PLAIN = "PLAINTEXT"
 PROTOCOLS = {name: name for name in (PLAIN, "SSL", "SASL_PLAINTEXT", "SASL_SSL")}
 SETTINGS = ("listen", "advertise")
 
-CLOSED = "TLS and SASL are not carried over, nor opened in plain: see `streambus security init`"
+CLOSED = (
+    "TLS and SASL are not carried over, and no plaintext listener replaces them: see `streambus "
+    "security init`"
+)
 UNCLEAR = (
-    "listener.security.protocol.map does not say what protects a listener of that name; if nothing"
-    " does, set it by hand"
+    "listener.security.protocol.map has no protocol for this listener; if it is plaintext, set "
+    "the address by hand"
 )
 RULED = (
-    "access rules are not carried over, nor what they protected opened to everybody: see"
-    " `streambus security init` and `streambus migrate acls`"
+    "ACLs are not carried over, and no unprotected listener is configured: see `streambus "
+    "security init` and `streambus migrate acls`"
 )
 
 
@@ -107,7 +110,9 @@ def _client_address(value: str, one_only: str) -> str:
         raise InvalidValueError("names no listener")
     clients = [part for part in addresses if not _controls(part[0])]
     if not clients:
-        raise NoCounterpartError("a controller is no process of its own; the broker is one")
+        raise NoCounterpartError(
+            "there is no separate controller process; brokers act as controllers"
+        )
     if len(clients) > 1:
         raise NoCounterpartError(one_only)
     _, host, port = clients[0]

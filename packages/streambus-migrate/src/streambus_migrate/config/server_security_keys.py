@@ -11,9 +11,7 @@ from streambus_migrate.config.security_keys import NO_SASL, OWN_TLS, shared_secu
 from streambus_migrate.config.server_listeners import CLOSED, PLAIN, plain_map
 from streambus_migrate.config.values import integer
 
-NO_AUTHORIZER = (
-    "access rules are not settings: `streambus migrate acls` copies them from the cluster"
-)
+NO_AUTHORIZER = "ACLs are not settings: `streambus migrate acls` copies them from the cluster"
 _QUOTAS = {
     "quota.producer.default": "'*' bytes_in_per_s",
     "quota.consumer.default": "'*' bytes_out_per_s",
@@ -57,7 +55,7 @@ def security_rows() -> Rows:
         delegation.token.expiry.check.interval.ms""",
     )
     yield from not_needed(
-        "no configuration is stored that holds a password",
+        "stored configuration never contains passwords",
         """password.encoder.secret password.encoder.old.secret
         password.encoder.keyfactory.algorithm password.encoder.cipher.algorithm
         password.encoder.key.length password.encoder.iterations""",

@@ -22,12 +22,12 @@ MESSAGE_BYTES_MAX = 15 * 1024 * 1024
 WEEK_MS = 7 * 24 * 3600 * 1000
 
 ENGINE_FILES = "the storage engine chooses its own files and indexes"
-CLEANING = "compaction begins by itself once a seventh of a log is new, and needs no buffers"
+CLEANING = "compaction starts automatically at a dirty ratio of 1/7, and needs no buffers"
 NO_TIERING = "this version has no tiered storage"
-SYNCED = "acks=all is answered only when the records are synced; nothing depends on an interval"
-TIMES = "no record is refused for its time; one from the future ages from its arrival on"
+SYNCED = "acks=all is acknowledged only after fsync, so no flush interval is needed"
+TIMES = "timestamps are never rejected; retention of a future-dated record counts from its arrival"
 
-MIN_IN_SYNC = "without it a majority of the replicas, in Kafka one"
+MIN_IN_SYNC = "the default is a majority of the replicas; Kafka's is 1"
 
 TOPIC_TARGETS = {
     "retention_ms": Target(int, 0, INT64_MAX, unlimited=True, default=WEEK_MS),
@@ -51,7 +51,7 @@ def stored_codec(value: str) -> str:
     """Convert ``compression.type`` of a topic or broker."""
     codec = {"uncompressed": "none"}.get(value, value)
     if codec not in {"producer", *CODECS} or value == "none":
-        raise InvalidValueError("is no compression type of a topic")
+        raise InvalidValueError("is not a valid topic compression type")
     return codec
 
 
@@ -61,7 +61,7 @@ def cleanup_policy(value: str) -> str:
     if not policies:
         raise NoCounterpartError("to keep every record, set retention_ms and retention_bytes to -1")
     if not {"delete", "compact"} >= policies:
-        raise InvalidValueError("is no cleanup policy")
+        raise InvalidValueError("is not a valid cleanup policy")
     return ",".join(sorted(policies))
 
 
@@ -86,7 +86,9 @@ TOPIC = Table(
     rules=table(
         becomes("retention.ms", "retention_ms", integer),
         becomes("retention.bytes", "retention_bytes", integer, "for each partition, as in Kafka"),
-        becomes("max.message.bytes", "max_message_bytes", integer, "of a batch, as it travels"),
+        becomes(
+            "max.message.bytes", "max_message_bytes", integer, "per batch, as sent on the wire"
+        ),
         becomes("compression.type", "compression", stored_codec),
         becomes("min.insync.replicas", "min_insync_replicas", integer, MIN_IN_SYNC),
         becomes("message.timestamp.type", "message_timestamp_type", timestamp_type),
@@ -110,7 +112,7 @@ TOPIC = Table(
         not_supported(NO_TIERING, "remote.log.delete.on.disable", harmless=["false"]),
         not_supported(NO_TIERING, "local.retention.ms local.retention.bytes", harmless=["-2"]),
         not_supported(
-            "a replica that lacks acknowledged records never leads",
+            "unclean leader election is never automatic",
             "unclean.leader.election.enable",
             harmless=["false"],
         ),
@@ -120,9 +122,9 @@ TOPIC = Table(
             message.timestamp.after.max.ms""",
             harmless=[str(INT64_MAX)],
         ),
-        not_supported("codecs run at one fixed level", "compression.gzip.level", harmless=["-1"]),
-        not_supported("codecs run at one fixed level", "compression.lz4.level", harmless=["9"]),
-        not_supported("codecs run at one fixed level", "compression.zstd.level", harmless=["3"]),
+        not_supported("compression levels are fixed", "compression.gzip.level", harmless=["-1"]),
+        not_supported("compression levels are fixed", "compression.lz4.level", harmless=["9"]),
+        not_supported("compression levels are fixed", "compression.zstd.level", harmless=["3"]),
         not_needed(
             "the broker's replication_throttle_bytes_per_s covers all out-of-sync replicas",
             "leader.replication.throttled.replicas follower.replication.throttled.replicas",

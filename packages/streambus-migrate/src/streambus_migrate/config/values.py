@@ -77,7 +77,7 @@ def _scaled(value: str, factor: int) -> int:
 def endpoint(value: str) -> tuple[str, str, int]:
     """Split ``NAME://HOST:PORT`` into its listener name ('' if none), host and port.
 
-    IPv6 hosts stand in brackets and are returned in brackets.
+    IPv6 hosts are written in brackets and are returned in brackets.
     """
     match = _ENDPOINT.fullmatch(value)
     if match is None or int(match["port"]) > 65535:

@@ -1,6 +1,6 @@
 """Copy topics from Kafka, and follow them: one loop for each source broker, a writer per partition.
 
-A loop reads ahead while what it has read is written; memory is bounded. An error stops only its own
+A loop reads ahead while earlier batches are written; memory is bounded. An error stops only its own
 topic, with the reason. Nothing is ever skipped.
 """
 
@@ -114,7 +114,7 @@ class Copier:
         """Copy until cancelled, retrying through cluster outages.
 
         Args:
-            until_caught_up: End once the copies have all that the source had at the start. Topics
+            until_caught_up: End once the copies reach the source's initial end offsets. Topics
                 that are still behind after two minutes without any progress are stopped.
 
         Raises:
@@ -330,7 +330,7 @@ class Copier:
                     looks = True
                 elif data.error_code:
                     await self._failed(one, data)
-                elif one.position == read_from[one.where]:  # else it went back meanwhile
+                elif one.position == read_from[one.where]:  # else it was rewound meanwhile
                     brought += self._take(one, data)
         if looks:
             await self._look()
@@ -349,8 +349,8 @@ class Copier:
         if data.diverging_epoch.end_offset >= 0:
             self.stop(
                 where.topic,
-                f"partition {where.partition} was truncated in the source: what follows epoch"
-                f" {data.diverging_epoch.epoch} is not what was copied up to {one.position}",
+                f"partition {where.partition} was truncated in the source: the records after epoch"
+                f" {data.diverging_epoch.epoch} differ from those copied up to {one.position}",
             )
             return 0
         try:
@@ -385,7 +385,7 @@ class Copier:
                 f" to {one.position}"
             )
         else:
-            return  # it has grown or moved since
+            return  # the partition has grown or moved since
         self.stop(topic, reason)
 
     # --- writing -------------------------------------------------------------------------------

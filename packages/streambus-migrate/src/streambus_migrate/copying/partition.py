@@ -111,7 +111,7 @@ class PartitionCopy:
 
     @property
     def has_caught_up(self) -> bool:
-        """Whether the copy has all that the source had at the start, and nothing older."""
+        """Whether the copy has reached the source's initial start and end offsets."""
         goal = self.goal
         return self.is_checked and goal.start <= self.copy_start and goal.stop <= self.written
 
@@ -120,7 +120,7 @@ class PartitionCopy:
 
         Raises:
             BatchError: The source sent corrupt batches.
-            ValueError: A batch is larger than StreamBus takes.
+            ValueError: A batch is larger than StreamBus accepts.
         """
         self.is_checked = True
         self.source_end = data.last_stable_offset
@@ -140,7 +140,7 @@ class PartitionCopy:
         return added
 
     def _chunks(self, batches: list[bytes | memoryview], end: int, epoch: int) -> Iterator[Chunk]:
-        """Divide batches into requests; the last one reaches to where the source was read.
+        """Divide batches into requests; the last request ends at the read position.
 
         A request without batches propagates record deletion from an idle source.
         """
@@ -150,8 +150,8 @@ class PartitionCopy:
             header = kafka.read_record_batch_header(batch)
             if header.size > BATCH_BYTES_MAX:
                 raise ValueError(
-                    f"the batch at offset {header.base_offset} has {header.size} bytes, and"
-                    f" StreamBus takes {BATCH_BYTES_MAX}"
+                    f"the batch at offset {header.base_offset} has {header.size} bytes, and "
+                    f"StreamBus accepts at most {BATCH_BYTES_MAX}"
                 )
             if pieces and size_bytes + header.size > REQUEST_BYTES_MAX:
                 yield self._chunk(header.base_offset, header.leader_epoch, pieces, count)

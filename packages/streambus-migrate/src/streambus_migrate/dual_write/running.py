@@ -53,7 +53,7 @@ async def writing_to_both(
 ) -> AsyncIterator[Writing]:
     """Listen for producers, and keep each topic of a plan current in both clusters.
 
-    At the end, requests that have arrived are answered first.
+    On exit, pending requests complete first.
 
     Args:
         plan: The migration plan. `migrate topics` has created its topics.

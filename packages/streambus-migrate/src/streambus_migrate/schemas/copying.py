@@ -32,7 +32,7 @@ class SchemaVersion(NamedTuple):
         id: The schema id in records; equal schemas share it across subjects.
         kind: ``AVRO``, ``PROTOBUF`` or ``JSON``.
         schema: The text.
-        references: ``(name, subject, version)`` of others that it uses.
+        references: ``(name, subject, version)`` of each referenced schema.
         deleted: Whether it is hidden from lists of versions, but still found by its id.
         more: All other fields, such as ``ruleSet`` and ``metadata``, as a canonical JSON object.
     """
@@ -114,7 +114,7 @@ def missing_versions(
     """List the versions that the target lacks. Pure.
 
     Raises:
-        RegistryError: A version or an id means another schema there; ``name`` is the target's.
+        RegistryError: A version or an id has a different schema in the target, called ``name``.
     """
     places = {(one.subject, one.version): one for one in ours}
     ids = {one.id: one for one in places.values()}
@@ -122,10 +122,10 @@ def missing_versions(
     for one in theirs:
         there = places.get((one.subject, one.version))
         if fields := _differing(one, there or one, ignored=("deleted",)):
-            problem = f"has another schema as version {one.version} of {one.subject}"
+            problem = f"has a different schema as version {one.version} of {one.subject}"
             raise RegistryError(name, f"{problem}: nothing was written (differences: {fields})")
         if fields := _differing(one, ids.get(one.id, one), ignored=("deleted", "version")):
-            problem = f"has another schema with id {one.id}"
+            problem = f"has a different schema with id {one.id}"
             raise RegistryError(name, f"{problem}: nothing was written (differences: {fields})")
         if there is None:
             missing.append(one)
@@ -133,7 +133,7 @@ def missing_versions(
 
 
 def copy_schemas(source: Registry, target: Registry) -> tuple[int, int]:
-    """Copy what the target does not have yet, then compare both.
+    """Copy the missing schema versions, then compare both registries.
 
     Returns:
         How many versions were copied, and how many there are.

@@ -67,7 +67,7 @@ class Access:
                     certificate = files.enter_context(pem_file(self.certificate))
                     context.load_cert_chain(certificate, password=self.key_password or None)
         except (OSError, InputError) as error:
-            raise AccessError(f"the files for TLS cannot be used: {error}") from error
+            raise AccessError(f"the TLS files cannot be used: {error}") from error
         context.check_hostname = self.checks_name
         return context
 

@@ -123,7 +123,9 @@ class KafkaCluster:
         if node_id not in self.brokers:
             await self.topics(())
         if node_id not in self.brokers:
-            raise SourceLostError(f"{node_id}", "the cluster does not know this broker now")
+            raise SourceLostError(
+                f"{node_id}", "this broker is not in the cluster's current metadata"
+            )
         return await self._connection(*self.brokers[node_id], lane)
 
     async def _connection(self, host: str, port: int, lane: str) -> KafkaConnection:

@@ -22,9 +22,9 @@ class Committed(NamedTuple):
     """The committed batches that a fetch returned for one partition.
 
     Attributes:
-        batches: Whole batches of magic 2 whose records count.
+        batches: Whole batches of magic 2 with committed records.
         next_offset: The offset of the next fetch, after all examined batches.
-        leader_epoch: The leader epoch of the last batch that was looked at; -1 for none.
+        leader_epoch: The leader epoch of the last batch that was examined; -1 for none.
     """
 
     batches: list[bytes | memoryview]

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 _ATTEMPTS, _PAUSE_S = 100, 0.1
 _LOST_ATTEMPTS, _LOST_PAUSE_S = 30, 1.0
 _COMMITS = {"consumer", "streams", ""}
-"""The protocols of groups that commit offsets of topics; Kafka Connect's workers have another."""
+"""The protocol types of groups that commit offsets; this excludes Kafka Connect's workers."""
 _PASSING = {
     KafkaErrorCode.COORDINATOR_NOT_AVAILABLE,
     KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS,

@@ -67,7 +67,7 @@ class Cutover:
         """
         clusters = self._clusters
         if await state_of(clusters.admin, self._plan, topic) is State.SWITCHED:
-            self._tell(f"{topic.name}: was cut over before")
+            self._tell(f"{topic.name}: is already cut over")
             return
         await self._check_quiet(topic)
         await self._copy_and_verify(topic)
@@ -111,8 +111,8 @@ class Cutover:
             if stable[where] < end:  # committed records may lie beyond it, and cannot be read yet
                 raise StoppedError(
                     topic.name,
-                    f"partition {where[1]} has an open transaction at offset {stable[where]} in"
-                    " the source: repeat this when it has ended",
+                    f"partition {where[1]} has an open transaction at offset {stable[where]} in "
+                    "the source: retry when it has ended",
                 )
 
     async def _copy_and_verify(self, topic: PlannedTopic) -> None:

@@ -50,7 +50,7 @@ class ReverseCopy:
     Attributes:
         where: The partition, on both sides.
         checkpoint: The progress of the reverse copy.
-        log: The ends of the target's log when it was last asked.
+        log: The target's start and end offsets at the last request.
     """
 
     def __init__(
@@ -119,7 +119,7 @@ class ReverseCopy:
             StoppedError: Deleted keys would come back.
             SourceError, ClientError: One of the clusters does not respond.
         """
-        if self.log.next_offset == self.checkpoint.cut:  # a compaction would have left its mark
+        if self.log.next_offset == self.checkpoint.cut:  # the log was never compacted
             return
         source, where, stop = self._clusters.source, self.where, self.checkpoint.source_end
         # Kafka's offsets never exceed the target's, so a key missing from here on was not removed

@@ -40,7 +40,7 @@ async def open_reverse_copies(clusters: Clusters, topic: PlannedTopic) -> list[R
     if there is None or there.topic_id.hex() != topic.id:
         raise StoppedError(topic.name, "it was deleted in the source")
     if len(there.partitions) < count:
-        raise StoppedError(topic.name, f"it has {count} partitions by now: add them in Kafka, too")
+        raise StoppedError(topic.name, f"it now has {count} partitions: add them in Kafka, too")
     places = [TopicPartition(topic.name, number) for number in range(count)]
     ends = await high_watermarks(clusters.source, places)
     return [await ReverseCopy.open(clusters, where, ends[where]) for where in places]
@@ -105,7 +105,7 @@ class Rollback:
         config = {"importing": True, "imported_from": rolled_back(origin)}
         await admin.alter_topic(topic.name, config=config)
         rows = [await self._bring_back(way) for way in ways]
-        if await self._are_equal(topic, ways):  # it is a copy again
+        if await self._are_equal(topic, ways):  # the topic is a copy again
             await admin.alter_topic(topic.name, config={"imported_from": origin})
         return rows
 
@@ -125,8 +125,8 @@ class Rollback:
         if way.checkpoint.position < way.log.next_offset:
             raise StoppedError(
                 way.where.topic,
-                f"partition {way.where.partition} has an open transaction at offset"
-                f" {way.checkpoint.position} on the target: repeat this when it has ended",
+                f"partition {way.where.partition} has an open transaction at offset "
+                f"{way.checkpoint.position} on the target: retry when it has ended",
             )
         groups = self._committed.get(way.where, {})
         translated = await way.translate(groups.values())

@@ -32,7 +32,7 @@ async def topic_rows(clusters: Clusters, plan: Plan) -> list[dict[str, Any]]:
     for topic in plan.moving:
         state = await state_of(clusters.admin, plan, topic)
         ours = [0] * topic.partitions
-        if state not in {State.MISSING, State.FOREIGN}:  # the copy first: it never seems ahead
+        if state not in {State.MISSING, State.FOREIGN}:  # query the copy first, so it never leads
             ours = [each.latest for each in await clusters.admin.offsets(topic.name)]
         remark = topic.change(found.get(topic.name))
         source_end = behind = None

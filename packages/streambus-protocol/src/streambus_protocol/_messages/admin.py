@@ -164,7 +164,7 @@ class ClusterSetting(NamedTuple):
 
 
 class AlterClusterResponse(NamedTuple):
-    """All the settings of the cluster, as they are now."""
+    """All current cluster settings."""
 
     error: UInt16
     detail: str | None
@@ -187,7 +187,7 @@ class AlterGrantsRequest(NamedTuple):
 
 
 class AlterGrantsResponse(NamedTuple):
-    """All grants as they are now, by user."""
+    """All current grants, by user."""
 
     error: UInt16
     detail: str | None
@@ -208,7 +208,7 @@ class AlterQuotaRequest(NamedTuple):
 
 
 class AlterQuotaResponse(NamedTuple):
-    """All limits as they are now, by holder; -1 for no limit."""
+    """All current limits, by holder; -1 for no limit."""
 
     error: UInt16
     detail: str | None
@@ -261,7 +261,7 @@ class ReadAuditRequest(NamedTuple):
 
 
 class AuditHead(NamedTuple):
-    """The newest entry of a broker that the cluster remembers, and its hash."""
+    """The cluster's record of a broker's newest audit entry, with its hash."""
 
     broker_id: Int32
     number: Int64

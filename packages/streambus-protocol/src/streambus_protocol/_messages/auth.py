@@ -71,7 +71,7 @@ class UserInfo(NamedTuple):
 
 
 class AlterUserResponse(NamedTuple):
-    """All users as they are now, by name."""
+    """All current users, by name."""
 
     error: UInt16
     detail: str | None

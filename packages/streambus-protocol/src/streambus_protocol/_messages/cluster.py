@@ -48,7 +48,7 @@ class OffsetForLeaderEpochRequest(NamedTuple):
 
 
 class EpochEndOffset(NamedTuple):
-    """The largest epoch at or below the one asked for, and its end; both -1 for none."""
+    """The largest epoch up to the requested epoch, and its end offset; both -1 for none."""
 
     error: UInt16
     detail: str | None
@@ -288,7 +288,7 @@ class ReplicaDurable(NamedTuple):
 
 
 class ReplicaProgressRequest(NamedTuple):
-    """A follower's newly synced offsets; sent on the fetch connection, and not answered."""
+    """A follower's newly synced offsets; sent on the fetch connection, with no response."""
 
     partitions: tuple[ReplicaDurable, ...]
 

@@ -82,7 +82,7 @@ class PartitionInfo(NamedTuple):
 
 
 class TopicInfo(NamedTuple):
-    """A topic as the metadata knows it; no partitions if ``error`` is set."""
+    """A topic's metadata; it has no partitions if ``error`` is set."""
 
     error: UInt16
     name: str
@@ -91,7 +91,7 @@ class TopicInfo(NamedTuple):
 
 
 class MetadataRequest(NamedTuple):
-    """Ask about the topics named, or with None about all.
+    """Request metadata for the named topics; None means all topics.
 
     With ``create``, a broker that allows automatic creation creates the missing topics.
     """
@@ -183,7 +183,7 @@ class FetchedPartition(NamedTuple):
 
     With a ``preferred_read_replica`` there are no batches: read from that broker instead. With -1,
     keep reading here. ``next_offset``: the next fetch offset, after records that were left out; -1
-    means after the last batch. ``high_watermark``: the end of what this reader may see.
+    means after the last batch. ``high_watermark``: the end offset visible to this reader.
 
     With FENCED_LEADER_EPOCH, ``next_offset`` is the offset from which the log of the request's
     leader epoch was lost, by an unclean election or a repair; -1 for no loss.

@@ -159,7 +159,7 @@ class LinkData(NamedTuple):
     ``cleaned_to``: compaction has left one record for each key below this offset.
     ``forgetting_to``: it may have removed tombstones below this offset. ``closed``: the log accepts
     no records, and has no open transaction. ``batches``: without those of aborted transactions.
-    ``end``: the copy's end once it has them. ``behind_bytes``: what the log holds after ``end``.
+    ``end``: the copy's end once it has them. ``behind_bytes``: the size of the log after ``end``.
     """
 
     error: UInt16

@@ -7,7 +7,7 @@ from streambus_protocol._wire.shape import Int32, Int64
 
 
 class BrokerStatusRequest(NamedTuple):
-    """Ask a broker what it observes. It responds without waiting for any other broker."""
+    """Request a broker's own status. It responds without waiting for any other broker."""
 
     with_layout: bool
 
@@ -20,7 +20,7 @@ class PartitionName(NamedTuple):
 
 
 class BrokerCondition(NamedTuple):
-    """Something unusual that only this broker can observe.
+    """An abnormal condition that only this broker can observe.
 
     ``code`` is a problem code of the health guide. ``peer`` is the other broker concerned, or -1.
     """

@@ -47,7 +47,7 @@ MAGIC = 1
 KAFKA_MAGIC = 2
 """The records are Kafka's, as a client of the Kafka listener sent them; see ``kafka/_stored``."""
 KAFKA_BATCH_BYTES_MIN = HEADER.size + 6
-_KAFKA_ADDED_BYTES = KAFKA_BATCH_BYTES_MIN - 61  # a stored header, less the one that Kafka sends
+_KAFKA_ADDED_BYTES = KAFKA_BATCH_BYTES_MIN - 61  # stored header size minus Kafka's header size
 _MAGIC_AT = CHECKED_FROM + 4
 _COPY_BYTES_MAX = 4096
 _EXPANSION_MAX = 4  # a consumer allocates the decompressed size: no bombs in the log

@@ -58,7 +58,7 @@ class Frame(NamedTuple):
         version: 0 to 255, not checked.
         flags: an int of FrameFlags bits, known ones only.
         correlation_id: 0 to 2**32 - 1.
-        body: the bytes after the header (trace context included where flagged).
+        body: the bytes after the header (trace context included if flagged).
     """
 
     api: int

@@ -40,7 +40,7 @@ _ZSTD_COMPRESSED_BLOCK = 2
 
 
 def compress_records(codec: int, section: bytes) -> bytes:
-    """Compress a records section as Kafka's clients can read it.
+    """Compress a records section in the form that Kafka's clients expect.
 
     Their snappy has no frame, and their lz4 reads only independent blocks.
 

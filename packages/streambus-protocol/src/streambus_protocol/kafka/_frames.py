@@ -2,7 +2,7 @@
 
 The client id of a request keeps its old length of 16 bits in every version. So a broker can read
 the header of a request that is newer than itself. Responses to ApiVersions never have the newer
-header, because the client does not know yet what the broker speaks (KIP-511).
+header, because the client does not know the broker's versions yet (KIP-511).
 """
 
 from __future__ import annotations
@@ -110,7 +110,8 @@ def decode_request(
 
     Raises:
         UnsupportedKafkaVersionError: the codec does not know the API, or that version of it. A
-            broker answers ApiVersions with this error in version 0, and closes on any other.
+            broker responds to ApiVersions with this error in version 0, and closes the connection
+            for any other API.
         MalformedKafkaMessageError: the bytes are not that message.
     """
     key, version, _, _, at = header or read_request_header(frame)

@@ -4,7 +4,7 @@ A stored batch of magic 2 has StreamBus's own header, so that a broker handles i
 Kafka's attributes and checksum follow, then Kafka's records (``docs/formats/batch.md``). Those 78
 bytes determine every field of Kafka's header, so the original batch can be restored exactly. No
 record is
-decoded: 1,000 of them take 20 µs, where translating them takes 600.
+decoded: 1,000 of them take 20 µs, compared with 600 µs to translate them.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Errors in Kafka's frames and messages; each is a ``ProtocolError``.
 
-``kafka_code`` is what a broker responds with. Errors of record batches are those of StreamBus's own
-batches, in ``streambus_protocol.errors``; ``kafka_code_of`` gives Kafka's code for each of them.
+``kafka_code`` is the code that a broker responds with. Errors of record batches are those of
+StreamBus's own batches, in ``streambus_protocol.errors``; ``kafka_code_of`` gives Kafka's code for
+each of them.
 """
 
 from __future__ import annotations

@@ -46,7 +46,7 @@ def end_point_of(certificate: bytes) -> bytes | None:
 
 
 def _element(data: bytes, at: int, tag: int) -> tuple[int, int]:
-    """Where the content of the DER element at a position begins and ends."""
+    """Return the start and end of the content of the DER element at a position."""
     if len(data) < at + 2 or data[at] != tag:
         raise ValueError("not a certificate")
     size, start = data[at + 1], at + 2

@@ -68,7 +68,7 @@ def stored_key(mechanism: str, key: bytes) -> bytes:
 
 
 def keys_of_salted(mechanism: str, salted: bytes, salt: bytes, iterations: int) -> ScramKeys:
-    """Make the server's keys of a password that was hashed elsewhere."""
+    """Derive the server's keys from an already salted password."""
     stored = stored_key(mechanism, client_key(mechanism, salted))
     return ScramKeys(salt, iterations, stored, server_key(mechanism, salted))
 

@@ -75,8 +75,8 @@ class ScramClient:
         iterations = int(count) if count.isascii() and count.isdigit() and len(count) < 9 else 0
         if not ITERATIONS_MIN <= iterations <= ITERATIONS_MAX:
             raise SaslError(
-                f"the broker wants the password hashed {count:.20} times; this client does so"
-                f" {ITERATIONS_MIN} to {ITERATIONS_MAX} times"
+                f"the broker requests {count:.20} SCRAM iterations; this client accepts "
+                f"{ITERATIONS_MIN} to {ITERATIONS_MAX}"
             )
         salt_bytes = unpack(salt)
         if not 0 < len(salt_bytes) <= SALT_BYTES_MAX:
@@ -100,4 +100,6 @@ class ScramClient:
         """
         (signature,) = attributes_of(text_of(answer), "v")
         if not self._signature or not hmac.compare_digest(unpack(signature), self._signature):
-            raise SaslError("the other side does not know this user's keys: it is not the broker")
+            raise SaslError(
+                "the server signature is invalid for this user's keys: the peer is not the broker"
+            )

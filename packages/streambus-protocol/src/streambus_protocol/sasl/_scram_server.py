@@ -3,7 +3,7 @@
 Rules:
 
 - Each message is legal in one state; after an error the login is over.
-- An unknown name is answered like any other, and fails at the end like a wrong password.
+- An unknown name gets a normal response, and fails at the end like a wrong password.
 - The client must return the nonce that the server sent.
 """
 
@@ -110,7 +110,7 @@ class ScramServer:
         elif flag == "y" and self._offers_binding:
             raise SaslError("channel binding downgrade: the -PLUS offer was hidden from the client")
         elif flag not in ("n", "y"):
-            raise SaslError("a login that is bound to TLS needs a mechanism with -PLUS")
+            raise SaslError("channel binding requires a mechanism with -PLUS")
 
     def _final(self, text: str) -> str:
         without_proof, comma, proof = text.rpartition(",p=")
@@ -118,7 +118,7 @@ class ScramServer:
         # librdkafka before 2.6.1 prepends its own nonce to the server's again (its issue 4895).
         is_doubled = not self._is_bound and nonce == self._doubled
         if not comma or not (nonce == self._nonce or is_doubled):
-            raise SaslError("the nonce of the last login message is not the one that was sent")
+            raise SaslError("the nonce of the final login message does not match the server's")
         if not hmac.compare_digest(binding.encode(), self._binding.encode()):
             raise SaslError("the login was made for another TLS connection")
         keys, mechanism = self._keys, self._mechanism

@@ -88,7 +88,7 @@ class RaftCore:
         self, config: Config, storage: LogReader, random: Dice, applied: Index | None = None
     ) -> None:
         node = self._node = open_node(config, storage, random, applied)
-        if node.quarantine is None and election.is_time_out(node):  # it is the only voter
+        if node.quarantine is None and election.is_time_out(node):  # this node is the only voter
             election.time_out(node)
 
     # Time

@@ -219,7 +219,7 @@ def handle_append(node: Node, message: AppendRequest) -> str | None:
             _acknowledge(node, message, node.commit)
             return None
         if entries[known - 1].term != log.term(node.commit):
-            return f"the entry committed at {node.commit} is not the one that the leader holds"
+            return f"the entry committed at {node.commit} differs from the leader's"
         entries = entries[known:]
     elif not log.matches(message.prev_index, message.prev_term):
         hint, hint_term = log.meeting_point(min(message.prev_index, log.last), message.prev_term)
@@ -239,7 +239,7 @@ def handle_append(node: Node, message: AppendRequest) -> str | None:
         return None
     fresh = entries[log.find_conflict(entries) :]
     if fresh:
-        memberships = _memberships_in(fresh)  # a malformed one must change nothing
+        memberships = _memberships_in(fresh)  # a malformed entry changes nothing
         if fresh[0].index <= log.last:
             log.truncate(fresh[0].index)
             node.track.truncate(fresh[0].index)

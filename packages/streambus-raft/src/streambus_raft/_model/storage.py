@@ -162,7 +162,7 @@ class LogStorage(LogReader, Protocol):
         ...
 
     def sync(self) -> None:
-        """Make all writes so far durable. It may run in another thread than ``write``."""
+        """Make all writes so far durable. It may run on a different thread from ``write``."""
         ...
 
     def save_snapshot(
@@ -170,7 +170,7 @@ class LogStorage(LogReader, Protocol):
     ) -> SnapshotMeta:
         """Write a snapshot of this node's own state machine, durably, and return its metadata.
 
-        It may run in another thread than the other methods.
+        It may run on a different thread from the other methods.
 
         Args:
             index: the last applied entry; from ``snapshot().index`` to the commit.

@@ -2,8 +2,8 @@
 
 Callers queue their proposals and reads, and wait. One task runs
 ``Driver.turn``, at most once for each turn of the event loop; it does everything that does not
-block. Beside it there are the task that ticks, the transport's tasks, and perhaps a thread that
-syncs the storage. Now and then a thread writes or restores a snapshot. All the rest runs on the
+block. Alongside it run the ticker task, the transport's tasks, and perhaps a thread that
+syncs the storage. Occasionally a thread writes or restores a snapshot. All the rest runs on the
 event loop's thread, so it needs no locks.
 """
 

@@ -38,7 +38,7 @@ class PendingReads:
 
     @property
     def has_fresh(self) -> bool:
-        """Whether reads wait that were not sent to the core."""
+        """Whether any reads have not been submitted to the core yet."""
         return bool(self._fresh)
 
     def add(self, read: PendingRead) -> None:

@@ -59,7 +59,7 @@ class Persister:
             self._sync_soon(_Report(self, sequence))
 
     def stop(self) -> None:
-        """End the thread after the requests that it has; blocks until then."""
+        """Stop the thread after its pending requests, and wait for it."""
         if self._thread is not None:
             self._requests.put(None)
             self._thread.join()
@@ -83,7 +83,7 @@ class Persister:
                 self._storage.sync()
             except StorageError as exc:
                 failure = exc
-            except Exception as exc:  # noqa: BLE001 - a storage of somebody else's
+            except Exception as exc:  # noqa: BLE001 - the storage may be third-party code
                 failure = StorageError(f"sync failed: {exc!r}")
             self._loop.call_soon_threadsafe(self._done, sequence, failure)
 

@@ -105,7 +105,7 @@ class Replica:
         """Serve a read. Raises whatever the state machine raises."""
         try:
             return self._state_machine.query(query)
-        except StopIteration as exc:  # asyncio refuses to put it into a future
+        except StopIteration as exc:  # asyncio futures reject StopIteration
             raise RuntimeError("the query raised StopIteration") from exc
 
     def capture(self) -> Iterator[bytes]:

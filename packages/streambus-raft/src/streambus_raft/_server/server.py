@@ -178,7 +178,7 @@ class RaftServer:
 
     async def __aenter__(self) -> Self:
         if self._stopped != "it was not started":
-            raise StoppedError("a server runs once; make another one with the same storage")
+            raise StoppedError("a server runs once; create a new server with the same storage")
         self._stopped = "it could not be started"
         await self._run_context.__aenter__()
         self._stopped = None
@@ -196,7 +196,7 @@ class RaftServer:
 
     @asynccontextmanager
     async def _running(self) -> AsyncIterator[None]:
-        """Hold everything that lives as long as the server."""
+        """Own the resources that live as long as the server."""
         try:
             await run_blocking(self._begin_log)
             self._engine = self._make_engine()
@@ -445,7 +445,7 @@ class RaftServer:
         await self._engine.transfer_leadership(take_node(target))
 
     def leader_gone(self, leader: int) -> None:
-        """Report that a node's process has ended: if it led, the other nodes elect at once.
+        """Report that a node's process has exited; if it was leader, an election starts at once.
 
         Call it at every node whose operating system reports the exit, for example by a refused
         connection. Has no effect if that node is not the leader, or this server does not run. A

@@ -90,12 +90,12 @@ class Sessions:
         packed = msgpack.packb(answer)
         session = self._sessions.get(request.session)
         if session is None:
-            return  # a session that was opened in the same entry has replaced it
+            return  # evicted by a session opened in the same entry
         session.answers[request.sequence] = packed
         if len(session.answers) > ANSWERS_MAX:
             oldest = min(session.answers)
             del session.answers[oldest]
-            # Requests may come in any order, but a forgotten one stays forgotten.
+            # Requests may arrive in any order, but an evicted result stays evicted.
             session.floor = max(session.floor, oldest + 1)
 
     def dump(self) -> bytes:
@@ -115,7 +115,7 @@ class Sessions:
         return packed
 
     def load(self, packed: bytes) -> None:
-        """Replace the whole table by a dumped one."""
+        """Replace the whole table with an encoded table from a snapshot."""
         last_number, rows = msgpack.unpackb(packed)
         sessions: dict[int, _Session] = {}
         for number, used_at, expire_after_entries, floor, sequences, answers in rows:

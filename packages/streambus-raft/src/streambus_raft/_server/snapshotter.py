@@ -51,7 +51,7 @@ class Snapshotter:
 
     @cached_property
     def _lock(self) -> anyio.Lock:
-        return anyio.Lock()  # not at the start: it loads the rest of anyio
+        return anyio.Lock()  # created lazily: it loads the rest of anyio
 
     async def save(self) -> SnapshotMeta:
         """Write a snapshot of the current state, and drop the log that it replaces.
@@ -100,7 +100,7 @@ class Snapshotter:
         except (StorageError, MembershipError, BusyError) as exc:
             logger.warning("a snapshot could not be written: %s", exc)
         except StateMachineError:
-            pass  # the driver knows it already
+            pass  # already reported to the driver
         except Exception as exc:
             logger.exception("a snapshot could not be written")
             self._driver.fail(StorageError(f"writing a snapshot failed: {exc!r}"))

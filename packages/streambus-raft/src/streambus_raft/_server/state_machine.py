@@ -18,8 +18,8 @@ class StateMachine(Protocol):
     such mistakes.
 
     The event loop's thread calls ``apply``, ``query`` and ``snapshot``, one at a time.
-    Everything else waits meanwhile. Another thread calls ``restore``, and reads what
-    ``snapshot`` returned.
+    Everything else waits meanwhile. Another thread calls ``restore``, and reads the result of
+    ``snapshot``.
     """
 
     def apply(self, index: int, commands: Sequence[bytes]) -> Sequence[Any]:

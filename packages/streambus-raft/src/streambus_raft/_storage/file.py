@@ -387,7 +387,7 @@ class FileLogStorage:
         try:
             with self._flush_lock:
                 if self._failure is None and self._loss is None:
-                    # This record tells the next opening that all bytes before it were durable.
+                    # This record tells recovery that all earlier bytes were durable.
                     self._writer.flush()
                     self._writer.append(encode_hard_state(self._hard_state))
                     self._writer.flush()

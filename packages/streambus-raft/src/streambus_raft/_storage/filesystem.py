@@ -1,4 +1,4 @@
-"""The interface to the file system: all that the file storage needs of a disk.
+"""The file system interface that the file storage uses.
 
 Rules:
 
@@ -23,7 +23,7 @@ from streambus_raft._storage.fsync import fsync
 try:
     import fcntl
 except ImportError:  # pragma: no cover - no such module on Windows: two openers are not told apart
-    fcntl = None  # type: ignore[assignment]  # a platform without it
+    fcntl = None  # type: ignore[assignment]  # missing on Windows
 
 
 @runtime_checkable
@@ -67,10 +67,10 @@ class FileSystem(Protocol):
         """Return the file's size in bytes. Raises ``FileNotFoundError`` if it does not exist."""
 
     def truncate(self, path: str, size: int) -> None:
-        """Cut the file to ``size`` bytes and make the cut durable."""
+        """Durably truncate the file to ``size`` bytes."""
 
     def rename(self, source: str, target: str) -> None:
-        """Rename the file in one step, and replace a file with the new name."""
+        """Rename the file atomically, replacing any existing target."""
 
     def unlink(self, path: str) -> None:
         """Remove the file, if it exists."""
@@ -151,7 +151,7 @@ class _RealAppendFile:
         written = os.write(self._descriptor, data)
         if written == len(data):
             return
-        rest = memoryview(data)[written:]  # a nearly full disk or a signal: the kernel took a part
+        rest = memoryview(data)[written:]  # a short write: a nearly full disk or a signal
         while rest:
             rest = rest[os.write(self._descriptor, rest) :]
 

@@ -67,6 +67,6 @@ def create_log(
 
 
 def encode_opening(number: int, predecessor_bytes: int, checkpoint: CheckpointRecord) -> bytes:
-    """Encode the beginning of a segment: its header, and a checkpoint of all before it."""
+    """Encode the start of a segment: its header, and a checkpoint of all earlier segments."""
     header = encode_header(number, predecessor_bytes)
     return header + encode_record(encode_checkpoint(checkpoint), number, len(header), 0)

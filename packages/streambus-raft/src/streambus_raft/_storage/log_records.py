@@ -45,7 +45,7 @@ class HardStateRecord(NamedTuple):
 
 
 class ResetRecord(NamedTuple):
-    """A leader's snapshot was installed: the log begins again after it."""
+    """A leader's snapshot was installed: the log restarts after it."""
 
     index: Index  # type: ignore[assignment]  # hides tuple.index on purpose
     term: Term
@@ -92,7 +92,7 @@ def encode_hard_state(state: HardState) -> bytes:
 
 
 def encode_reset(index: Index, term: Term) -> bytes:
-    """Encode the new beginning after an installed snapshot."""
+    """Encode the log's new start after an installed snapshot."""
     return _pack(RESET, (index, term))
 
 

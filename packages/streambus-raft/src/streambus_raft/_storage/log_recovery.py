@@ -173,7 +173,7 @@ class _Replay:
                 self._absent_until = record.last_index
         found = (self.hard_state, self._index.last_index, self._index.last_term)
         if found != (record.state, record.last_index, record.last_term):
-            raise RecordError(f"the segment continues another log than the one before it: {found}")
+            raise RecordError(f"the segment does not continue the previous segment: {found}")
 
     def finish(self) -> LogIndex:
         index = self._index or LogIndex(0, Term(0))

@@ -4,9 +4,9 @@
 the queue. ``LogWriter.flush`` does the queued work in order, and may run on another thread. The
 place of a record is known when it is appended, so segments begin before anything is written.
 
-The order on the disk makes a stop between any two calls safe. Data comes before the name that
-leads to it. A snapshot comes before the record that drops the log. A compaction's record comes
-before the removal of segments.
+The order on the disk makes a stop between any two calls safe. Data comes before its directory
+entry. A snapshot comes before the record that drops the log. A compaction's record comes before the
+removal of segments.
 """
 
 from __future__ import annotations

@@ -27,7 +27,7 @@ class MemoryLogStorage:
     it again. To restart a server within one process, pass the same object to the next server.
 
     Args:
-        storage_id: The identity of this storage, from 1. Give each new storage another number.
+        storage_id: The identity of this storage, from 1. Give each new storage a different number.
 
     Raises:
         ConfigError: ``storage_id`` is out of range.

@@ -35,7 +35,7 @@ class Transport(Protocol):
         """Carry messages while the context is open, and pass incoming messages to ``receiver``."""
 
     def send(self, to: NodeId, messages: Sequence[PeerMessage]) -> None:
-        """Try to deliver messages. Never block and never raise; drop what cannot be sent."""
+        """Try to deliver messages. Never block and never raise; drop undeliverable messages."""
 
 
 @dataclass(slots=True)

@@ -18,9 +18,9 @@ if TYPE_CHECKING:
 
 
 class MemoryNetwork:
-    """Connects its transports. Tests can cut and heal the connections.
+    """An in-memory network of transports. Tests can cut and heal the connections.
 
-    It does not copy messages, because nobody changes them.
+    Messages are immutable, so they are not copied.
     """
 
     def __init__(self) -> None:
@@ -37,7 +37,7 @@ class MemoryNetwork:
         return MemoryTransport(self, node_id)
 
     def cut(self, sender: int, receiver: int) -> None:
-        """Lose all messages from ``sender`` to ``receiver``; the other direction still works."""
+        """Drop all messages from ``sender`` to ``receiver``; the other direction still works."""
         self._cut.add((sender, receiver))
 
     def isolate(self, node_id: int) -> None:

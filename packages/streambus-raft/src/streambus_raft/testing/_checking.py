@@ -25,7 +25,7 @@ class StateMachineFaultError(AssertionError):
     Attributes:
         seed: Pass ``seeds=[seed]`` to reproduce the failure.
         commands: The committed commands in the order of the log, up to the fault. Apply them to one
-            state machine to look at the fault without a cluster.
+            state machine to debug the fault without a cluster.
     """
 
     def __init__(self, seed: int, commands: list[bytes], problem: str) -> None:
@@ -61,7 +61,7 @@ def check_state_machine(
         seeds: One simulation for each; a tenth of a second of processor time, or less.
 
     Returns:
-        How many commands were committed in all.
+        How many commands were committed in total.
 
     Raises:
         StateMachineFaultError: a rule was broken.

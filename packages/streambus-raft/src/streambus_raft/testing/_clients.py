@@ -120,7 +120,7 @@ class Client:
             node.propose(data, answer)
         except RaftError:
             if self._current == number:
-                self._end()  # it certainly was not done
+                self._end()  # it certainly had no effect
                 self.think()
 
     def _end(self) -> None:

@@ -46,7 +46,8 @@ class Image:
         self.snapshot = snapshot
         self.offset: Index = snapshot.index + 1
         """The index of ``entries[0]``. The preceding entry was compacted, and has ``term``.
-        ``term``."""
+        ``term``.
+        """
         self.term: Term = snapshot.term
         self.entries: list[Entry] = []
         self.partial: SnapshotMeta | None = None

@@ -1,9 +1,9 @@
 """A linearizability checker for histories of concurrent operations.
 
 The search follows Wing and Gong (1993), with the memoisation of Lowe (2017). Take any operation
-that no finished one precedes, see whether its result fits the state, and continue with the others.
-Never look twice at one set of operations in one state. Keys are independent, so each key's history
-is checked separately (Herlihy and Wing's locality).
+that no finished operation precedes, see whether its result fits the state, and continue with the
+others. Each pair of operation set and state is visited once. Keys are independent, so each key's
+history is checked separately (Herlihy and Wing's locality).
 
 An operation whose outcome is unknown may have happened at any time after its beginning, or never.
 """
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 FOREVER = float("inf")
 
 UNSEEN = object()
-"""In place of any value that no operation has seen."""
+"""A placeholder for any value that no operation has observed."""
 
 
 class Operation(NamedTuple):
@@ -108,7 +108,7 @@ def _is_linearizable(history: list[Operation]) -> bool:
 
 
 def _possible_next(history: list[Operation], done: int) -> list[int]:
-    """Return the positions of the operations that no other one has to precede."""
+    """Return the positions of the operations that may be linearized next."""
     first = (~done & (done + 1)).bit_length() - 1
     horizon = FOREVER
     undone = []

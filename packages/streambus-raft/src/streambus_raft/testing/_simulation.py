@@ -129,7 +129,7 @@ class Simulation(World):
         raise StuckError(f"not converged, and no progress for {HEAL_SECONDS} s:\n{facts}")
 
     def _caught_up(self, goal: Index) -> int:
-        """Count the entries up to ``goal`` that the nodes have applied, in all."""
+        """Count the entries up to ``goal`` that are applied, summed over all nodes."""
         return sum(min(node.machine.index, goal) for node in self.nodes.values())
 
     def _all_agree(self, leader: SimulatedNode) -> bool:

@@ -2,7 +2,7 @@
 
 - *Same answers*: every node gives the same result for an entry, also after a restore.
 - *Whole snapshots*: a restored state machine behaves like the original.
-- *Captured snapshots*: what ``snapshot`` returned does not change with later commands.
+- *Captured snapshots*: the result of ``snapshot`` does not change with later commands.
 - *Invariant*: the program's own rule for its state holds after each command.
 """
 
@@ -54,7 +54,7 @@ class HostedMachine:
         self._captured: tuple[bytes, Any] | None = None
         """The last snapshot, twice: as bytes read immediately, and as an unread iterable."""
         if data:
-            third = len(data) // 3 + 1  # other chunks than `snapshot` gave, as over a network
+            third = len(data) // 3 + 1  # chunked differently, as over a network
             pieces = [data[at : at + third] for at in range(0, len(data), third)]
             self._guard("restore", self.machine.restore, iter(pieces))
 
@@ -81,7 +81,7 @@ class HostedMachine:
         return data
 
     def state(self) -> object:
-        """Return what must be equal at every node."""
+        """Return the value that must be equal on all nodes."""
         return self.subject.state(self.machine)
 
     def _compare_captured(self, at_once: bytes, chunks: Any) -> None:

@@ -176,7 +176,7 @@ class SimulatedNode:
         if self.simulation.plan.durable_machine and storage_id == self.disk.storage_id:
             self.machine = HostedMachine(self.simulation.subject, index, saved)
             applied = index
-        # Each term that this node has told another node must be on its disk.
+        # Every term that this node has sent to another node must be on its disk.
         self.core = RaftCore(self.config, self.disk, Random(self.random.getrandbits(60)), applied)
         self.seen_role = Role.FOLLOWER
         self.seen_commit = self.core._node.commit

@@ -38,7 +38,7 @@ class Snapshot(Readable, Prefixable["Snapshot"]):
         check: Callable[[], None],
         prefix: bytes = b"",
     ) -> None:
-        """Use `LSMTree.snapshot`. ``check`` raises if the tree is closed, and holds the tree."""
+        """Use `LSMTree.snapshot`. ``check`` raises if the tree is closed, and keeps it alive."""
         self.sequence = view.sequence
         self._view: View | None = view
         self._release = release

@@ -62,7 +62,7 @@ class Changes:
         return inside(self.deleted, key), None
 
     def write_to(self, batch: WriteBatch) -> None:
-        """Add everything to a batch."""
+        """Add all changes to a batch."""
         for start, stop in self.deleted:
             batch.delete_range(start, stop)
         batch.keys += self.values.keys()

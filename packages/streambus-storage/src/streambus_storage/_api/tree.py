@@ -375,7 +375,7 @@ class LSMTree(Mapping, Prefixable["TreeView"], Durable, TreeAliases):
         table, found = self._locate(key)
         if table is None or found is None or type(found) is bytes:
             return found
-        return Pending(table, found)  # type: ignore[arg-type]  # it is no bytes
+        return Pending(table, found)  # type: ignore[arg-type]  # not bytes
 
     def get_view(self, key: Buffer) -> memoryview | None:
         """Return the value of ``key`` as a memoryview without copying it, or None.
@@ -397,7 +397,7 @@ class LSMTree(Mapping, Prefixable["TreeView"], Durable, TreeAliases):
         table, found = self._locate(as_key(key))
         if table is None or found is None or type(found) is bytes:
             return None
-        return table.place(found)  # type: ignore[arg-type]  # no bytes: a table has it
+        return table.place(found)  # type: ignore[arg-type]  # a table's raw value
 
     def multi_get(self, keys: Iterable[Buffer]) -> list[bytes | None]:
         """Return the values of ``keys`` from one snapshot, with None for each missing key."""

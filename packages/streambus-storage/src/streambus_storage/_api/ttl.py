@@ -89,7 +89,8 @@ class Expiring:
             with self._lock:
                 self._due = min(self._due, deadline)
         if now >= self._due:
-            # These errors would tell the caller that nothing was written. A later write sweeps.
+            # Raising these errors would wrongly imply that nothing was written. A later write
+            # repeats the sweep.
             with contextlib.suppress(DiskFullError, WriteStallError):
                 self._sweep_some(now, SWEPT_BY_A_WRITE)
 
@@ -153,7 +154,7 @@ class Expiring:
     def _sweep_some(self, now: int, count_max: int) -> tuple[int, bool]:
         """Remove the earliest expired entries; return their number, and whether more may be due."""
         with self._lock:
-            self._due = math.inf  # writes that come meanwhile lower it again
+            self._due = math.inf  # concurrent writes may lower it again
         removed, following = 0, float(now)
         try:
             with self._view.snapshot() as moment:

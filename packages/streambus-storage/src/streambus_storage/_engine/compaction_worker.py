@@ -88,7 +88,7 @@ class Compactor:
             if plan is not None:
                 self._guarded(plan, tables)
                 worked = True
-        except Cancelled:  # closing, or failed: `compact` sees that by itself
+        except Cancelled:  # `compact` detects a close or failure itself
             return False
         except StorageError as exc:
             error = store.background_error = self._error = frameless(exc)

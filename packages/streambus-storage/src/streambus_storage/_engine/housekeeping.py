@@ -41,7 +41,7 @@ class Housekeeper:
         self._after = after
         self._error: StorageError | None = None  # from the last step
         self._cold = True  # nothing was read ahead yet
-        self._swept = 0  # range deletes up to this sequence number were looked at
+        self._swept = 0  # range deletes up to this sequence number were swept
         self.worker = store.scheduler.worker("streambus-storage-housekeeping", self._step)
 
     def wake(self) -> None:

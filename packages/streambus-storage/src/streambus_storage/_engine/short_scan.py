@@ -66,7 +66,7 @@ def _nearest(store: Store, low: bytes, high: bytes, count: int, reverse: bool) -
     """
     state = store.present()
     active = state.active
-    if active.intervals.starts:  # do not read the tables in vain
+    if active.intervals.starts:  # avoid useless table reads
         raise NeedsFullScan
     parts = _of_tables(state.tables, low, high, count, reverse)
     if len(parts) == 1 and not (active.entries or active.intervals.starts or state.frozen):
@@ -196,7 +196,7 @@ def edges_of_tables(tables: Tables, low: bytes, high: bytes, *, last: bool) -> I
         if table.lower < high and low < table.upper:
             yield from _edge_of_table(tables, table, low, high, last=last)
     for uppers, row in tables.levels:
-        # Its first key is the table's lower bound, its last one just below the upper.
+        # The first key is the table's lower bound; the last key is just below its upper bound.
         at = bisect_right(uppers, low)
         if last:
             at = max(at, bisect_left(row, high, at, key=_lower) - 1)

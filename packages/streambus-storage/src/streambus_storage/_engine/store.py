@@ -159,7 +159,7 @@ class Store:
         self.segment = segment
         self.prepared: SegmentWriter | None = None
         self.reserve = reserve
-        self._reserve_lock = threading.Lock()  # guards `reserve`; nothing else is taken under it
+        self._reserve_lock = threading.Lock()  # guards `reserve`; always the innermost lock
         self.rotations = 0
         self.snapshots: list[int] = []  # ascending sequence numbers
         self.released: deque[int] = deque()  # released snapshots; drained under the write lock

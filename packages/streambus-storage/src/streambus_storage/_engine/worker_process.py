@@ -220,7 +220,7 @@ class Helper:
         if process is None:
             # -P: the first imports must not find modules in the working directory.
             command = [sys.executable, "-P", "-c", _BOOTSTRAP, *self._import_path]
-            process = self._process = subprocess.Popen(  # noqa: S603 - ourselves
+            process = self._process = subprocess.Popen(  # noqa: S603 - our own module
                 command,
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,

@@ -216,7 +216,7 @@ class Writer:
                 store.last_sequence = sequence + len(keys) + len(ranges) - 1
                 if store.failure is UNFINISHED:
                     store.failure = None
-            except BaseException:  # noqa: BLE001,S112 - the first one is raised in the end
+            except BaseException:  # noqa: BLE001,S112 - the first error is raised later
                 continue
             return
 
@@ -294,7 +294,7 @@ class Writer:
     def _freeze(self, *, force: bool, create: bool) -> tuple[MemTable | None, bool]:
         """Do the rotation; return the newest frozen memtable, and whether it is a new one."""
         store = self._store
-        with store.rotate_lock:  # `closing` is set under it
+        with store.rotate_lock:  # this lock guards `closing`
             if store.closing:
                 raise ClosedError("the tree is being closed")
             least = 1 if force else self._memtable_bytes
@@ -310,7 +310,7 @@ class Writer:
                 user_bytes = active.user_bytes
                 fresh = store.new_memtable(following.number, store.last_sequence + 1)
                 rotated = TreeState(fresh, (active, *state.frozen), state.tables)
-                # No calls from here on: a signal handler could raise in the middle of it.
+                # No calls from here on: a signal handler could raise in the middle of the update.
                 store.counters.log_bytes += old.file.size
                 store.counters.user_bytes += user_bytes
                 store.rotations += 1

@@ -28,7 +28,7 @@ from streambus_storage.errors import UnsupportedPlatformError
 try:
     import fcntl
 except ImportError:  # pragma: no cover - Windows: see `check_platform`
-    fcntl = None  # type: ignore[assignment]  # a platform without it
+    fcntl = None  # type: ignore[assignment]  # missing on Windows
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -47,7 +47,7 @@ class AppendFile(Protocol):
 
     path: str
     size: int
-    """Bytes appended so far, including what the file held when it was opened."""
+    """Bytes appended so far, including the file's length when it was opened."""
 
     def append(self, data: Buffer) -> None:
         """Write all of ``data`` at `size`, and advance `size`; on `OSError` neither happened."""
@@ -236,7 +236,7 @@ class RealReadFile:
     def read(self, offset: int, length: int) -> bytes:
         """See `ReadFile.read`."""
         data = os.pread(self._fd, length, offset)
-        while len(data) < length:  # Linux cuts a read at 2 GiB, and a signal may cut any
+        while len(data) < length:  # short reads: Linux's 2 GiB limit, or a signal
             more = os.pread(self._fd, length - len(data), offset + len(data))
             if not more:
                 break

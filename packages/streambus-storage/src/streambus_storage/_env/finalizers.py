@@ -50,9 +50,7 @@ class OpenTree(Protocol):
         """Close every handle of a forked child, quietly."""
 
 
-_open: set[weakref.ref[OpenTree]] = (
-    set()
-)  # not a WeakSet: another thread may add one while it is read
+_open: set[weakref.ref[OpenTree]] = set()  # not a WeakSet: another thread may add during iteration
 _dropped: set[OpenTree] = set()  # unreferenced trees that are being closed
 
 

@@ -12,7 +12,7 @@ import os
 try:
     import fcntl
 except ImportError:  # pragma: no cover - Windows
-    fcntl = None  # type: ignore[assignment]  # a platform without it
+    fcntl = None  # type: ignore[assignment]  # missing on Windows
 
 _UNSUPPORTED = frozenset((errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY))
 """The file system lacks ``F_FULLFSYNC``, as network file systems may. Any other error is a failed

@@ -48,7 +48,7 @@ def is_locked(directory: str | os.PathLike[str], file_system: FileSystem | None 
     with translate(path, "lock"):
         if not files.exists(path):
             return False
-        if isinstance(files, RealFileSystem):  # its lock would write the process id
+        if isinstance(files, RealFileSystem):  # its lock method would write the PID
             return is_flocked(path)
         try:
             files.lock(path).release()

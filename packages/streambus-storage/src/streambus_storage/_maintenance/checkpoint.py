@@ -67,7 +67,7 @@ def write_checkpoint(tree: Flushable, store: Store, directory: str) -> None:
             state = ManifestState(
                 version=tables.version,
                 next_table=max(tables.by_number, default=0) + 1,
-                next_segment=max(kept, default=0) + 2,  # the gap tells a repair: all is flushed
+                next_segment=max(kept, default=0) + 2,  # the gap tells repair that all is flushed
             )
             Manifest(fs, temporary, 1, state).close()
             fs.sync_directory(temporary)

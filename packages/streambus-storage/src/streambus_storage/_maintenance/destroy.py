@@ -61,11 +61,11 @@ def destroy(path: str | os.PathLike[str], options: Options | None = None) -> Non
         with translate(directory, "destroy"):
             number = max(listing.manifests, default=0) + 1
             try:
-                Manifest(fs, directory, number, ManifestState()).close()  # from here on it is empty
+                Manifest(fs, directory, number, ManifestState()).close()  # the tree is now empty
             except OSError as exc:
                 if not isinstance(translated(directory, "destroy", exc), DiskFullError):
                     raise
-                _remove(fs, os.path.join(directory, CURRENT))  # from here on it does not open
+                _remove(fs, os.path.join(directory, CURRENT))  # the tree no longer opens
                 fs.sync_directory(directory)
             for name in _contents(directory, listing):
                 _remove(fs, name)

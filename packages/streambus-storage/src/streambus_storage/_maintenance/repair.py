@@ -240,7 +240,7 @@ class _Repair:
         """Find a table's values in the log, from the references in its blocks."""
         found: dict[int, int] = {}
         for number in range(len(table.index().offsets)):
-            with contextlib.suppress(CorruptionError):  # `_salvage` will find it, too
+            with contextlib.suppress(CorruptionError):  # `_salvage` reports the damage
                 for value in table.columns(number, keep=False).values:
                     if type(value) is RawValue and value.segment:
                         found[value.segment] = found.get(value.segment, 0) + value.length
@@ -248,7 +248,7 @@ class _Repair:
             return None
         segment, size = found.popitem()
         length = 0
-        with contextlib.suppress(OSError):  # it is missing: `_salvage` will find that, too
+        with contextlib.suppress(OSError):  # `_salvage` reports the missing file
             file = self._fs.open_read(segment_path(self._directory, segment))
             length = file.size()
             file.close()

@@ -227,7 +227,7 @@ def _any_record_after(data: bytes, offset: int, number: int) -> bool:
 
 
 def _edit(fields: Any) -> ManifestEdit:
-    """Turn decoded fields into an edit, checking what they hold."""
+    """Validate decoded fields, and build an edit from them."""
     added: list[tuple[int, TableMeta]] = []
     for level, *rest in fields["add"]:
         table = TableMeta(*rest[:7], *(LogPart(*_integers(part)) for part in rest[7:]))

@@ -186,7 +186,7 @@ class ManifestReader:
         current = os.path.join(self._directory, CURRENT)
         number = decode_current(read_whole(fs, current, 4096), current)
         path = manifest_path(self._directory, number)
-        (known, offset), self.place = self.place, (0, 0)  # it is read whole after a failure
+        (known, offset), self.place = self.place, (0, 0)  # reread from the start after a failure
         if not fs.exists(path):
             raise CorruptionError(path, 0, "the manifest that CURRENT names is missing")
         data = read_whole(fs, path)

@@ -3,7 +3,7 @@
 Rules:
 
 - Level 0 is ordered newest first, and its tables may overlap. Every deeper level is ordered by
-  key, and its tables are disjoint. If two tables hold the same key, the one in the lower
+  key, and its tables are disjoint. If two tables hold the same key, the version in the lower
   numbered level is newer.
 - A table holds one version of a key at most. Older versions live only in memtables and tables
   that a snapshot still holds on to.

@@ -89,7 +89,7 @@ class KeyOrder:
     def seal(self) -> None:
         """Sort the pending keys into a run. Call when there are `RUN_KEYS` of them."""
         ordered = len(self._entries)
-        run = sorted(self._pending())  # O(n) where they came in ascending order
+        run = sorted(self._pending())  # O(n) if the keys arrived in ascending order
         self._runs += [run]
         self.ordered = ordered
 
@@ -110,7 +110,7 @@ class KeyOrder:
             if pending > INSERTED_MAX:
                 late = sorted([*late, *self._pending()])
             else:
-                late = late.copy()  # readers have the old one
+                late = late.copy()  # readers keep the old list
                 for key in self._pending():
                     insort(late, key)
         runs = [late] if late and (is_last or len(late) >= LATE_KEYS_MAX) else []

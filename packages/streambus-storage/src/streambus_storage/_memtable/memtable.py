@@ -104,7 +104,7 @@ class MemTable:
         """Queue the entries to be freed incrementally."""
         deferred_free = getattr(
             self, "deferred_free", None
-        )  # none where `__init__` was interrupted
+        )  # missing if `__init__` was interrupted
         if deferred_free is not None:
             deferred_free.leave(self.entries)
 
@@ -221,7 +221,7 @@ class MemTable:
     ) -> Iterator[tuple[list[bytes], list[bytes | None]]]:
         """Yield (keys, values) of [start, stop) as of ``sequence``, in slices as `KeyOrder` does.
 
-        ``moment`` is what ``order`` returned for that time. Deleted keys have the value None; keys
+        ``moment`` is the snapshot of ``order`` at that time. Deleted keys have the value None; keys
         first written after ``sequence`` are skipped.
         """
         for keys in self.order.slices(moment, start, stop, count, reverse=reverse):
@@ -251,7 +251,7 @@ def values_of(found: Iterable[Stored]) -> list[Any]:
 
 
 def _over(old: Entry, sequence: int, value: bytes | None, snapshot: int) -> Entry:
-    """Return the entry that replaces ``old``, keeping what the newest snapshot may see."""
+    """Return the entry that replaces ``old``, keeping versions that snapshots may still read."""
     if old[0] <= snapshot:
         return (sequence, value, old)
     if len(old) == 3:

@@ -69,7 +69,7 @@ class Cursor:
 
     @property
     def key(self) -> bytes:
-        """The key of the entry.
+        """The key of the current entry.
 
         Raises:
             NotFoundError: The cursor is not on an entry.

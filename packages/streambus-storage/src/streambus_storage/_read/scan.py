@@ -61,7 +61,7 @@ class Sources(Protocol):
     """The input of a scan: a `View`, possibly with changes above it."""
 
     def sources(self, start: bytes, stop: bytes, few: int, *, reverse: bool) -> list[Source]:
-        """Return everything that may hold keys of [start, stop), newest first.
+        """Return the sources that may hold keys of [start, stop), newest first.
 
         ``few`` is the number of entries that the reader needs initially.
         """

@@ -96,7 +96,7 @@ class Tables:
             if table.lower <= key < table.upper:
                 found = self._look(table, key) if holes else table.get(key)
                 if found is not MISSING:
-                    return table, found  # type: ignore[return-value]  # MISSING is one of a kind
+                    return table, found  # type: ignore[return-value]  # MISSING is a singleton
         for uppers, tables in self.levels:
             at = bisect_right(uppers, key)
             if at < len(tables):
@@ -213,7 +213,7 @@ class View:
         table, found = self.tables.find(key)
         if found is None or type(found) is bytes:
             return found
-        return Pending(table, found)  # type: ignore[arg-type]  # a table has it, and it is no bytes
+        return Pending(table, found)  # type: ignore[arg-type]  # a table's raw value
 
     def sources(self, start: bytes, stop: bytes, few: int, *, reverse: bool) -> list[Source]:
         """See `scan.Sources`."""

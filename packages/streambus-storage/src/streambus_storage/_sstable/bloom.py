@@ -42,7 +42,7 @@ class Filter:
     def to_bytes(self) -> bytes:
         """Return the words, little-endian."""
         words = self.words
-        if sys.byteorder == "big":  # pragma: no cover - no such machine at hand
+        if sys.byteorder == "big":  # pragma: no cover - big-endian machines only
             words = array("Q", words)
             words.byteswap()
         return words.tobytes()

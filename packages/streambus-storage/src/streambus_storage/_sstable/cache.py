@@ -92,7 +92,7 @@ class BlockCache:
         if cost <= self.bytes_max - self.bytes:
             return True
         times, streaks = history
-        is_recent = misses - times[index] <= len(self._clock)  # the cache would have had it
+        is_recent = misses - times[index] <= len(self._clock)  # this would have been a hit
         streak = streaks[index] + 1 if is_recent else 1
         times[index], streaks[index] = misses, streak % MISSES_TO_ENTER
         return streak == MISSES_TO_ENTER

@@ -181,7 +181,7 @@ class Columns:
         return Columns(keys, values, self.is_plain, 0)
 
     def lists(self, begin: int, end: int) -> tuple[list[bytes], list[Any], bool]:
-        """Return keys, values and `is_plain` of what `rows` returns."""
+        """Like `rows`, but return a tuple of keys, values and `is_plain`."""
         return self.keys[begin:end], self.values[begin:end], self.is_plain
 
 
@@ -304,7 +304,7 @@ class Packed:
         return Columns(keys, values, is_plain, self._starts * len(keys) // self.count)
 
     def lists(self, begin: int, end: int) -> tuple[list[bytes], list[Any], bool]:
-        """Return keys, values and `Columns.is_plain` of what `rows` returns; raises as `rows`."""
+        """Like `rows`, but return a tuple of keys, values and `Columns.is_plain`."""
         unpack, whole, width = self._pair.unpack_from, self._payload, self._width
         start, _ = unpack(whole, self._starts + begin * width)
         _, stop = unpack(whole, self._starts + (end - 1) * width)
@@ -314,7 +314,7 @@ class Packed:
             raise CorruptionError(self._path, self._offset, f"not msgpack: {exc}") from exc
         keys, values = flat[::2], flat[1::2]
         try:
-            b"".join(flat)  # a third of the time that looking at each type takes
+            b"".join(flat)  # three times as fast as checking each type
         except TypeError:
             return keys, self._checked(keys, values), False
         return keys, values, True

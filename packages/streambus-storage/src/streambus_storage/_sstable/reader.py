@@ -344,7 +344,7 @@ class Table:
             block = block.rows(0, len(block))
             if keep:
                 self._cache.put(self, number, block, evict=False)
-        return block  # type: ignore[return-value]  # what is not packed is decoded
+        return block  # type: ignore[return-value]  # the block is decoded
 
     def get(self, key: bytes) -> StoredValue | Missing:
         """Look up ``key``; return bytes, a `RawValue`, None for a tombstone, or `MISSING`."""

@@ -308,7 +308,7 @@ def newest_durable_mark(data: bytes, offset: int, seed: int, above: int) -> int:
         begin = at - 8
         if begin >= offset and begin + RECORD_HEADER_BYTES <= len(data):
             durable = _HEAD.unpack_from(data, at)[3]
-            # Only a record that would prove damage is worth the cost of its checksum.
+            # Verify checksums only for records that would prove corruption.
             if durable > newest and isinstance(decode_record(data, begin, seed), WalRecord):
                 newest = durable
         at = data.find(RECORD_MAGIC, at + 1)

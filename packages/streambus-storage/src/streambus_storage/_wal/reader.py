@@ -78,7 +78,7 @@ class Replayed(NamedTuple):
     Attributes:
         memtables: One for each segment that holds writes, oldest first.
         ends: Length of the valid part of each live segment that is kept.
-        discarded: Live segments that are dropped, because one before them is torn.
+        discarded: Live segments that are dropped, because an earlier segment is torn.
         last_sequence: The sequence number of the last record.
     """
 
@@ -243,7 +243,9 @@ def replay(
             return Replayed(memtables, ends, [other.number for other in behind], last)
     if durable > last:
         path = files.path(segments[-1])
-        raise CorruptionError(path, 0, f"sequence {durable} was durable, {last} is the last")
+        raise CorruptionError(
+            path, 0, f"sequence {durable} was durable, but the log ends at {last}"
+        )
     return Replayed(memtables, ends, [], last)
 
 
@@ -274,4 +276,4 @@ def _report_discarded(files: LogFiles, segment: Segment, report: RecoveryReport)
     dropped = len(files.get(segment)) - WAL_HEADER_BYTES
     if dropped > 0:
         path = files.path(segment)
-        report.torn.append(TornTail(path, 0, dropped, "a segment before it is torn"))
+        report.torn.append(TornTail(path, 0, dropped, "an earlier segment is torn"))

@@ -27,7 +27,7 @@ class IOError(Error, OSError):  # noqa: A001 - plyvel's name
 
 
 class CorruptionError(Error):
-    """A file is corrupt. `repair_db` saves what can be read."""
+    """A file is corrupt. `repair_db` salvages the readable data."""
 
 
 class IteratorInvalidError(Error):

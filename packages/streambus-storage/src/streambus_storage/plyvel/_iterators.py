@@ -26,7 +26,7 @@ class NotAContainer:
 
 
 class Iterator(NotAContainer):
-    """An iterator over a range. Made by `DB.iterator`; see the module for what `prev` returns."""
+    """An iterator over a range, from `DB.iterator`; the module docstring explains `prev`."""
 
     def __init__(
         self,

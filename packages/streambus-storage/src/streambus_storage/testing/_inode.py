@@ -78,7 +78,7 @@ class File:
             self.synced = len(self.data)
 
     def share(self) -> bytes | bytearray:
-        """The content for a clone: shared if nobody writes, copied otherwise."""
+        """The content for a clone: shared if the file has no writer, copied otherwise."""
         if self.writers:
             return bytes(self.data)
         if type(self.data) is bytearray:
@@ -120,7 +120,7 @@ class File:
         if mode == "torn":
             return bytes(data[: source.randint(start, len(data))])
         # The length may have reached the platter when the blocks have not: they read as zeros,
-        # or as whatever lay there before.
+        # or as stale data.
         end = source.randint(start, len(data)) if source.random() < 0.5 else len(data)
         left = bytearray(data[:end])
         at = start

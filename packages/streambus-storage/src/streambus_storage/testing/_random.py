@@ -8,8 +8,8 @@ import random
 def random_source(seed: int, name: str = "") -> random.Random:
     """Derive an independent random stream from a seed and the name of its user.
 
-    One stream for each user keeps a trace stable: a disk that draws one number more does not
-    change what the scheduler draws.
+    One stream for each user keeps a trace stable: a disk that draws an extra number does not affect
+    the scheduler's stream.
 
     Args:
         seed: the seed of the whole run, any integer.

@@ -109,7 +109,7 @@ def offsets(
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: TimeoutS = 10.0,
 ) -> None:
-    """Show a group's offset in each partition; `reset --from-file` reads this as JSON."""
+    """Show a group's offset in each partition; `reset --from-file` reads the JSON output."""
     with admin_of(brokers, timeout_s) as admin:
         rows = _rows(_described(admin, name), with_member=False)
     write_rows(_for_display(rows) if output is Output.table else rows, output)
@@ -206,8 +206,8 @@ def reset(
             )
         if not wanted:
             raise typer.BadParameter(
-                f"group {name!r} has read nothing yet: name topics with --topic to say where it is"
-                " to begin"
+                f"group {name!r} has read nothing yet: name topics with --topic to set its "
+                "starting offsets"
             )
         admin.reset_group(name, wanted, validate_only=True)
         write_rows(

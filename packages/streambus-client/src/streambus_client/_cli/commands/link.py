@@ -167,8 +167,8 @@ def promote(
         if cancel:
             admin.cancel_promotion(name)
             say(
-                f"link {name!r} follows; where the source refuses producers, run there:"
-                " `streambus topic alter TOPIC --unset importing`"
+                f"link {name!r} follows; if the source rejects producers, run there: `streambus "
+                "topic alter TOPIC --unset importing`"
             )
             return
         before = admin.link_status(name)
@@ -179,7 +179,7 @@ def promote(
                 "a transaction within the lag may have reached only some partitions;"
                 " `streambus link reverse` on the source saves the rest to files"
             )
-            confirm("Promote the copies, without the records that they lack?", yes=yes)
+            confirm("Promote the copies, even though records may be missing?", yes=yes)
         else:
             confirm(f"Close the topics at {before.source} to producers, and promote?", yes=yes)
         try:
@@ -213,7 +213,10 @@ def reverse(
         admin.reverse_link(
             name, source, topics=_given(topics), groups=_given(groups), profile=profile or ""
         )
-    say(f"link {name!r} copies from {source}; `streambus link status {name}` shows what was cut")
+    say(
+        f"link {name!r} copies from {source}; `streambus link status {name}` shows the truncated "
+        "records"
+    )
 
 
 @app.command()
@@ -273,7 +276,7 @@ def _show(link: LinkStatus) -> None:
         say(f"no topic that the link may read matches {', '.join(link.topic_patterns)} so far")
     for topic in link.topics:
         if topic.state == "local":
-            say(f"topic {topic.topic!r} exists only here, and still takes records")
+            say(f"topic {topic.topic!r} exists only here, and still accepts records")
         if topic.cut_records:
             files = "".join(f"\n  {file}" for file in topic.cut_files)
             say(f"{topic.cut_records} record(s) were cut from {topic.topic!r}, and kept:{files}")

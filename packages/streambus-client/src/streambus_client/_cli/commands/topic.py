@@ -298,7 +298,7 @@ def purge(
 ) -> None:
     """Delete all records of topics, and keep the topics.
 
-    A topic is re-created with its partitions, replicas and settings; its offsets begin at 0 again.
+    A topic is re-created with its partitions, replicas and settings; its offsets restart at 0.
     A link that mirrors the topic stops. A link's read-only copies cannot be purged.
     """
     with admin_of(brokers, timeout_s) as admin:
@@ -320,8 +320,8 @@ def _refuse_copies(admin: Admin, names: list[str]) -> None:
         for link in admin.list_links():
             for each in link.topics:
                 if each.topic in names and each.state in ("following", "rewinding", "stopped"):
-                    say(f"topic {each.topic} is a copy of link {link.name!r}; to copy it anew:"
-                        f" streambus topic delete {each.topic}")  # fmt: skip
+                    say(f"topic {each.topic} is a copy of link {link.name!r}; to copy it again: "
+f"streambus topic delete {each.topic}")  # fmt: skip
                     raise typer.Exit(int(ExitCode.FAILED))
 
 

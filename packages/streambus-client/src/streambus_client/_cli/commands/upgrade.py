@@ -86,7 +86,7 @@ def _run(template: str, member: ClusterMember) -> None:
             f"--run: {error}; {{node}}, {{host}} and {{port}} stand for the broker"
         ) from error
     try:
-        done = subprocess.run(  # noqa: S603 - it is the operator's own
+        done = subprocess.run(  # noqa: S603 - the operator's command
             command, check=False, stdin=subprocess.DEVNULL
         )
     except OSError as error:
@@ -153,8 +153,8 @@ def upgrade(
         target = min((each.level_max for each in cluster.members), default=-1)
         if finalize and target > cluster.level > 0:
             confirm(
-                f"Raise the cluster from level {cluster.level} to {target}? No broker can go back"
-                " to its former release after that.",
+                f"Raise the cluster from level {cluster.level} to {target}? No broker can be "
+                "downgraded after that.",
                 yes=yes,
             )
             admin.alter_cluster({"level": target})
@@ -180,7 +180,7 @@ def upgrade(
 def _verdict(cluster: ClusterDescription) -> str:
     """Describe the state of the upgrade in one sentence."""
     if cluster.level < 1:
-        return "the controller runs a release that knows no levels: upgrade it, too"
+        return "the controller runs a release without cluster levels: upgrade it, too"
     newest = max(each.level_max for each in cluster.members)
     old = [str(each.node_id) for each in cluster.members if each.level_max < newest]
     if old:
@@ -190,7 +190,7 @@ def _verdict(cluster: ClusterDescription) -> str:
         )
     if newest > cluster.level:
         return (
-            f"level {cluster.level}; every broker has level {newest}: end the upgrade with"
-            " `streambus cluster upgrade --finalize`; until then each of them can go back"
+            f"level {cluster.level}; every broker has level {newest}: end the upgrade with "
+            "`streambus cluster upgrade --finalize`; until then brokers can be downgraded"
         )
     return f"level {cluster.level}: nothing to do"
