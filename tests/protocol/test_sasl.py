@@ -147,7 +147,7 @@ def test_each_message_is_legal_once() -> None:
 @pytest.mark.parametrize("count", [b"1", b"4095", b"1000001", b"99999999999", b"-1", b"1e9", b""])
 def test_client_enforces_iteration_bounds(count: bytes) -> None:
     client = ScramClient(SCRAM_SHA_256, "ann", "pencil", "c" * 24)
-    with pytest.raises(SaslError, match="hashed"):
+    with pytest.raises(SaslError, match="SCRAM iterations"):
         client.final(b"r=" + b"c" * 24 + b"s,s=c2FsdA==,i=" + count)
 
 

@@ -47,7 +47,7 @@ class LocksAndValues:
         self.now = 0.0
 
     def apply(self, index: int, commands: Sequence[bytes]) -> list[Any]:  # noqa: ARG002 - not needed
-        """Carry commands out; a refusal is an answer, never an exception."""
+        """Apply commands; a rejection is returned as a result, never raised."""
         return [self._apply(*json.loads(command)) for command in commands]
 
     def _apply(self, now: float, operation: str, *arguments: Any) -> Any:
@@ -59,7 +59,7 @@ class LocksAndValues:
         return self._set(*arguments)
 
     def _lock(self, name: str, owner: str, seconds: float) -> int | None:
-        """Take or renew a lock; the answer is its token, or None while somebody else has it."""
+        """Acquire or renew a lock; return its fencing token, or None if another owner holds it."""
         holder, token, end = self.locks.get(name, ("", 0, 0.0))
         if end <= self.now:
             self.token = token = self.token + 1  # a new holder: every earlier token is void
@@ -78,7 +78,7 @@ class LocksAndValues:
         return name in self.locks and self.locks[name][1] == token
 
     def _set(self, key: str, value: Any, lock: str | None = None, token: int = 0) -> bool:
-        """Set a value; under a lock only if the token still is the lock's newest one."""
+        """Set a value; if a lock is named, the token must be that lock's current token."""
         if lock is not None and not self._holds(lock, token):
             return False
         self.values[key] = value
@@ -99,7 +99,7 @@ class LocksAndValues:
 
 
 def tls_context(directory: str, protocol: int) -> ssl.SSLContext:
-    """Make one end of a connection: it shows the certificate in ``directory``, and demands it."""
+    """Build an mTLS context that presents and requires the certificate in ``directory``."""
     context = ssl.SSLContext(protocol)
     context.load_cert_chain(f"{directory}/cert.pem", f"{directory}/key.pem")
     context.load_verify_locations(f"{directory}/cert.pem")
@@ -162,7 +162,7 @@ async def serve(
 
 
 def ask(ports: Iterable[int], *request: Any) -> Any:
-    """Ask one node after the other until one answers, for up to 60 seconds."""
+    """Try the nodes in turn until one responds, for up to 60 seconds."""
     deadline = time.monotonic() + 60
     while True:
         for port in ports:
@@ -181,14 +181,14 @@ def ask(ports: Iterable[int], *request: Any) -> Any:
 
 
 def make_certificate(directory: str) -> None:
-    """Make the certificate that the nodes know each other by, valid for two days."""
+    """Create the nodes' shared certificate, valid for two days."""
     command = ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "2"]
     command += ["-keyout", f"{directory}/key.pem", "-out", f"{directory}/cert.pem"]
     subprocess.run([*command, "-subj", "/CN=raft"], check=True, capture_output=True)  # noqa: S603 - no input from outside
 
 
 def free_ports(count: int) -> list[int]:
-    """Find ports that nobody listens on."""
+    """Find unused ports."""
     sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
     ports: list[int] = [each.getsockname()[1] for each in sockets]
     for each in sockets:
