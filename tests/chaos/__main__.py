@@ -333,10 +333,13 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     parser.add_argument("--seed", type=int, default=None)
     parser.add_argument("--every", type=float, default=10.0, help="seconds between two faults")
     parser.add_argument("--rate", type=float, default=2000.0, help="records a second, at most")
+    parser.add_argument("--patience", type=float, default=1.0, help="multiplies the time limits")
     parser.add_argument(
-        "--patience", type=float, default=1.0, help="times the limits, on a busy machine"
+        "--pause-max",
+        type=float,
+        default=15.0,
+        help="longest pause, network fault or delayed start, in s",
     )
-    parser.add_argument("--pause-max", type=float, default=15.0, help="seconds of the longest")
     parser.add_argument(
         "--faults", default=",".join(ALL_FAULTS), help=f"of {', '.join(ALL_FAULTS)}"
     )

@@ -173,8 +173,8 @@ class AsyncTransaction:
 
         Raises:
             TransactionStateError: the transaction has ended, also while this call waited.
-            InvalidArgumentError, TopicNotFoundError, PartitionNotFoundError,
-                RecordTooLargeError: the record was not added.
+            InvalidArgumentError, RecordTooLargeError: the record is invalid, and was not added.
+            TopicNotFoundError, PartitionNotFoundError: the record was not added.
         """
         self._check()
         self._sending += 1

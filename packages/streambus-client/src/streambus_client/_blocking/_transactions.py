@@ -216,8 +216,8 @@ class Transaction:
         Raises:
             TransactionStateError: the transaction has ended, or belongs to another thread.
             OtherProcessError: it was begun before a fork, by the parent.
-            InvalidArgumentError, TopicNotFoundError, PartitionNotFoundError,
-                RecordTooLargeError: the record was not added.
+            InvalidArgumentError, RecordTooLargeError: the record is invalid, and was not added.
+            TopicNotFoundError, PartitionNotFoundError: the record was not added.
         """
         self._check()
         self._client._submit(topic, value, key, partition, headers, timestamp_ms)

@@ -17,7 +17,9 @@ LATEST = -1
 MAX_TIMESTAMP = -3
 """ListOffsets timestamp: the record with the largest timestamp."""
 
-ACKS_NONE, ACKS_LEADER, ACKS_ALL = 0, 1, -1
+ACKS_NONE = 0
+ACKS_LEADER = 1
+ACKS_ALL = -1
 
 
 class ErrorResponse(NamedTuple):

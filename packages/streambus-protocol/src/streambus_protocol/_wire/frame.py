@@ -129,8 +129,8 @@ class FrameDecoder:
         Raises:
             FrameTooLargeError: a frame declares more than ``frame_bytes_max``.
             MalformedFrameError: a frame is shorter than its header, or has reserved flags set.
-            (Frames before the bad one in the same ``data`` are not delivered: a peer that sends
-            garbage is closed.)
+
+        After an error, earlier frames in the same ``data`` are lost. Close the connection.
         """
         if self._error is not None:
             raise self._error
