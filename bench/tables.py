@@ -50,7 +50,7 @@ def filled(text: str) -> str:
 
 
 def _single(suite: str, what: str, baseline: str, field: str) -> str:
-    """One figure, for a sentence: two digits of it count."""
+    """Format one figure for a sentence, with two significant digits."""
     rows = json.loads((RESULTS / f"{suite}.json").read_text(encoding="utf-8"))["rows"]
     value = next(
         row[field]
@@ -142,7 +142,7 @@ def _comparison(row: dict[str, Any]) -> str:
 
 
 def write() -> None:
-    """Put the figures that are kept into the documents."""
+    """Write the recorded figures into the documents."""
     for page in PAGES:
         page.write_text(filled(page.read_text(encoding="utf-8")), encoding="utf-8")
     for path in CHARTS:

@@ -61,7 +61,7 @@ class Versions(NamedTuple):
 
     @classmethod
     def parse(cls, text: str, within: Versions) -> Versions | None:
-        """Read Kafka's notation, cut to the versions that an API has; None where none is left."""
+        """Parse Kafka's range notation, clamped to an API's versions; None if it is empty."""
         if text == "none":
             return None
         first, _, last = text.partition("-")

@@ -91,8 +91,9 @@ class Heartbeat(NamedTuple):
     session: int
     commit: Index
     round: int
-    """The number of the leader's round. A response proves that it led when the round began. 0
-    only carries ``commit``, and has no response."""
+    """The leader's round number. A response confirms leadership as of the round's start.
+    only carries ``commit``, and has no response.
+    """
     storage_id: int
     """The follower's storage id; 0 if unknown."""
 
