@@ -92,7 +92,7 @@ class Heartbeat(NamedTuple):
     commit: Index
     round: int
     """The leader's round number. A response confirms leadership as of the round's start.
-    only carries ``commit``, and has no response.
+    Round 0 only carries ``commit``, and has no response.
     """
     storage_id: int
     """The follower's storage id; 0 if unknown."""

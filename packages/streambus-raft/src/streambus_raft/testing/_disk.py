@@ -45,9 +45,7 @@ class Image:
         self.hard_state = HardState()
         self.snapshot = snapshot
         self.offset: Index = snapshot.index + 1
-        """The index of ``entries[0]``. The preceding entry was compacted, and has ``term``.
-        ``term``.
-        """
+        """The index of ``entries[0]``. The preceding entry was compacted, and has ``term``."""
         self.term: Term = snapshot.term
         self.entries: list[Entry] = []
         self.partial: SnapshotMeta | None = None
