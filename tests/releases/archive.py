@@ -25,7 +25,8 @@ def expected_of(release):
 def unpack(release, sample, folder):
     with tarfile.open(FOLDER / release / SAMPLES) as archive:
         members = [each for each in archive if each.name.split("/")[0] == sample]
-        archive.extractall(folder, members, filter="tar")
+        archive.extraction_filter = getattr(tarfile, "tar_filter", None)  # since Python 3.11.4
+        archive.extractall(folder, members)
     return folder / sample
 
 
