@@ -16,7 +16,6 @@ plugins:
         python:
           paths: [packages/*/src]
           options:
-            preload_modules: [streambus_protocol]  # the client re-exports from it
             filters: public
             heading_level: 1
             inherited_members: true  # private base classes have no page

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 from streambus_client._version import __version__
 
 if TYPE_CHECKING:
+    from streambus_client._admin.audit import AuditCheck
     from streambus_client._admin.backup import BackupStatus
     from streambus_client._admin.cluster import (
         ClusterDescription,
