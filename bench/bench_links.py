@@ -22,13 +22,13 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 PARTITIONS, VALUE_BYTES = 4, 1000
-_POLL_S, _PATIENCE_S = 0.02, 600.0
+_POLL_S, _WAIT_TIMEOUT_S = 0.02, 600.0
 
 
 def _seconds_until(holds: Callable[[], bool], began_s: float) -> float:
     while not holds():
-        if time.perf_counter() > began_s + _PATIENCE_S:
-            raise TimeoutError(f"the copy is not complete after {_PATIENCE_S:g} s")
+        if time.perf_counter() > began_s + _WAIT_TIMEOUT_S:
+            raise TimeoutError(f"the copy is not complete after {_WAIT_TIMEOUT_S:g} s")
         time.sleep(_POLL_S)
     return time.perf_counter() - began_s
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from streambus_broker.kafka.sasl import SASL_HANDSHAKE
 from streambus_broker.kafka.settings import FIXED, SHARED, WITHOUT_EFFECT
-from streambus_broker.kafka.table import API_VERSIONS, SERVED, answer_versions
+from streambus_broker.kafka.table import API_VERSIONS, SERVED, api_versions_response
 from streambus_protocol import kafka
 from tools import ROOT
 
@@ -162,7 +162,7 @@ def render() -> str:
         (row.key, f"{row.version_min} to {row.version_max}")
         for row in sorted(SERVED.values(), key=lambda row: row.key)
     ]
-    _, newest = answer_versions(4)
+    _, newest = api_versions_response(4)
     rows.append((API_VERSIONS, f"0 to {newest}"))
     rows.append((SASL_HANDSHAKE, "0 to 1"))
     lines = [

@@ -21,7 +21,7 @@ FLAGS = (*_MANY, *_OFTEN, "--http", "off")  # HTTP is loaded late, which would c
 
 def certify(folder: Path) -> Security:
     """Write a broker's certificates into ``folder/security``; gives those of its administrator."""
-    authority = Authority.found()
+    authority = Authority.create()
     for path, stem, kind, name, hosts in (
         (folder / "security", "broker", "broker", "1", ("127.0.0.1",)),
         (folder / "admin", "client", "user", "admin", ()),

@@ -18,7 +18,7 @@ class Certificates:
     def __init__(self, path: Path, ago: dt.timedelta = dt.timedelta(0)) -> None:
         self.path = path
         self.ago = ago  # how long ago certificates were made
-        self.authority = Authority.found(lambda: dt.datetime.now(dt.UTC) - self.ago)
+        self.authority = Authority.create(lambda: dt.datetime.now(dt.UTC) - self.ago)
 
     def broker(self, node_id: int) -> str:
         """Write a broker's certificate files and return their directory."""

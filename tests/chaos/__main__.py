@@ -212,7 +212,7 @@ class Run:
                 partial(each.problems, load.senders, CAUGHT_UP_S_MAX * options.patience)
                 for each in worker_groups
             ),
-            lambda: self.faults.acknowledgements.judge(self.cluster.address),
+            lambda: self.faults.acknowledgements.evaluate(self.cluster.address),
             *verifications,
             lambda: [] if self._credentials is None else self._credentials.problems(),
         )

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from streambus_client import Admin, Consumer, Security
 from streambus_client.errors import ClientError
 from tests.chaos.load import TOPIC
-from tests.chaos.worker_group import LOOK_S, WorkerGroup
+from tests.chaos.worker_group import CHECK_INTERVAL_S, WorkerGroup
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -106,7 +106,7 @@ class Copiers(WorkerGroup):
         """As in `WorkerGroup`; the workers end first, and their open transactions time out."""
         ends_s = time.monotonic() + limit_s
         while WorkerGroup._unfinished(self) is not None and time.monotonic() < ends_s:
-            time.sleep(LOOK_S)
+            time.sleep(CHECK_INTERVAL_S)
         self.close()
         return super().problems(senders, limit_s)
 

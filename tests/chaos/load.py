@@ -279,7 +279,7 @@ class Load:
         final.run_to_end(self._address)
         found = final.problems + [each for one in self.readers for each in one.problems]
         for sender in self.senders:
-            found += judge(sender, final.seen.get(sender.number, array("q")))
+            found += evaluate(sender, final.seen.get(sender.number, array("q")))
         for reader in self.readers:
             for partition, seen in reader.seen.items():
                 log = final.seen.get(partition, array("q"))
@@ -290,7 +290,7 @@ class Load:
         return found
 
 
-def judge(sender: Sender, log: array[int]) -> list[str]:
+def evaluate(sender: Sender, log: array[int]) -> list[str]:
     """List the broken guarantees of one producer.
 
     Args:

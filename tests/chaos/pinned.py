@@ -44,7 +44,7 @@ class Acknowledgements:
     refusals: dict[str, int] = field(default_factory=dict)
     problems: list[str] = field(default_factory=list)
 
-    def judge(self, address: str) -> list[str]:
+    def evaluate(self, address: str) -> list[str]:
         """Read the topic, and list the missing records."""
         log = [each.value for each in logs.read(address, TOPIC, Security.chosen())[0]]
         wrong = [

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests.chaos import disk, health, ledger, logs, network, tools, worker_group
-from tests.chaos.load import UNKNOWN, Sender, judge, number_of
+from tests.chaos.load import UNKNOWN, Sender, evaluate, number_of
 
 ROOT = Path(__file__).parents[2]
 
@@ -86,7 +86,7 @@ def test_an_unknown_fault_is_refused() -> None:
 )
 def test_checker_detects_violations(log: list[int], problem: str | None) -> None:
     sender = Sender(0, 0.0, offsets=array("q", [0, 1, 2, UNKNOWN, UNKNOWN]))
-    found = judge(sender, array("q", log))
+    found = evaluate(sender, array("q", log))
     if problem is None:
         assert found == []
     else:
@@ -158,11 +158,11 @@ def test_unhandled_records_are_reported() -> None:
     sender = Sender(1, 1.0, array("q", [0, 1, UNKNOWN, 3, 4]))
     times = worker_group.count(["1 0 2", "0 0 9", "1 1 4"])[1]
     assert list(times) == [1, 2, 1, 1]
-    (problem,) = worker_group.judge(sender, times)
+    (problem,) = worker_group.evaluate(sender, times)
     assert problem.startswith(
         "1 acknowledged records of partition 1 were handled by no worker: [4]"
     )
-    assert not worker_group.judge(sender, worker_group.count(["1 0 5"])[1])
+    assert not worker_group.evaluate(sender, worker_group.count(["1 0 5"])[1])
 
 
 @pytest.mark.parametrize(

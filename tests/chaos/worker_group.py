@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from tests.chaos.load import Sender
 
 WORKERS = 3
-LOOK_S = 0.1
+CHECK_INTERVAL_S = 0.1
 _PROGRAM = """
 import sys
 from streambus_client import Consumer, Security
@@ -112,7 +112,7 @@ class WorkerGroup:
         ends_s = time.monotonic() + limit_s
         problem: str | None = "the group was not looked at"
         while problem is not None and time.monotonic() < ends_s:
-            time.sleep(LOOK_S)
+            time.sleep(CHECK_INTERVAL_S)
             problem = self._unfinished()
         if problem is not None:
             return [f"{limit_s:g} s after the last fault {problem}"]
@@ -125,7 +125,7 @@ class WorkerGroup:
         self.twice = sum(times.count(2) for times in counts.values())
         return [
             problem for sender in senders
-            for problem in judge(sender, counts.get(sender.number, bytearray()))
+            for problem in evaluate(sender, counts.get(sender.number, bytearray()))
         ]  # fmt: skip
 
     def _unfinished(self) -> str | None:
@@ -161,7 +161,7 @@ def count(notes: Iterable[str]) -> dict[int, bytearray]:
     return counts
 
 
-def judge(sender: Sender, times: bytearray) -> list[str]:
+def evaluate(sender: Sender, times: bytearray) -> list[str]:
     """Report the acknowledged records that no worker handled."""
     missed = [
         offset for offset in sender.offsets

@@ -83,7 +83,7 @@ class FollowerReads:
                 ]
         return max(known)
 
-    def look(self, host: Host, replica: Replica) -> None:
+    def check(self, host: Host, replica: Replica) -> None:
         """Look at one replica.
 
         Raises:

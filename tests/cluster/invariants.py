@@ -85,13 +85,13 @@ class InvariantChecker:
         while True:
             await asyncio.sleep(_PAUSE_S)
             for host in self._hosts.all:
-                self.look(host)
+                self.check(host)
             self._check_in_sync_sets()
             if self.suspicious:
                 self.suspicious -= 1
                 self.check_disks()
 
-    def look(self, host: Host) -> None:
+    def check(self, host: Host) -> None:
         """Look at one broker."""
         if self._metadata.problem is not None:
             raise CheckFailedError(self._metadata.problem)
@@ -118,7 +118,7 @@ class InvariantChecker:
                 self._check_append(host, node, replica)
             self._led[log] = log.leader_epoch if leads else -1
             self._ends[log] = end
-            self.reads.look(host, replica)
+            self.reads.check(host, replica)
             if leads:
                 self._check_single_leader(host, replica)
                 check_followers(self._hosts, host, replica)

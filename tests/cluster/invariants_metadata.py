@@ -57,11 +57,11 @@ class MetadataChecker:
             if any(not self._hosts.hosts[each].lost_data for each in older):
                 self.problem = self.problem or f"broker {older} is taken for an older copy"
             for number, record in _partitions(state).items():
-                problem = judge(partitions.get(number), record, brokers, state.brokers, older)
+                problem = evaluate(partitions.get(number), record, brokers, state.brokers, older)
                 if problem is not None and self.problem is None:
                     self.problem = f"broker {host.node_id} went by {record}: {problem}"
-            if changes.next_producer_id is not None and state.next_producer_id <= changes.answer:
-                self.problem = self.problem or f"producer ids from {changes.answer} are still free"
+            if changes.next_producer_id is not None and state.next_producer_id <= changes.result:
+                self.problem = self.problem or f"producer ids from {changes.result} are still free"
             remember()
             carry_out(changes, deleted)
 
@@ -91,7 +91,7 @@ def _partitions(state: ClusterState) -> dict[int, PartitionRecord]:
     }  # fmt: skip
 
 
-def judge(
+def evaluate(
     before: PartitionRecord | None,
     after: PartitionRecord,
     brokers_before: Mapping[int, BrokerRecord],

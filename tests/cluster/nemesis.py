@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.brokers import NOBODY
+from streambus_broker.controller.brokers import NO_BROKER
 from tests.cluster import losses
 from tests.cluster.hosts import checked_replicas
 from tests.cluster.operators import Operators
@@ -109,7 +109,7 @@ class Nemesis(Operators, TargetedFaults):
     # --- deaths --------------------------------------------------------------------------------
 
     def _kill_now(self, host: Host, *, power_loss: bool, mode: str = "random") -> None:
-        self._watch.look(host)
+        self._watch.check(host)
         self.hosts.kill(host, power_loss=power_loss, mode=mode)
 
     async def _again(self, host: Host, within_s: float | None = None) -> None:
@@ -459,7 +459,7 @@ class Nemesis(Operators, TargetedFaults):
             if host.node_id in voters and (behind or few or not voters <= set(known)):
                 return False
             for each in host.node.state.brokers.values():
-                leaves = each.replaced_by != NOBODY or each.vote is False
+                leaves = each.replaced_by != NO_BROKER or each.vote is False
                 if leaves and each.broker_id in status.membership.voters:
                     return False
         return True

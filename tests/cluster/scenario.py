@@ -171,8 +171,8 @@ class Scenario:
             replaced = [each for each in node.state.brokers.values() if each.replaced_by >= 0]
             if replaced:
                 return f"broker {host.node_id} sees {replaced} being replaced"
-            if len(node.state.living) != self.shape.brokers:
-                return f"broker {host.node_id} sees {node.state.living} alive"
+            if len(node.state.live_brokers) != self.shape.brokers:
+                return f"broker {host.node_id} sees {node.state.live_brokers} alive"
             for replica in node.replicas.values():
                 record, log = replica.record, replica.stored.log
                 if len(record.proven) < len(record.replicas) or record.removing or record.adding:

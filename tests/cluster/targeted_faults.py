@@ -102,7 +102,7 @@ class TargetedFaults:
 
         def is_over() -> bool:
             node = controller.node
-            return node is None or sleeper.node_id in control.living.over(node.steady_s())
+            return node is None or sleeper.node_id in control.failure_detector.over(node.steady_s())
 
         await self._until(is_over, 2 * self._session_s)
         await asyncio.sleep(self._random.uniform(0.03, 0.1))

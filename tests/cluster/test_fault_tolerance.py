@@ -29,7 +29,9 @@ def test_a_controller_is_elected_with_syncs_of_two_seconds(seed, monkeypatch):
         hosts.kill(dead, power_loss=False)
         others = [host for host in hosts.all if host is not dead]
         await cluster.until(
-            lambda: all(dead.node_id not in host.node.state.living for host in others), "fenced", 30
+            lambda: all(dead.node_id not in host.node.state.live_brokers for host in others),
+            "fenced",
+            30,
         )
         term = cluster.controller().broker.quorum.term
         async with AsyncAdmin(hosts.bootstrap, random=Random(1)) as admin:
@@ -96,7 +98,9 @@ def test_no_broker_is_fenced_within_its_lease_although_timeouts_differ(sleeper_m
         assert not sleeper.node.lapsed()
         sleeper.process.pause()
         await generous.process.start(generous.broker.quorum.server.transfer_leadership, 2)
-        await cluster.until(lambda: sleeper.node_id not in strict.node.state.living, "fenced", 5)
+        await cluster.until(
+            lambda: sleeper.node_id not in strict.node.state.live_brokers, "fenced", 5
+        )
         assert sleeper.node.lapsed()
 
     cluster.run(script)

@@ -8,7 +8,7 @@ import pytest
 
 from streambus_broker.controller.brokers import BrokerRecord
 from streambus_broker.controller.records import PartitionRecord
-from tests.cluster.invariants_metadata import judge
+from tests.cluster.invariants_metadata import evaluate
 
 BROKERS = {each: BrokerRecord(each, each, b"i", b"disk", "h", 1, None) for each in range(1, 5)}
 RECORD = PartitionRecord(1, (1, 2, 3), 1, 4, (1, 2, 3), 7)
@@ -29,8 +29,8 @@ def changed(**changes: Any) -> PartitionRecord:
     ],
 )
 def test_valid_transitions_are_accepted(after: PartitionRecord) -> None:
-    assert judge(RECORD, after, BROKERS, BROKERS) is None
-    assert judge(None, after, BROKERS, BROKERS) is None
+    assert evaluate(RECORD, after, BROKERS, BROKERS) is None
+    assert evaluate(None, after, BROKERS, BROKERS) is None
 
 
 @pytest.mark.parametrize(
@@ -49,37 +49,39 @@ def test_valid_transitions_are_accepted(after: PartitionRecord) -> None:
     ],
 )
 def test_invalid_transitions_are_detected(after: PartitionRecord, problem: str) -> None:
-    assert problem in str(judge(RECORD, after, BROKERS, BROKERS))
+    assert problem in str(evaluate(RECORD, after, BROKERS, BROKERS))
 
 
 def test_a_move_ends_when_the_added_have_caught_up() -> None:
     under_way = changed(replicas=(4, 1, 2, 3), adding=(4,), removing=(3,))
     done = under_way._replace(partition_epoch=9, replicas=(4, 1, 2), adding=(), removing=())
-    assert judge(under_way, done._replace(in_sync=(4, 1, 2)), BROKERS, BROKERS) is None
-    assert "to be added" in str(judge(under_way, done._replace(in_sync=(1, 2)), BROKERS, BROKERS))
+    assert evaluate(under_way, done._replace(in_sync=(4, 1, 2)), BROKERS, BROKERS) is None
+    assert "to be added" in str(
+        evaluate(under_way, done._replace(in_sync=(1, 2)), BROKERS, BROKERS)
+    )
 
 
 def test_leader_is_registered_and_reregistration_starts_a_new_epoch() -> None:
     fenced = BROKERS | {1: BROKERS[1]._replace(fenced=True)}
-    assert "not registered" in str(judge(RECORD, RECORD, BROKERS, fenced))
+    assert "not registered" in str(evaluate(RECORD, RECORD, BROKERS, fenced))
     anew = BROKERS | {1: BROKERS[1]._replace(epoch=9)}
-    assert "the leader epoch" in str(judge(RECORD, RECORD, BROKERS, anew))
-    assert judge(RECORD, changed(leader_epoch=5), BROKERS, anew) is None
+    assert "the leader epoch" in str(evaluate(RECORD, RECORD, BROKERS, anew))
+    assert evaluate(RECORD, changed(leader_epoch=5), BROKERS, anew) is None
 
 
 def test_replaced_disk_is_in_no_in_sync_set() -> None:
     lost = BROKERS | {3: BROKERS[3]._replace(epoch=9, storage_id=b"other")}
-    assert "other disks" in str(judge(RECORD, RECORD, BROKERS, lost))
-    assert judge(RECORD, changed(in_sync=(1, 2)), BROKERS, lost) is None
+    assert "other disks" in str(evaluate(RECORD, RECORD, BROKERS, lost))
+    assert evaluate(RECORD, changed(in_sync=(1, 2)), BROKERS, lost) is None
 
 
 def test_a_restarted_broker_does_not_take_the_set_below_its_minimum() -> None:
     restarted = BROKERS | {2: BROKERS[2]._replace(epoch=9, incarnation=b"other")}
     two = RECORD._replace(in_sync=(1, 2))
-    assert "in sync were" in str(judge(two, changed(in_sync=(1,)), BROKERS, restarted))
-    assert judge(two, changed(in_sync=(1,)), BROKERS, restarted, older={2}) is None
+    assert "in sync were" in str(evaluate(two, changed(in_sync=(1,)), BROKERS, restarted))
+    assert evaluate(two, changed(in_sync=(1,)), BROKERS, restarted, older={2}) is None
 
 
 def test_an_unproven_member_does_not_count_for_the_minimum() -> None:
     after = changed(in_sync=(1, 2), unproven=(2,))
-    assert "in sync were" in str(judge(RECORD, after, BROKERS, BROKERS))
+    assert "in sync were" in str(evaluate(RECORD, after, BROKERS, BROKERS))

@@ -96,7 +96,7 @@ def brokers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Brokers]:
         yield made
     finally:
         for server in made.servers.values():
-            server.ask_to_stop()
+            server.request_stop()
         for server in made.servers.values():
             server.stop()
 

@@ -63,7 +63,7 @@ def joined() -> Iterator[Joined]:
 @pytest.fixture
 def delayed(joined: Joined, monkeypatch: pytest.MonkeyPatch) -> Joined:
     """No batch is ever due."""
-    monkeypatch.setattr(coalescing, "CROWD", -1)
+    monkeypatch.setattr(coalescing, "COALESCE_THRESHOLD", -1)
     monkeypatch.setattr(coalescing, "DELAY_S", 3600)
     wait_until(lambda: joined.route.coalesces, "a tick")
     return joined
@@ -72,7 +72,7 @@ def delayed(joined: Joined, monkeypatch: pytest.MonkeyPatch) -> Joined:
 def test_batching_starts_and_stops_with_load(
     joined: Joined, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(coalescing, "CROWD", 5)
+    monkeypatch.setattr(coalescing, "COALESCE_THRESHOLD", 5)
 
     def is_crowded() -> bool:
         for _ in range(10):
@@ -113,5 +113,5 @@ def test_a_flood_of_heartbeats_is_not_kept(delayed: Joined) -> None:
 def test_groups_hold_under_faults(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     plain = GroupScenario(seed, 3.0, short=True).run()
     assert GroupScenario(seed, 3.0, short=True).run() == plain
-    monkeypatch.setattr(coalescing, "CROWD", -1)
+    monkeypatch.setattr(coalescing, "COALESCE_THRESHOLD", -1)
     assert GroupScenario(seed, 3.0, short=True).run() != plain, "no heartbeat has waited"

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 NO_FAST_PATH = Mutant(
     "no-lane",
     "coordinators.group.pending_heartbeats",
-    "PendingHeartbeat.is_judged",
+    "PendingHeartbeat.is_validated",
     "self.steady_at == moves",
     "False",
     "",

@@ -20,7 +20,7 @@ MUTANTS = [
     Mutant(
         "assigned-before-given-back",
         "coordinators.group.membership",
-        "_keep_or_ask",
+        "_keep_or_revoke",
         "if until is None or until > now_s:",
         "if until is None:",
         "a partition goes to its new owner while the old one reads it",
@@ -29,8 +29,8 @@ MUTANTS = [
         "epoch-of-owner-not-raised",
         "coordinators.group.membership",
         "place",
-        "claim._replace(owner=taker, epoch=epoch)",
-        "claim._replace(owner=taker)",
+        "claim._replace(owner=recipient, epoch=epoch)",
+        "claim._replace(owner=recipient)",
         "a member that lost a partition and got it back commits what it read before",
     ),
     Mutant(
@@ -121,7 +121,7 @@ OF_CLAIMS = [
         "expires-with-members",
         "coordinators.group.offsets",
         "expire",
-        "group.members or group.classic or (value.emptied_ms == LIVING)",
+        "group.members or group.classic or (value.emptied_ms == ALIVE)",
         "group.classic",
         "offsets expire by their age alone",
     ),

@@ -58,7 +58,7 @@ class Coordinator:
 
     def settle(self, now: float) -> None:
         """Do a leader's work after each request, and when time has passed."""
-        self.sessions.meet(self.group, now)
+        self.sessions.sync_members(self.group, now)
         silent = groups.dead(self.group, self.sessions, now)
         if silent:
             self.write(groups.leave(self.group, silent))
@@ -77,7 +77,7 @@ class Coordinator:
             return error.code
         self.write(beat)
         if not request.leaving:
-            self.sessions.heard(request, now)
+            self.sessions.observe(request, now)
         self.settle(now)
         told = groups.news(
             self.group, self.sessions, request.member_id, request.held, request.returning

@@ -12,7 +12,7 @@ from streambus_client import Admin
 from streambus_client.errors import InvalidTopicError
 from streambus_operator import definitions, grants, topics
 from streambus_operator.errors import BlockedError
-from streambus_operator.resources import BLOCKED, READY, Document, rival_of
+from streambus_operator.resources import BLOCKED, READY, Document, conflict_of
 from tests.repository.conftest import ROOT
 
 if TYPE_CHECKING:
@@ -66,8 +66,8 @@ def test_an_adopted_topic_keeps_its_retention(admin: Admin) -> None:
 
 def test_oldest_live_resource_manages_a_name() -> None:
     old, new = resource("z", "2025", name="a"), resource("a")
-    assert (rival_of(old, [old, new]), rival_of(new, [old, new])) == (None, "z")
-    assert rival_of(deleted(old), [deleted(old), new]) == "a"
+    assert (conflict_of(old, [old, new]), conflict_of(new, [old, new])) == (None, "z")
+    assert conflict_of(deleted(old), [deleted(old), new]) == "a"
 
 
 def test_permission_lasts_while_any_grant_names_it(admin: Admin) -> None:

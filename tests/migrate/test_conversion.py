@@ -10,7 +10,7 @@ import pytest
 from streambus_migrate.config.conversion import Conversion, convert
 from streambus_migrate.config.kinds import TABLES, recognise
 from streambus_migrate.config.properties import parse
-from streambus_migrate.config.rules import Fate, becomes, not_needed, table
+from streambus_migrate.config.rules import Disposition, becomes, not_needed, table
 from streambus_migrate.config.values import integer
 from streambus_migrate.errors import UnknownKindError
 
@@ -22,7 +22,7 @@ def converted(text: str, kind: str) -> Conversion:
     return convert(section, TABLES[kind])
 
 
-def fate(text: str, kind: str) -> Fate:
+def fate(text: str, kind: str) -> Disposition:
     return converted(text, kind).findings[0].fate
 
 
@@ -141,50 +141,50 @@ def test_consumer_settings(text: str, settings: dict[str, object]) -> None:
 @pytest.mark.parametrize(
     ("kind", "text", "expected"),
     [
-        ("server", "node.id=1", Fate.SAME),
-        ("topic", "retention.ms=1000", Fate.SAME),
-        ("topic", "retention.ms=+1000", Fate.CONVERTED),
-        ("topic", "retention.ms=-2", Fate.NOT_SUPPORTED),
-        ("topic", "retention.ms=1_000", Fate.INVALID),
-        ("topic", "retention.ms=\u0661", Fate.INVALID),
-        ("topic", "retention.ms=" + "9" * 5000, Fate.INVALID),
-        ("topic", "retention.ms=", Fate.INVALID),
-        ("topic", "cleanup.policy=delete, compact", Fate.CONVERTED),
-        ("topic", "min.cleanable.dirty.ratio=0.5", Fate.NOT_NEEDED),
-        ("topic", "cleanup.policy=shred", Fate.INVALID),
-        ("topic", "cleanup.policy=", Fate.NOT_SUPPORTED),
-        ("topic", "max.message.bytes=99999999", Fate.NOT_SUPPORTED),
-        ("topic", "unclean.leader.election.enable=FALSE", Fate.NOT_NEEDED),
-        ("topic", "unclean.leader.election.enable=true", Fate.NOT_SUPPORTED),
-        ("topic", "segment.bytes=1", Fate.NOT_NEEDED),
-        ("topic", "no.such.key=1", Fate.UNKNOWN),
-        ("server", "log.dirs=/a,/b", Fate.NOT_SUPPORTED),
-        ("server", "listeners=SSL://:9093", Fate.NOT_SUPPORTED),
-        ("server", "listeners=PLAINTEXT://:1,SASL_SSL://:2", Fate.NOT_SUPPORTED),
-        ("server", "listeners=PLAINTEXT://:1,EXTERNAL://:2", Fate.NOT_SUPPORTED),
-        ("server", "listeners=MINE://:1", Fate.NOT_SUPPORTED),
-        ("server", "listeners=PLAINTEXT://:99999", Fate.INVALID),
-        ("server", "log.retention.ms=${file:/x:y}", Fate.NOT_SUPPORTED),
-        ("server", "controller.quorum.voters=1@a:1,2@b:1", Fate.NOT_SUPPORTED),
-        ("server", "controller.quorum.voters=1@a:1", Fate.NOT_NEEDED),
-        ("server", "listener.name.x.ssl.keystore.location=/k", Fate.NOT_SUPPORTED),
-        ("server", "confluent.license=abc", Fate.NOT_SUPPORTED),
-        ("producer", "acks=2", Fate.INVALID),
-        ("producer", "partitioner.class=com.example.Mine", Fate.NOT_SUPPORTED),
-        ("producer", "security.protocol=PLAINTEXT", Fate.NOT_NEEDED),
-        ("producer", "security.protocol=SASL_SSL", Fate.NOT_SUPPORTED),
+        ("server", "node.id=1", Disposition.SAME),
+        ("topic", "retention.ms=1000", Disposition.SAME),
+        ("topic", "retention.ms=+1000", Disposition.CONVERTED),
+        ("topic", "retention.ms=-2", Disposition.NOT_SUPPORTED),
+        ("topic", "retention.ms=1_000", Disposition.INVALID),
+        ("topic", "retention.ms=\u0661", Disposition.INVALID),
+        ("topic", "retention.ms=" + "9" * 5000, Disposition.INVALID),
+        ("topic", "retention.ms=", Disposition.INVALID),
+        ("topic", "cleanup.policy=delete, compact", Disposition.CONVERTED),
+        ("topic", "min.cleanable.dirty.ratio=0.5", Disposition.NOT_NEEDED),
+        ("topic", "cleanup.policy=shred", Disposition.INVALID),
+        ("topic", "cleanup.policy=", Disposition.NOT_SUPPORTED),
+        ("topic", "max.message.bytes=99999999", Disposition.NOT_SUPPORTED),
+        ("topic", "unclean.leader.election.enable=FALSE", Disposition.NOT_NEEDED),
+        ("topic", "unclean.leader.election.enable=true", Disposition.NOT_SUPPORTED),
+        ("topic", "segment.bytes=1", Disposition.NOT_NEEDED),
+        ("topic", "no.such.key=1", Disposition.UNKNOWN),
+        ("server", "log.dirs=/a,/b", Disposition.NOT_SUPPORTED),
+        ("server", "listeners=SSL://:9093", Disposition.NOT_SUPPORTED),
+        ("server", "listeners=PLAINTEXT://:1,SASL_SSL://:2", Disposition.NOT_SUPPORTED),
+        ("server", "listeners=PLAINTEXT://:1,EXTERNAL://:2", Disposition.NOT_SUPPORTED),
+        ("server", "listeners=MINE://:1", Disposition.NOT_SUPPORTED),
+        ("server", "listeners=PLAINTEXT://:99999", Disposition.INVALID),
+        ("server", "log.retention.ms=${file:/x:y}", Disposition.NOT_SUPPORTED),
+        ("server", "controller.quorum.voters=1@a:1,2@b:1", Disposition.NOT_SUPPORTED),
+        ("server", "controller.quorum.voters=1@a:1", Disposition.NOT_NEEDED),
+        ("server", "listener.name.x.ssl.keystore.location=/k", Disposition.NOT_SUPPORTED),
+        ("server", "confluent.license=abc", Disposition.NOT_SUPPORTED),
+        ("producer", "acks=2", Disposition.INVALID),
+        ("producer", "partitioner.class=com.example.Mine", Disposition.NOT_SUPPORTED),
+        ("producer", "security.protocol=PLAINTEXT", Disposition.NOT_NEEDED),
+        ("producer", "security.protocol=SASL_SSL", Disposition.NOT_SUPPORTED),
         (
             "producer",
             "key.serializer=org.apache.kafka.common.serialization.ByteArraySerializer",
-            Fate.NOT_NEEDED,
+            Disposition.NOT_NEEDED,
         ),
-        ("consumer", "group.id=g", Fate.CONVERTED),
-        ("consumer", "group.id=", Fate.INVALID),
-        ("consumer", "enable.auto.commit=false", Fate.CONVERTED),
-        ("consumer", "auto.offset.reset=by_duration:PT1H", Fate.NOT_SUPPORTED),
+        ("consumer", "group.id=g", Disposition.CONVERTED),
+        ("consumer", "group.id=", Disposition.INVALID),
+        ("consumer", "enable.auto.commit=false", Disposition.CONVERTED),
+        ("consumer", "auto.offset.reset=by_duration:PT1H", Disposition.NOT_SUPPORTED),
     ],
 )
-def test_outcome_of_each_key(kind: str, text: str, expected: Fate) -> None:
+def test_outcome_of_each_key(kind: str, text: str, expected: Disposition) -> None:
     if not text.isascii():  # Java escapes characters beyond Latin-1 in a file
         text = text.encode("ascii", "backslashreplace").decode()
     assert fate(text, kind) is expected
@@ -193,9 +193,9 @@ def test_outcome_of_each_key(kind: str, text: str, expected: Fate) -> None:
 def test_duplicate_is_reported_and_the_last_counts() -> None:
     conversion = converted("retention.ms=1\nsegment.ms=2\nretention.ms=3", "topic")
     assert [finding.fate for finding in conversion.findings] == [
-        Fate.OVERRIDDEN,
-        Fate.NOT_NEEDED,
-        Fate.SAME,
+        Disposition.OVERRIDDEN,
+        Disposition.NOT_NEEDED,
+        Disposition.SAME,
     ]
     assert "line 3" in conversion.findings[0].reason
     assert conversion.complete
@@ -220,7 +220,7 @@ def test_duplicate_is_reported_and_the_last_counts() -> None:
 def test_secrets_never_enter_a_finding(kind: str, text: str) -> None:
     findings = converted(text, kind).findings
     if text == "bootstrap.servers=hunter2":  # an address is no secret: it may be shown
-        assert findings[0].fate in {Fate.INVALID, Fate.UNKNOWN}
+        assert findings[0].fate in {Disposition.INVALID, Disposition.UNKNOWN}
         return
     assert "hunter2" not in repr(findings).lower()
 
@@ -233,7 +233,7 @@ def test_control_characters_never_reach_a_terminal() -> None:
 def test_byte_order_mark_is_explained() -> None:
     (section,) = parse("f", b"\xef\xbb\xbfretention.ms=1\n")
     finding = convert(section, TABLES["topic"]).findings[0]
-    assert finding.fate is Fate.UNKNOWN
+    assert finding.fate is Disposition.UNKNOWN
     assert "byte order mark" in finding.reason
     assert recognise("f", section).kind == "topic"
 

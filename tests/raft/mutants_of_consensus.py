@@ -125,7 +125,7 @@ MUTANTS = [
         "rejection-skips-one-entry",
         "_core.replication",
         "handle_append_reply",
-        "hint, _ = node.log.meeting_point(message.hint_index, message.hint_term)",
+        "hint, _ = node.log.find_match_point(message.hint_index, message.hint_term)",
         "hint = message.hint_index - (message.hint_index == message.index)",
         "a follower with many entries of an older term costs an append for each of them",
         "tests/raft/core/test_replication.py::test_divergent_logs_converge_in_few_appends",

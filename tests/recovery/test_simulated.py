@@ -159,7 +159,7 @@ def test_ids_and_epochs_that_the_lost_brokers_issued_are_not_reused():
         for each in (1, 2, 1):
             site.kill(each)
             await site.start(each)
-        await site.until(lambda: 3 not in site.host[1].node.state.living, "fenced")
+        await site.until(lambda: 3 not in site.host[1].node.state.live_brokers, "fenced")
         lost = await issue(1)
         await site.recover(3)
         assert all(new > old for new, old in zip(await issue(3), lost, strict=True))

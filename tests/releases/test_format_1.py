@@ -38,7 +38,7 @@ def apply(state, data):
     state.index += 1
     command = c.decode_command(format_1.convert(state, data))
     with contextlib.suppress(RefusedError):
-        state.adopt(format_1.judge(state, state.index, command))
+        state.adopt(format_1.evaluate(state, state.index, command))
 
 
 def loaded(snapshot):

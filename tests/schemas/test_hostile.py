@@ -79,7 +79,7 @@ def test_protobuf_needs_no_disk_where_python_lacks_memfd() -> None:
 def test_a_worker_that_dies_is_replaced(broker: EmbeddedBroker, rest: Rest) -> None:
     rest.added("before", record("before"))
     assert broker.broker is not None
-    worker = broker.broker.schemas._judge._worker
+    worker = broker.broker.schemas._worker_client._worker
     assert worker is not None
     os.kill(worker.process.pid, signal.SIGKILL)
     rest.added("after", record("after"))

@@ -28,8 +28,8 @@ CHANGE = ChangeSchemas(
 def changed() -> ClusterState:
     state = ClusterState()
     command = decode_command(encode_command(CHANGE))
-    changes = state_machine.judge(state, 1, command)
-    assert changes.answer is True
+    changes = state_machine.evaluate(state, 1, command)
+    assert changes.result is True
     state.adopt(changes)
     return state
 
@@ -45,11 +45,11 @@ def test_a_snapshot_has_every_schema_and_the_next_id() -> None:
 
 def test_change_based_on_stale_schemas_is_not_applied() -> None:
     state = changed()
-    assert state_machine.judge(state, 2, CHANGE).answer is False
+    assert state_machine.evaluate(state, 2, CHANGE).result is False
 
 
 def test_no_proposal_reassigns_schema_id() -> None:
     state = changed()
     other = SchemaRecord(7, "AVRO", b"another", "x")
     with pytest.raises(RefusedError, match="ids are never reused"):
-        state_machine.judge(state, 2, ChangeSchemas(1, (other,)))
+        state_machine.evaluate(state, 2, ChangeSchemas(1, (other,)))

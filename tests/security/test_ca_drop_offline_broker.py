@@ -11,7 +11,7 @@ from streambus_broker.commands.certificates import rotate
 from streambus_broker.security.authority import write_files
 from streambus_client import Admin
 from tests.broker.secured import Certificates
-from tests.broker.security.test_certificates import look
+from tests.broker.security.test_certificates import check
 from tests.cluster.conftest import Cluster
 from tests.support.ports import free_ports
 from tests.support.waiting import wait_until
@@ -43,12 +43,12 @@ def test_the_old_ca_stays_while_a_broker_is_down(
         credentials = first.node.server.credentials
         assert credentials is not None
         former = credentials.data
-        first.node.loop.call_soon_threadsafe(credentials.look, 0, first.logger("broker"))
+        first.node.loop.call_soon_threadsafe(credentials.check, 0, first.logger("broker"))
         wait_until(lambda: credentials.data is not former)
         trusted = (folder / "ca.crt").read_bytes()
 
         def has_renewed() -> bool:
-            look(cluster.brokers[2])
+            check(cluster.brokers[2])
             return (certificates.path / "broker-2" / "ca.crt").read_bytes() == trusted
 
         wait_until(has_renewed)

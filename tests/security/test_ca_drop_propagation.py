@@ -11,7 +11,7 @@ from streambus_broker.security.loading import RELOAD_S
 from streambus_protocol import MetadataRequest
 from tests.broker.raw import RawClient
 from tests.broker.secured import Certificates
-from tests.broker.security.test_certificates import look
+from tests.broker.security.test_certificates import check
 from tests.cluster.conftest import Cluster
 from tests.support.ports import free_ports
 from tests.support.waiting import wait_until
@@ -53,7 +53,7 @@ def test_a_drop_reaches_the_others_within_seconds(tmp_path: Path) -> None:
             cluster.start(node, cluster.config(node, security=each))
         cluster.wait_ready()
         rotate(certificates.path)
-        wait_until(lambda: follows(lambda: look(cluster.brokers[2])))
+        wait_until(lambda: follows(lambda: check(cluster.brokers[2])))
         with RawClient(cluster.addresses[1], tls=old.context()) as thief:
             assert thief.call(MetadataRequest(())).cluster_id
             rotate(certificates.path, drop=True, force=True)

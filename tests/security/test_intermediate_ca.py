@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from streambus_broker.commands.certificates import found_authority, rotate
+from streambus_broker.commands.certificates import bootstrap_ca, rotate
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_broker.security.authority import AuthorityError, write_files
 from streambus_broker.security.credentials import Credentials
@@ -45,12 +45,12 @@ def company(tmp_path: Path) -> Path:
 
 def test_intermediate_ca_is_refused_without_its_root(company: Path) -> None:
     with pytest.raises(AuthorityError, match="up to the root"):
-        found_authority(company / "mid.crt", company / "mid.key")
+        bootstrap_ca(company / "mid.crt", company / "mid.key")
 
 
 def test_rotation_disconnects_no_client(company: Path) -> None:
     certificates, data = Certificates(company / "certificates"), company / "data"
-    certificates.authority = found_authority(company / "chain.crt", company / "mid.key")
+    certificates.authority = bootstrap_ca(company / "chain.crt", company / "mid.key")
     shutil.copytree(certificates.broker(1), data / "security")
     write_files(data / "security", certificates.authority.files())
     old = certificates.user("admin")
@@ -64,7 +64,7 @@ def test_rotation_disconnects_no_client(company: Path) -> None:
 
 def test_intermediate_ca_expiry_is_reported_despite_a_valid_root(company: Path) -> None:
     certificates = Certificates(company / "certificates")
-    certificates.authority = found_authority(company / "chain.crt", company / "mid.key")
+    certificates.authority = bootstrap_ca(company / "chain.crt", company / "mid.key")
     later_ms = int(time.time() + 20.5 * 86_400) * 1000  # openssl gives it 30 days
     advice = "the CA certificate expires in 9 days: `streambus security rotate`"
     assert Credentials(certificates.broker(1), 1).problem(later_ms) == advice

@@ -121,7 +121,7 @@ def test_a_repeated_init_keeps_the_profile_of_another_cluster(machine: Path) -> 
 def test_a_repeated_init_keeps_another_profile_of_its_ca(machine: Path) -> None:
     """Every profile under a company's authority passed for that of the killed command."""
     company = machine.with_name("company")
-    write_files(company, Authority.found().files())
+    write_files(company, Authority.create().files())
     certificate, key = company / "ca.crt", company / "ca.key"
     theirs = company / "theirs"
     init(company / "other", "", str(theirs), certificate, key)

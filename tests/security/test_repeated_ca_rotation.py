@@ -20,7 +20,7 @@ def test_the_former_ca_has_to_be_dropped_first(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     folder = tmp_path / "security"
-    write_files(folder, Authority.found().files())
+    write_files(folder, Authority.create().files())
     rotate(tmp_path)
     before = Authority.load(folder).files()
     with pytest.raises(typer.Exit):
@@ -35,7 +35,7 @@ def test_expired_former_ca_does_not_block_rotation(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     folder = tmp_path / "security"
-    write_files(folder, Authority.found().succeeded().files())
+    write_files(folder, Authority.create().succeeded().files())
     later = dt.datetime.now(dt.UTC) + dt.timedelta(days=AUTHORITY_DAYS + 1)
     monkeypatch.setattr(authority, "_now", lambda: later)
     rotate(tmp_path)

@@ -157,7 +157,7 @@ def test_command_is_applied_regardless_of_known_grants() -> None:
     command = SetPassword("ann", True, keys_of("a"), b"secret")
     members = ClusterState(), ClusterState(grants={"bob": (parse_grant("manage user:*"),)})
     for state in members:
-        state.adopt(state_machine.judge(state, 1, command))
+        state.adopt(state_machine.evaluate(state, 1, command))
     assert members[0].users == members[1].users != ClusterState().users
     for kind in get_args(Command):
         assert not {"caller", "principal", "who"} & set(kind.__annotations__), kind

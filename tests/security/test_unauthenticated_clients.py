@@ -111,7 +111,7 @@ def test_dropping_a_ca_closes_its_connections(tmp_path: Path) -> None:
         assert thief.call(MetadataRequest(())).cluster_id
         certificates.authority = certificates.authority.alone()
         certificates.broker(1)
-        running.node.loop.call_soon_threadsafe(credentials.look, 0, running.logger("broker"))
+        running.node.loop.call_soon_threadsafe(credentials.check, 0, running.logger("broker"))
         assert thief.is_closed()
 
 

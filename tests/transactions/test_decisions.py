@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 EARLY = Mutant(
     "marker-before-decision",
     "coordinators.transactor",
-    "Transactor._tell",
+    "Transactor._send_markers",
     "if not self._coordinator.has_committed(",
     "if False and (not self._coordinator.has_committed)(",
     "a marker is sent before the decision is committed",

@@ -76,7 +76,7 @@ def test_the_rest_of_a_lost_transaction_cannot_commit(producer):
     known = known_with(None, producer=producer)
     assert recovered(known) is ABORTED
     with pytest.raises(RefusedError):
-        transactions.enlist(known, ID, 0, [OTHER], "", 6, reused=producer is not None)
+        transactions.add_to_transaction(known, ID, 0, [OTHER], "", 6, reused=producer is not None)
 
 
 @pytest.mark.parametrize("commits", [True, False])

@@ -35,8 +35,10 @@ def end(transactor: Transactor, transaction_id: int, *, commit: bool, wrote: boo
     return 0
 
 
-def enlist(transactor: Transactor, transaction_id: int, address="a") -> int:
-    return transactor.enlist([Enlistment(transaction_id, 0, 1, "t", 0, address, False)])[0].error
+def add_to_transaction(transactor: Transactor, transaction_id: int, address="a") -> int:
+    return transactor.add_to_transaction(
+        [Enlistment(transaction_id, 0, 1, "t", 0, address, False)]
+    )[0].error
 
 
 def play(script: Callable[[Transactor], Awaitable[None]], limit: int = LIMIT) -> None:
@@ -55,21 +57,21 @@ def play(script: Callable[[Transactor], Awaitable[None]], limit: int = LIMIT) ->
 
 def test_a_flood_of_producers_is_refused_and_every_outcome_stays() -> None:
     async def script(transactor: Transactor) -> None:
-        assert not enlist(transactor, id_of(1))
-        assert not enlist(transactor, id_of(2))
+        assert not add_to_transaction(transactor, id_of(1))
+        assert not add_to_transaction(transactor, id_of(2))
         transactor.abort(id_of(2))
         codes = [end(transactor, id_of(each), commit=each % 2 == 0) for each in range(3, 200)]
         assert codes == [0] * (LIMIT - 2) + [ErrorCode.TOO_BUSY] * (199 - LIMIT)
-        assert enlist(transactor, id_of(500)) == ErrorCode.TOO_BUSY
+        assert add_to_transaction(transactor, id_of(500)) == ErrorCode.TOO_BUSY
         assert len(transactor.known.by_id) == LIMIT
 
-        assert enlist(transactor, id_of(2)) == ErrorCode.TRANSACTION_ENDED
+        assert add_to_transaction(transactor, id_of(2)) == ErrorCode.TRANSACTION_ENDED
         assert end(transactor, id_of(3), commit=True) == ErrorCode.TRANSACTION_ENDED
         assert not end(transactor, id_of(4), commit=True, wrote=True)
 
         assert not end(transactor, id_of(1), commit=True, wrote=True)
         for number in range(1, 5):  # a known producer continues, reservations included
-            assert not enlist(transactor, id_of(1, number))
+            assert not add_to_transaction(transactor, id_of(1, number))
             assert not end(transactor, id_of(1, number), commit=True, wrote=True)
 
     play(script)
@@ -79,7 +81,10 @@ def test_each_writer_leaves_room_for_the_next_also_after_a_replay():
     async def script(transactor):
         producers = iter(range(1, 1000))
         accepted = [
-            sum(not enlist(transactor, id_of(next(producers)), address) for _ in range(50))
+            sum(
+                not add_to_transaction(transactor, id_of(next(producers)), address)
+                for _ in range(50)
+            )
             for address in "abca"
         ]
         assert accepted == [LIMIT, LIMIT // 2, LIMIT // 4, 0]
@@ -99,9 +104,11 @@ def test_known_producers_have_a_limit_too(monkeypatch: pytest.MonkeyPatch) -> No
     monkeypatch.setattr(limits, "OPEN_MAX", 5)
 
     async def script(transactor: Transactor) -> None:
-        codes = [enlist(transactor, id_of(1, number)) for number in range(40)]  # no marker is sent
+        codes = [
+            add_to_transaction(transactor, id_of(1, number)) for number in range(40)
+        ]  # no marker is sent
         assert codes == [0] * 5 + [ErrorCode.TOO_BUSY] * 35
-        assert not enlist(transactor, id_of(2), "b")
+        assert not add_to_transaction(transactor, id_of(2), "b")
 
     play(script)
 

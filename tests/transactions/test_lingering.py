@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from streambus_broker.partitions.lingering import LINGER_S, LINGER_S_MAX, REST_MARKERS, Lingering
+from streambus_broker.partitions.lingering import BACKOFF_MARKERS, LINGER_S, LINGER_S_MAX, Lingering
 from streambus_broker.testing import Simulation
 
 if TYPE_CHECKING:
@@ -49,5 +49,5 @@ def test_markers_in_a_loop_wait_for_the_next_append_within_their_limits() -> Non
 
 def test_markers_stop_lingering_after_two_useless_waits() -> None:
     soon, late = (SOON_S, SOON_S), (LATE_S, SOON_S)
-    found = waits([soon, late, soon, late, *[soon] * (REST_MARKERS + 1)])
-    assert found == pytest.approx([0, LINGER_S, 0, LINGER_S, *[0] * REST_MARKERS, 2 * SOON_S])
+    found = waits([soon, late, soon, late, *[soon] * (BACKOFF_MARKERS + 1)])
+    assert found == pytest.approx([0, LINGER_S, 0, LINGER_S, *[0] * BACKOFF_MARKERS, 2 * SOON_S])

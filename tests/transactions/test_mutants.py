@@ -37,7 +37,7 @@ MUTANTS = [
     Mutant(
         "marker-forgotten",
         "coordinators.txn.state",
-        "told",
+        "markers_written",
         "if each.partition_id not in partition_ids",
         "if False",
         "one of the partitions gets no marker",

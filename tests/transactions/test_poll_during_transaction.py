@@ -39,7 +39,7 @@ def test_held_partition_wakes_no_poll_until_the_transaction_ends() -> None:
                 await asyncio.sleep(1)
                 await first.poll(timeout=0.1)
                 assert first._member is not None
-                assert not first._member.group.has_news()
-            assert first._member.group.has_news()
+                assert not first._member.group.has_updates()
+            assert first._member.group.has_updates()
 
     cluster.run(script)

@@ -28,7 +28,7 @@ MUTANTS = [
     Mutant(
         "withdraws-what-is-used",
         "coordinators.txn.reservation",
-        "Reservations.enlisted",
+        "Reservations.partitions_added",
         "self.unused.pop(transaction_id, None)",
         "self.unused.get(transaction_id)",
         "a partition holds a transaction that its coordinator has deleted",

@@ -45,12 +45,12 @@ class Log:
             self.shard.play(len(self.records), *record)
             self.records.append(record)
 
-    def enlist(self, number: int, epoch: int = 0) -> None:
-        self.write(state.enlist(self.known, number, epoch, WHERE, "", 0, reused=True))
+    def add_to_transaction(self, number: int, epoch: int = 0) -> None:
+        self.write(state.add_to_transaction(self.known, number, epoch, WHERE, "", 0, reused=True))
 
     def end(self, number: int, *, commit: bool) -> None:
         self.write(state.end(self.known, number, 0, commit=commit, wrote=True))
-        self.write(state.told(self.known, number, {1}))
+        self.write(state.markers_written(self.known, number, {1}))
 
 
 @pytest.fixture
@@ -62,25 +62,25 @@ def log() -> Log:
 
 def test_id_is_reused_for_consecutive_transactions(log: Log) -> None:
     for commit in (True, False, True):
-        log.enlist(OLD)
+        log.add_to_transaction(OLD)
         assert log.known.by_id[OLD].state is State.OPEN
         log.write(state.end(log.known, OLD, 0, commit=commit, wrote=True))
         with pytest.raises(
             RefusedError, match="markers are still being written"
         ):  # a marker is not there yet
-            log.enlist(OLD)
-        log.write(state.told(log.known, OLD, {1}))
+            log.add_to_transaction(OLD)
+        log.write(state.markers_written(log.known, OLD, {1}))
 
 
 def test_successor_ends_the_open_transaction_and_fences(log: Log) -> None:
-    log.enlist(OLD)
+    log.add_to_transaction(OLD)
     log.write(transactional_ids.initialize(log.known, "copier", None, NEW, 1000, 0))
     assert log.known.by_id[OLD].state is State.ABORTED
     with pytest.raises(RefusedError) as refused:
-        log.enlist(OLD)
+        log.add_to_transaction(OLD)
     assert refused.value.code is ErrorCode.INVALID_PRODUCER_EPOCH
-    log.write(state.told(log.known, OLD, {1}))
-    log.enlist(OLD, epoch=1)
+    log.write(state.markers_written(log.known, OLD, {1}))
+    log.add_to_transaction(OLD, epoch=1)
 
 
 @pytest.mark.parametrize("timed_out", [False, True])
@@ -89,7 +89,7 @@ def test_transactional_id_gets_a_new_producer_id_after_its_last_epoch(
 ) -> None:
     last = transactional_ids.EPOCHS_END - 1
     log.write([Entry(Key(Kind.PRODUCER, "copier", ""), ProducerValue(OLD, last, 1000, 0))])
-    log.enlist(OLD, last)
+    log.add_to_transaction(OLD, last)
     if timed_out:
         log.write(state.abort(log.known, OLD, 0))
     for spare in (NEW, 7 << 32):  # the first response is lost
@@ -103,9 +103,9 @@ def test_transactional_id_gets_a_new_producer_id_after_its_last_epoch(
 
 
 def test_producer_learns_that_its_transaction_was_aborted(log: Log) -> None:
-    log.enlist(OLD)
+    log.add_to_transaction(OLD)
     log.write(state.abort(log.known, OLD, 0))
-    log.write(state.told(log.known, OLD, {1}))
+    log.write(state.markers_written(log.known, OLD, {1}))
     with pytest.raises(RefusedError):
         state.check_producer(log.known, OLD, 0, "copier")
 
@@ -124,7 +124,7 @@ def test_offsets_are_held_until_the_end_and_survive_the_coordinator(log: Log) ->
 
 
 def test_transactional_id_is_kept_while_in_use(log: Log) -> None:
-    log.enlist(OLD)
+    log.add_to_transaction(OLD)
     log.end(OLD, commit=True)
     log.write(state.forget(log.known, state.KEEP_NAME_MS))
     assert OLD not in log.known.by_id

@@ -210,12 +210,16 @@ class World:
         _, number, place, fields = message
         partitions = [Participant(place + 1, "t", place)]
         try:
-            self.write(transactions.enlist(self.shard.transactions, number, 0, partitions, "", 0))
+            self.write(
+                transactions.add_to_transaction(
+                    self.shard.transactions, number, 0, partitions, "", 0
+                )
+            )
         except RefusedError:
             accepted = False
         else:
             accepted = True
-            self.reservations.enlisted(number, partitions)
+            self.reservations.partitions_added(number, partitions)
         self._tell(list(self.shard.transactions.unsettled))  # a later one ends those before it
         self.messages.append(Message("enlisted", number, place, (*fields, accepted)))
 
@@ -235,7 +239,9 @@ class World:
 
     def _on_told(self, message: Message) -> None:
         self.write(
-            transactions.told(self.shard.transactions, message.transaction, {message.partition + 1})
+            transactions.markers_written(
+                self.shard.transactions, message.transaction, {message.partition + 1}
+            )
         )
 
     # --- events -------------------------------------------------------------------------------

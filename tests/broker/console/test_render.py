@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from streambus_broker.http.console.formatting import lasting, moment, number, size
+from streambus_broker.http.console.formatting import format_duration, moment, number, size
 from streambus_broker.http.console.positions import Positions, read_positions, write_positions
 from streambus_broker.http.console.render import Form, preview, show
 
@@ -132,7 +132,7 @@ def test_sizes_numbers_and_times_are_formatted_compactly() -> None:
         "0\u00a0B", "999\u00a0B", "1.0\u00a0KB", "1.2\u00a0MB", "100\u00a0MB", "5.0\u00a0TB",
     ]  # fmt: skip
     assert number(1234567) == "1\u202f234\u202f567"
-    assert [lasting(each) for each in (5, 5000, 200_000, 7_200_000)] == [
+    assert [format_duration(each) for each in (5, 5000, 200_000, 7_200_000)] == [
         "5\u00a0ms", "5\u00a0s", "3\u00a0min", "2\u00a0h",
     ]  # fmt: skip
     assert moment(1_797_528_600_123, 1_797_528_600_000) == "17:30:00.123"

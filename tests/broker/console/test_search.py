@@ -16,7 +16,7 @@ import pytest
 
 from streambus_broker import Broker
 from streambus_broker.embedded import EmbeddedBroker
-from streambus_broker.http.console.live import rest_s
+from streambus_broker.http.console.live import idle_s
 from streambus_broker.http.console.positions import Positions, read_positions, write_positions
 from streambus_broker.http.console.query import parse
 from streambus_broker.http.console.reading import Reader
@@ -193,10 +193,10 @@ def test_records_appended_during_paging_are_excluded(tmp_path: Path) -> None:
 
 def test_following_pages_do_not_starve_clients() -> None:
     for worked_s, streams in ((0.02, 30), (0.005, 30), (0.3, 1)):
-        share = streams * worked_s / (worked_s + rest_s(worked_s, streams))
+        share = streams * worked_s / (worked_s + idle_s(worked_s, streams))
         assert share < 0.16
-    assert rest_s(0.001, 30) == 1, "new records of a small topic are shown within a second"
-    assert rest_s(100, 30) == 15
+    assert idle_s(0.001, 30) == 1, "new records of a small topic are shown within a second"
+    assert idle_s(100, 30) == 15
 
 
 def test_pages_are_turned_among_records_from_before_1970(tmp_path: Path) -> None:

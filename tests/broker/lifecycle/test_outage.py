@@ -19,7 +19,7 @@ def test_outage_logs_one_error_and_its_recovery() -> None:
         nonlocal now_s
         for _ in range(int(seconds)):
             now_s += 1
-            outage.look()
+            outage.check()
 
     problem = "an election"
     wait(WAIT_S_MAX - 1)

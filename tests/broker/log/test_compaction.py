@@ -146,7 +146,7 @@ class Leader(Disk):
         """Append a mark that goes up to the end of the log."""
         log = self.log
         forget_to = max(forget_to, self.marks[-1].forget_to if self.marks else 0)
-        dirt = self.replica.store.dirt(log, log.stable_offset, now_ms=1_000)
+        dirt = self.replica.store.dirty_range(log, log.stable_offset, now_ms=1_000)
         mark = Mark(-1, dirt.stop, forget_to, ())
         self.append(encode_mark(mark, log.producers.encode(log.next_offset), 0))
         self.marks.append(log.compaction.marks[-1])

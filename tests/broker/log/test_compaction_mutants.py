@@ -56,7 +56,7 @@ MUTANTS = [
     Mutant(
         "cleans-unstable",
         "log.store",
-        "LogStore.dirt",
+        "LogStore.dirty_range",
         "stop, position = (stable_offset, log.end_position)",
         "stop, position = (log.high_watermark, log.end_position)",
         "records above the stable offset supersede older ones",

@@ -10,7 +10,7 @@ from streambus_broker.log.compaction import (
     NO_MARK,
     Compaction,
     Copies,
-    Dirt,
+    DirtyRange,
     Mark,
     decode_compaction,
     next_mark,
@@ -34,7 +34,7 @@ def ordered(
     **settings: Any,
 ) -> Mark | None:
     known = Compaction(marks=(last,), deletions=deletions)
-    dirt = Dirt(stop, new_bytes, clean_bytes, since_ms)
+    dirt = DirtyRange(stop, new_bytes, clean_bytes, since_ms)
     topic = TopicSettings(cleanup_policy="compact", **settings)
     return next_mark(known, last, dirt, topic, now_ms, copied_to)
 

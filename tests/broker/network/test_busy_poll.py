@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.network.busy_poll import REST_REQUESTS, BusyPoll
+from streambus_broker.network.busy_poll import BACKOFF_REQUESTS, BusyPoll
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -64,7 +64,7 @@ def test_busy_poll_backs_off_after_an_idle_poll() -> None:
     busy_poll = loop.busy_poll()
     loop.serve(busy_poll)
     loop.until_asleep()
-    for _ in range(REST_REQUESTS):
+    for _ in range(BACKOFF_REQUESTS):
         loop.serve(busy_poll)
         assert not loop.ready
     loop.serve(busy_poll)

@@ -30,6 +30,6 @@ def test_broker_recovers_from_dead_connection_within_seconds(seed: int) -> None:
             assert cluster.has_session(host.node_id)
             node = host.node
             assert node is not None
-            assert node.state.living == {1, 2, 3}
+            assert node.state.live_brokers == {1, 2, 3}
 
     cluster.run(script)

@@ -91,7 +91,7 @@ def test_unfinished_requests_of_clients_pause_no_broker() -> None:
         controller = cluster.controller()
         assert controller.node is not None
         state, server = controller.node.state, controller.node.server
-        await cluster.until(lambda: len(state.living) == 3, "all registrations")
+        await cluster.until(lambda: len(state.live_brokers) == 3, "all registrations")
         _, writer = await greeted(controller)
         writer.write(head(4 * MIB) + bytes(2 * MIB))
         before = state.registrations
@@ -114,10 +114,10 @@ def test_a_broker_returns_to_a_cluster_that_is_full_of_clients() -> None:
         state, admission = controller.node.state, controller.node.server.admission
         away = next(each for each in hosts.all if each is not controller)
         hosts.kill(away, power_loss=False)
-        await cluster.until(lambda: away.node_id not in state.living, "the fence")
+        await cluster.until(lambda: away.node_id not in state.live_brokers, "the fence")
         clients = [await greeted(controller) for _ in range(CONNECTIONS_MAX - admission.open_count)]
         hosts.start(away)
-        await cluster.until(lambda: away.node_id in state.living, "the return")
+        await cluster.until(lambda: away.node_id in state.live_brokers, "the return")
         for _, writer in clients:
             writer.close()
 
@@ -146,11 +146,11 @@ def test_clients_on_a_brokers_own_machine_do_not_keep_it_out(limit: str) -> None
         away = next(each for each in hosts.all if each is not controller)
         await cluster.until(lambda: away.node_id in server.admission.peers, "its address")
         hosts.kill(away, power_loss=False)
-        await cluster.until(lambda: away.node_id not in state.living, "the fence")
+        await cluster.until(lambda: away.node_id not in state.live_brokers, "the fence")
         crowding = cluster.simulation.process("crowd", away.name).start(crowd, controller, clients)
         await cluster.until(lambda: limit in server.refused, "a refusal")
         hosts.start(away)
-        await cluster.until(lambda: away.node_id in state.living, "the return")
+        await cluster.until(lambda: away.node_id in state.live_brokers, "the return")
         assert len(clients) <= min(server.admission.per_address_max, CONNECTIONS_MAX)
         crowding.cancel()
         for writer in clients:

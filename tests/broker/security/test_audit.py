@@ -325,7 +325,7 @@ def test_a_topic_is_deleted_on_a_full_disk(audited: Audited, restarted: bool) ->
     with Admin(audited.address, security=audited.root, request_timeout_ms=2000) as admin:
         for _ in range(2):  # the room is set aside again
             disk.capacity_bytes = None
-            on_loop(audited.log().tend())
+            on_loop(audited.log().maintain())
             admin.create_topic("t")
             disk.capacity_bytes = disk.used_bytes
             if restarted:
@@ -370,7 +370,7 @@ def test_oldest_files_are_deleted_and_the_rest_is_intact() -> None:
         for number in range(1500):
             audit.begin_change(None, "10.0.0.1", "create_topics", {"t": number})
             if not number % 10:
-                await audit.tend()
+                await audit.maintain()
         assert disk.used_bytes < 1.2 * room_bytes
         reader, start = AuditReader(), 1
         while True:

@@ -42,14 +42,14 @@ if TYPE_CHECKING:
 DUE = dt.timedelta(days=BROKER_DAYS * 0.7)
 
 
-def look(broker: EmbeddedBroker) -> None:
+def check(broker: EmbeddedBroker) -> None:
     """Have a broker look after its certificate now."""
     running = broker.broker
     assert running is not None
     node, credentials = running.node, running.node.server.credentials
     assert credentials is not None
     renewal = Renewal(node, running.quorum, credentials, running.logger("broker"))
-    asyncio.run_coroutine_threadsafe(renewal.look(), node.loop).result(20)
+    asyncio.run_coroutine_threadsafe(renewal.check(), node.loop).result(20)
 
 
 def profile_in(folder: Path) -> Security:
@@ -100,12 +100,12 @@ def test_brokers_renew_their_certificates_by_themselves(tmp_path: Path) -> None:
         wait_until(lambda: len(admin.cluster().brokers) == 2)
         before = [ends_s(each) for each in (first, second)]
         for each in (first, second):
-            look(each)
+            check(each)
         after = [ends_s(each) for each in (first, second)]
         assert all(
             new > old + DUE.total_seconds() / 2 for old, new in zip(before, after, strict=True)
         )
-        look(second)
+        check(second)
         assert ends_s(second) == after[1], "it is not due any more"
         with RawClient(addresses[1], tls=root.context()) as client:
             assert client.call(MetadataRequest(())).cluster_id
@@ -236,7 +236,7 @@ def test_old_ca_is_trusted_until_dropped(
 
         def reload() -> None:
             former = credentials.data
-            running.node.loop.call_soon_threadsafe(credentials.look, 0, running.logger("broker"))
+            running.node.loop.call_soon_threadsafe(credentials.check, 0, running.logger("broker"))
             wait_until(lambda: credentials.data is not former)
 
         monkeypatch.setenv("STREAMBUS_PROFILE", str(certificates.path / "user-admin"))
@@ -310,4 +310,4 @@ def test_external_ca_files_are_accepted(tmp_path: Path) -> None:
     config = config_for(tmp_path / "data", security=str(folder))
     with EmbeddedBroker(config) as broker, Admin(broker.address, security=root) as admin:
         admin.create_topic("t")
-        look(broker)  # no signer is available, which is not an error
+        check(broker)  # no signer is available, which is not an error

@@ -99,7 +99,7 @@ def test_a_replayed_log_gives_the_same_grants_as_a_snapshot(
         for state in (live, restored):
             with suppress(RefusedError):
                 state.adopt(
-                    state_machine.judge(state, index, decode_command(encode_command(command)))
+                    state_machine.evaluate(state, index, decode_command(encode_command(command)))
                 )
         roles = {name for name in live.grants if name.startswith("role:")}
         given_out = {grant.right for each in live.grants.values() for grant in each}
@@ -111,7 +111,7 @@ def test_change_is_atomic_and_survives_a_snapshot() -> None:
     state = ClusterState()
     add = (parse_grant("read t"), parse_grant("operate"))
     command = decode_command(encode_command(AlterGrants("bob", add, ())))
-    state.adopt(state_machine.judge(state, 1, command))
+    state.adopt(state_machine.evaluate(state, 1, command))
     read = ClusterState()
     read.load(state.encode())
     assert read.grants == state.grants == {"bob": (Grant("read", "topic", "t"), Grant("operate"))}

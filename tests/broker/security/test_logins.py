@@ -397,10 +397,10 @@ def test_changes_of_two_mechanisms_merge_in_the_log_and_keep_their_order_in_a_sn
     state, restored = ClusterState(), ClusterState()
     for index, keys in enumerate((keys_of("a"), sha_512)):
         command = AlterCredentials("ann", keys, (), b"secret")
-        state.adopt(state_machine.judge(state, index, decode_command(encode_command(command))))
+        state.adopt(state_machine.evaluate(state, index, decode_command(encode_command(command))))
     restored.load(state.encode())
     assert list(restored.users.passwords["ann"]) == [SCRAM_SHA_512, SCRAM_SHA_256]
-    state.adopt(state_machine.judge(state, 2, SetPassword("ann", False, keys_of("c"), b"")))
+    state.adopt(state_machine.evaluate(state, 2, SetPassword("ann", False, keys_of("c"), b"")))
     assert list(state.users.passwords["ann"]) == [SCRAM_SHA_256]
 
 
@@ -414,13 +414,13 @@ def test_users_survive_a_snapshot_and_the_log() -> None:
         RemoveUser("bob"),
     )
     for index, command in enumerate(commands):
-        state.adopt(state_machine.judge(state, index, decode_command(encode_command(command))))
+        state.adopt(state_machine.evaluate(state, index, decode_command(encode_command(command))))
     read = ClusterState()
     read.load(state.encode())
     assert read.users == state.users
     assert read.users.secret == b"first"
     assert list(read.users.passwords) == ["ann"]
-    state.adopt(state_machine.judge(state, 9, RemoveUser("ann")))
+    state.adopt(state_machine.evaluate(state, 9, RemoveUser("ann")))
     assert not state.grants
 
 
@@ -444,9 +444,9 @@ def test_users_survive_a_snapshot_and_the_log() -> None:
 )
 def test_invalid_user_is_refused(command: Any, problem: str) -> None:
     state = ClusterState()
-    state.adopt(state_machine.judge(state, 1, SetPassword("ann", True, keys_of("a"), b"")))
+    state.adopt(state_machine.evaluate(state, 1, SetPassword("ann", True, keys_of("a"), b"")))
     with pytest.raises(RefusedError, match=problem):
-        state_machine.judge(state, 2, command)
+        state_machine.evaluate(state, 2, command)
 
 
 def test_password_guessing_is_delayed_without_affecting_others() -> None:

@@ -19,7 +19,7 @@ import pytest
 from streambus_broker import BrokerConfig
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_broker.errors import ConfigError
-from streambus_broker.http.https import GREETING_MAX
+from streambus_broker.http.https import HANDSHAKES_MAX
 from streambus_broker.network.connection import Connection as BrokerConnection
 from streambus_broker.requests.authorizer import Callers
 from streambus_broker.security.credentials import Credentials, CredentialsError
@@ -367,7 +367,7 @@ def test_clients_without_a_handshake_are_evicted_for_others(
         host, _, port = str(broker.http_address).rpartition(":")
         silent = [
             held.enter_context(socket.create_connection((host, int(port)), 60))
-            for _ in range(GREETING_MAX + 10)
+            for _ in range(HANDSHAKES_MAX + 10)
         ]
         for each in silent[:10]:
             assert each.recv(1) == b"", "the oldest are dropped"
@@ -429,16 +429,16 @@ def test_only_valid_new_files_are_reloaded(tmp_path: Path) -> None:
     logger = sink.logger("broker", {"broker": "info"})
     credentials = Credentials(folder, 1)
     first = credentials.data
-    credentials.look(0, logger)
+    credentials.check(0, logger)
     assert credentials.data is first
     certificates.broker(1)
-    credentials.look(0, logger)
+    credentials.check(0, logger)
     renewed = credentials.data
     assert renewed is not first
     (tmp_path / "broker-1" / "broker.key").write_text("no key")
-    credentials.look(0, logger)
+    credentials.check(0, logger)
     assert credentials.data is renewed
-    credentials.look(int(credentials.expires_s * 1000) - 86_400_000, logger)
+    credentials.check(int(credentials.expires_s * 1000) - 86_400_000, logger)
     said = [json.loads(line) for line in log.getvalue().splitlines()]
     assert [each["level"] for each in said] == ["info", "error", "warning"]
     assert "expires in 1 days" in said[-1]["event"]

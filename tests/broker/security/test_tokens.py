@@ -93,8 +93,8 @@ def tokens(keys_file: Path) -> Tokens:
 
 def test_valid_token_identifies_the_user_until_it_expires(tokens: Tokens) -> None:
     now = int(time.time())
-    assert tokens.judge(token_of(exp=now + 60)) == ("shop", b"", (now + 60) * 1000)
-    assert tokens.judge(token_of(aud=["other", AUDIENCE], iat=now, jti="x")).user == "shop"
+    assert tokens.evaluate(token_of(exp=now + 60)) == ("shop", b"", (now + 60) * 1000)
+    assert tokens.evaluate(token_of(aud=["other", AUDIENCE], iat=now, jti="x")).user == "shop"
 
 
 @pytest.mark.parametrize(
@@ -132,7 +132,7 @@ def test_token_from_another_library_is_accepted(tokens: Tokens) -> None:
         claims = {"iss": ISSUER, "aud": AUDIENCE, "sub": "shop", "exp": now + 60}
         header = {"alg": algorithm, "kid": key_id}
         signed = jwt.encode(header, claims, kind.import_key(pem))
-        assert tokens.judge(signed).user == "shop"
+        assert tokens.evaluate(signed).user == "shop"
 
 
 # --- rejected tokens ---------------------------------------------------------------------------
@@ -192,7 +192,7 @@ HOSTILE: dict[str, Callable[[], str]] = {
 def test_invalid_token_is_refused(tokens: Tokens, what: str) -> None:
     token = HOSTILE[what]()
     with pytest.raises(SaslError) as caught:
-        tokens.judge(token)
+        tokens.evaluate(token)
     assert not token or token not in str(caught.value)
 
 
@@ -204,7 +204,7 @@ def test_tampered_token_is_refused(tokens: Tokens, data: st.DataObject) -> None:
     if other == good[at]:
         return
     with pytest.raises(SaslError):
-        tokens.judge(good[:at] + other + good[at + 1 :])
+        tokens.evaluate(good[:at] + other + good[at + 1 :])
 
 
 @given(st.binary(max_size=300))
@@ -222,8 +222,8 @@ def test_clock_four_years_ahead_refuses_an_old_token(keys_file: Path) -> None:
     config = BrokerConfig(**settings_of(keys_file))  # type: ignore[arg-type]  # by keyword
     ahead = Tokens(config, lambda: int((time.time() + 4 * YEAR_S) * 1000))
     with pytest.raises(SaslError, match="has expired"):
-        ahead.judge(token_of())
-    assert ahead.judge(token_of(exp=int(time.time()) + 4 * YEAR_S + 60)).user == "shop"
+        ahead.evaluate(token_of())
+    assert ahead.evaluate(token_of(exp=int(time.time()) + 4 * YEAR_S + 60)).user == "shop"
 
 
 # --- keys --------------------------------------------------------------------------------------

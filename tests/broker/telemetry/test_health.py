@@ -2,13 +2,13 @@ from __future__ import annotations
 
 import pytest
 
-from streambus_broker.telemetry.health import Facts, Health, judge
+from streambus_broker.telemetry.health import Facts, Health, evaluate
 
 GOOD = Facts(1000, True, False, None, False, 0.01, 0.1, 5, 100, 0)
 
 
 def judged(**facts: object) -> Health:
-    return judge(GOOD._replace(**facts))  # type: ignore[arg-type]  # by keyword
+    return evaluate(GOOD._replace(**facts))  # type: ignore[arg-type]  # by keyword
 
 
 def test_a_healthy_broker_is_live_and_ready() -> None:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from streambus_client._blocking._spin import REST_REQUESTS, Spin, may_spin
+from streambus_client._blocking._spin import BACKOFF_REQUESTS, Spin, may_spin
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -42,7 +42,7 @@ def test_unsuccessful_spin_ends_and_backs_off(pair: Pair) -> None:
     assert spin.receive(ours, 100) is None
     assert time.monotonic() - began < 5, "the bound is 100 µs; this machine may be busy"
     theirs.sendall(b"late")
-    for _ in range(REST_REQUESTS):
+    for _ in range(BACKOFF_REQUESTS):
         assert spin.receive(ours, 100) is None
     assert spin.receive(ours, 100) == b"late"
 

@@ -29,7 +29,7 @@ def test_late_response_is_delivered_once() -> None:
         connection = BlockingConnection(Address("127.0.0.1", node), options, None)
         connection.socket, broker = socket.socketpair()
         call = FetchCall(node, FetchRequest(0, 0, 0, ()), ())
-        late = Arrival(connection.core, began=0.0, patience_s=0.0)
+        late = Arrival(connection.core, began=0.0, wait_limit_s=0.0)
         flights.append(Flight(call, connection, 0.0, late))
         brokers.append(broker)
     brokers[0].send(b"an answer")

@@ -14,14 +14,14 @@ from streambus_client._backoff import FAILOVER_S
 from streambus_client._blocking._connection import BlockingConnection
 from streambus_client._network.endpoints import Endpoints
 from streambus_client._network.operations import (
-    ANSWER_S,
-    LOOK_PAUSE_S,
+    LEADER_CHECK_PAUSE_S,
     OVERDUE_S,
+    RESPONSE_TIMEOUT_S,
     Call,
-    Looks,
+    LeaderCheckSchedule,
     Session,
     at_leader,
-    connect_patience_s,
+    connect_timeout_s,
     find_successor,
 )
 from streambus_client._options import ClientOptions
@@ -68,7 +68,7 @@ class World:
         self.session = Session(options, lambda: self.now)
         self.session.cluster.apply(metadata(1, 1), ["t"], SILENT, self.now)
 
-    def look(self, answer: MetadataResponse | None, *wheres: TopicPartition) -> bool:
+    def leader_check(self, answer: MetadataResponse | None, *wheres: TopicPartition) -> bool:
         """Look for a new leader; ``answer`` is another broker's response, if any."""
         operation = find_successor(self.session, SILENT, wheres or (T0,))
         return finish(operation, answer, self)
@@ -105,12 +105,12 @@ def finish(
 
 
 def test_leader_checks_are_frequent_only_during_failover() -> None:
-    looks = Looks(10.0)
+    looks = LeaderCheckSchedule(10.0)
     assert looks.at == 10.0
     looks.done(10.1)
-    assert looks.at == pytest.approx(10.1 + LOOK_PAUSE_S)
+    assert looks.at == pytest.approx(10.1 + LEADER_CHECK_PAUSE_S)
     looks.done(10.0 + FAILOVER_S)
-    assert looks.at == pytest.approx(10.0 + FAILOVER_S + ANSWER_S)
+    assert looks.at == pytest.approx(10.0 + FAILOVER_S + RESPONSE_TIMEOUT_S)
 
 
 @pytest.mark.parametrize(
@@ -128,20 +128,20 @@ def test_successor_of_silent_leader_is_found(
 ) -> None:
     world = World()
     world.now += 1
-    assert world.look(metadata(*leaders, brokers=brokers)) is found
+    assert world.leader_check(metadata(*leaders, brokers=brokers)) is found
 
 
 def test_one_partition_that_moved_is_enough() -> None:
     world = World()
     world.now += 1
-    assert world.look(metadata(1, 2), T0, TopicPartition("t", 1))
+    assert world.leader_check(metadata(1, 2), T0, TopicPartition("t", 1))
 
 
 def test_no_new_leader_is_found_if_no_broker_responds() -> None:
     world = World()
     began = world.now = 200.0
-    assert not world.look(None)
-    assert world.now - began <= ANSWER_S + 1.0
+    assert not world.leader_check(None)
+    assert world.now - began <= RESPONSE_TIMEOUT_S + 1.0
 
 
 def test_the_silent_broker_is_asked_last() -> None:
@@ -155,7 +155,7 @@ def test_the_silent_broker_is_asked_last() -> None:
 
 def test_recent_lookup_is_not_repeated() -> None:
     world = World()
-    world.now += LOOK_PAUSE_S / 4
+    world.now += LEADER_CHECK_PAUSE_S / 4
     operation = find_successor(world.session, SILENT, (T0,))
     with pytest.raises(StopIteration) as end:
         next(operation)
@@ -167,11 +167,11 @@ def test_another_leader_ends_the_wait_for_a_silent_one(repeatable: bool) -> None
     world = World()
     effect = first_attempt(world, repeatable=repeatable)
     assert effect.timeout_s == (FAILOVER_S if repeatable else 30.0)
-    assert effect.look is not None
+    assert effect.leader_check is not None
     world.now += 1
-    assert not finish(effect.look(), metadata(1, 1), world)
+    assert not finish(effect.leader_check(), metadata(1, 1), world)
     world.now += 1
-    assert finish(effect.look(), metadata(2, 1), world)
+    assert finish(effect.leader_check(), metadata(2, 1), world)
 
 
 @pytest.mark.parametrize("alive", [False, True])
@@ -184,15 +184,15 @@ def test_non_idempotent_request_is_resent_if_only_connection_is_dead(
     given_up = []
     for _ in range(5):
         world.now += FAILOVER_S / 2
-        assert effect.look is not None
-        given_up.append(finish(effect.look(), metadata(1, 1), world, alive=alive))
+        assert effect.leader_check is not None
+        given_up.append(finish(effect.leader_check(), metadata(1, 1), world, alive=alive))
     assert given_up == [False, False, alive, alive, alive]
 
 
 def test_no_leader_check_without_retries() -> None:
     world = World()
     effect = first_attempt(world, repeatable=False, retries_max=0)
-    assert (effect.look, effect.timeout_s) == (None, 30.0)
+    assert (effect.leader_check, effect.timeout_s) == (None, 30.0)
 
 
 def first_attempt(world: World, *, repeatable: bool, retries_max: int | None = None) -> Call:
@@ -208,7 +208,7 @@ def first_attempt(world: World, *, repeatable: bool, retries_max: int | None = N
 
 
 def test_connect_timeout_grows_after_failover_period() -> None:
-    waits = [connect_patience_s(failures) for failures in range(7)]
+    waits = [connect_timeout_s(failures) for failures in range(7)]
     assert sum(waits[:4]) == pytest.approx(FAILOVER_S)
     assert waits[3:] == [waits[0], 2 * waits[0], 4 * waits[0], 8 * waits[0]]
     assert waits[0] > OVERDUE_S

@@ -24,7 +24,7 @@ from streambus_client._network.operations import Session
 from streambus_client._options import ClientOptions, ProducerOptions
 from streambus_client._producer.core import OneRecord, ProducerCore, send_one
 from streambus_client._producer.encoding import encode_pending
-from streambus_client._producer.idempotence import EPOCH_MAX, Sequencer, Verdict, judge
+from streambus_client._producer.idempotence import EPOCH_MAX, Sequencer, Verdict, classify
 from streambus_client._types import TopicPartition
 from streambus_client.errors import ClientError, ConnectionLostError, InvalidArgumentError
 from streambus_protocol import (
@@ -96,7 +96,7 @@ def test_producer_id_used_by_another_writer_is_abandoned() -> None:
 def test_errors_are_classified_by_implied_log_state(
     code: ErrorCode, uncertain: bool, verdict: Verdict
 ) -> None:
-    assert judge(code, uncertain=uncertain) is verdict
+    assert classify(code, uncertain=uncertain) is verdict
 
 
 @pytest.mark.parametrize("acks", [0, 1])

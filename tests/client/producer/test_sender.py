@@ -228,7 +228,7 @@ def test_deleted_topic_ends_its_batches() -> None:
     batch = submit(core, 0)
     core.session.cluster.apply(MetadataResponse("c", 1, (), ()), ("t",), HERE, 0.0)
     assert core.sender.topics_without_leader(0.0) == ["t"]
-    core.sender.leaders_asked(["t"], None, 0.0)
+    core.sender.leaders_requested(["t"], None, 0.0)
     assert isinstance(batch.outcome.error, ClientError)
     assert core.accumulator.empty
 

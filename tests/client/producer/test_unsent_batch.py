@@ -34,6 +34,6 @@ def test_unsent_batch_is_written_with_new_sequence() -> None:
     core.append(TopicPartition("t", 0), None, b"after", None, 5, 20)
     core.session.cluster.mark_stale("t")
     outage = BrokerUnreachableError({"a:1": "Connection refused"})
-    sender.leaders_asked(["t"], outage, run.clock.now)
+    sender.leaders_requested(["t"], outage, run.clock.now)
     deliver()
     assert log.values == [b"before", b"after"]

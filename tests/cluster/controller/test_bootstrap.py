@@ -52,7 +52,7 @@ def test_late_initial_voter_becomes_a_full_voter():
         await asyncio.sleep(3)
         hosts.kill(first, power_loss=False)
         await cluster.until(
-            lambda: late.node.state.living == {2, 3}, "a majority with the late one"
+            lambda: late.node.state.live_brokers == {2, 3}, "a majority with the late one"
         )
 
     cluster.run(script)

@@ -26,9 +26,9 @@ if TYPE_CHECKING:
 def cluster_of(*newest: int, level: int = 1) -> ClusterState:
     """A cluster whose brokers have releases with these newest levels."""
     state = ClusterState()
-    state.adopt(state_machine.judge(state, 1, c.FormCluster("id", level)))
+    state.adopt(state_machine.evaluate(state, 1, c.FormCluster("id", level)))
     for number, level_max in enumerate(newest, 1):
-        state.adopt(state_machine.judge(state, number + 1, broker(number, 1, level_max)))
+        state.adopt(state_machine.evaluate(state, number + 1, broker(number, 1, level_max)))
     return state
 
 

@@ -21,31 +21,31 @@ YEAR_MS = 365 * 86_400_000
 def test_one_wrong_clock_of_three_does_not_count(broker: int, wrong_ms: int) -> None:
     time = CommonTime()
     for each in (1, 2, 3):
-        time.heard(each, NOW_MS + (wrong_ms if each == broker else each), 10.0)
+        time.observe(each, NOW_MS + (wrong_ms if each == broker else each), 10.0)
     assert time.agreed_ms({1, 2, 3}, 12.0) in range(NOW_MS + 2000, NOW_MS + 2004)
 
 
 def test_with_half_of_the_clocks_ahead_the_time_is_not_ahead() -> None:
     time = CommonTime()
-    time.heard(1, NOW_MS, 0.0)
-    time.heard(2, NOW_MS + YEAR_MS, 0.0)
+    time.observe(1, NOW_MS, 0.0)
+    time.observe(2, NOW_MS + YEAR_MS, 0.0)
     assert time.agreed_ms({1, 2}, 0.0) == time.agreed_ms({1, 2, 3}, 0.0) == NOW_MS
 
 
 def test_two_distant_clocks_are_tied_until_a_third_reports() -> None:
     time = CommonTime()
-    time.heard(1, NOW_MS, 0.0)
-    time.heard(2, NOW_MS - YEAR_MS, 0.0)
+    time.observe(1, NOW_MS, 0.0)
+    time.observe(2, NOW_MS - YEAR_MS, 0.0)
     assert time.is_tied({1, 2, 3})
-    time.heard(3, NOW_MS, 0.0)
+    time.observe(3, NOW_MS, 0.0)
     assert not time.is_tied({1, 2, 3})
 
 
 def test_minority_cannot_agree_on_a_time() -> None:
     time = CommonTime()
-    time.heard(1, NOW_MS, 0.0)
-    time.heard(7, NOW_MS, 0.0)  # removed since
-    time.heard(2, -1, 0.0)  # an earlier version reports no time
+    time.observe(1, NOW_MS, 0.0)
+    time.observe(7, NOW_MS, 0.0)  # removed since
+    time.observe(2, -1, 0.0)  # an earlier version reports no time
     assert time.agreed_ms({1, 2}, 0.0) == UNKNOWN_MS
     assert time.agreed_ms({1}, 0.0) == NOW_MS
     time.left()
@@ -55,9 +55,9 @@ def test_minority_cannot_agree_on_a_time() -> None:
 def test_broker_waits_for_cluster_time_then_uses_the_earlier_clock() -> None:
     time = CommonTime()
     assert time.earlier_ms(NOW_MS, 5.0) is None
-    time.told(UNKNOWN_MS, 5.0)
+    time.set_agreed(UNKNOWN_MS, 5.0)
     assert time.earlier_ms(NOW_MS, 5.0) is None
-    time.told(NOW_MS, 5.0)
+    time.set_agreed(NOW_MS, 5.0)
     assert time.earlier_ms(NOW_MS + YEAR_MS, 6.0) == NOW_MS + 1000
     assert time.earlier_ms(NOW_MS - YEAR_MS, 6.0) == NOW_MS - YEAR_MS
 

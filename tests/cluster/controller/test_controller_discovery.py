@@ -40,7 +40,7 @@ def test_controller_address_is_learned_from_another_broker(absence: str) -> None
             away.process.resume()
         assert new.node is not None
         state = new.node.state
-        await cluster.until(lambda: 3 in state.living, "it is back", within_s=60)
+        await cluster.until(lambda: 3 in state.live_brokers, "it is back", within_s=60)
         assert cluster.controller() is new
 
     cluster.run(script)

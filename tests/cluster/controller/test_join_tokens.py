@@ -214,12 +214,12 @@ def test_tokens_survive_a_snapshot_and_are_dropped_after_expiry() -> None:
         UseJoinToken("a", 2, b"key", 60),
     )
     for index, command in enumerate(commands):
-        state.adopt(state_machine.judge(state, index, decode_command(encode_command(command))))
+        state.adopt(state_machine.evaluate(state, index, decode_command(encode_command(command))))
     read = ClusterState()
     read.load(state.encode())
     assert read.join_tokens == state.join_tokens == {"a": (b"digest", 100, {2: b"key", 3: b""})}
     for refused in (UseJoinToken("a", 2, b"other", 60), UseJoinToken("a", 3, b"key", 100)):
         with pytest.raises(RefusedError):
-            state_machine.judge(state, 9, refused)
-    state.adopt(state_machine.judge(state, 9, AddJoinToken("b", b"digest", (4,), 100, 200)))
+            state_machine.evaluate(state, 9, refused)
+    state.adopt(state_machine.evaluate(state, 9, AddJoinToken("b", b"digest", (4,), 100, 200)))
     assert list(state.join_tokens) == ["b"]

@@ -93,7 +93,7 @@ def test_no_leader_is_elected_during_a_lease() -> None:
                 first = min(arriving)
                 arriving.remove(first)
                 judge, asked_s = controllers[first[1]], first[2]
-                if judge.sessions.heard(1, now_s):
+                if judge.sessions.observe(1, now_s):
                     lease.granted(asked_s, judge.leadership.grant_s(now_s))
             holds = lease.holds(now_s)
             held += holds

@@ -71,7 +71,7 @@ def test_cancellation_restores_the_assignment() -> None:
     before = [each.replicas for each in state.topics["t"].partitions]
     apply(state, register(4))
     changes = apply(state, c.ReplaceBroker(2, 4))
-    assert changes.answer == 3
+    assert changes.result == 3
     assert state.brokers[2].replaced_by == 4
     assert not state.brokers[2].takes_replicas
     assert all(each.adding == (4,) for each in state.topics["t"].partitions)

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 def apply(state: ClusterState, command: Command) -> Changes:
     """Carry a command out, by way of its form in the log."""
     state.index += 1
-    changes = state_machine.judge(state, state.index, decode_command(encode_command(command)))
+    changes = state_machine.evaluate(state, state.index, decode_command(encode_command(command)))
     state.adopt(changes)
     return changes
 
@@ -73,7 +73,7 @@ def in_sync(state: ClusterState, *members: int) -> c.AlterInSync:
 def refused(state: ClusterState, command: Command) -> ErrorCode:
     before = state.encode()
     with pytest.raises(RefusedError) as error:
-        state_machine.judge(state, state.index + 1, decode_command(encode_command(command)))
+        state_machine.evaluate(state, state.index + 1, decode_command(encode_command(command)))
     assert state.encode() == before
     return error.value.code
 
@@ -83,7 +83,7 @@ def refused(state: ClusterState, command: Command) -> ErrorCode:
 
 def test_the_first_id_stays() -> None:
     state = cluster()
-    assert apply(state, c.FormCluster("other")).answer == "id"
+    assert apply(state, c.FormCluster("other")).result == "id"
     assert state.cluster.cluster_id == "id"
 
 
@@ -159,11 +159,11 @@ def test_request_must_name_the_current_session() -> None:
 
     def code(epoch: int, incarnation: bytes = b"i", broker: int = 2) -> ErrorCode:
         with pytest.raises(RefusedError) as error:
-            state.broker_asking(broker, epoch, incarnation)
+            state.requesting_broker(broker, epoch, incarnation)
         return error.value.code
 
     known = state.brokers[2].epoch
-    assert state.broker_asking(2, known, b"i") is state.brokers[2]
+    assert state.requesting_broker(2, known, b"i") is state.brokers[2]
     assert code(known - 1) is ErrorCode.STALE_BROKER_EPOCH
     assert code(known, b"another process") is ErrorCode.STALE_BROKER_EPOCH
     assert code(known, broker=9) is ErrorCode.STALE_BROKER_EPOCH
@@ -172,7 +172,7 @@ def test_request_must_name_the_current_session() -> None:
     assert code(ahead) is code(ahead, broker=9) is ErrorCode.OFFSET_NOT_AVAILABLE
     assert ErrorCode.OFFSET_NOT_AVAILABLE.retriable
     apply(state, register(2))
-    assert state.broker_asking(2, ahead, b"i").epoch == ahead
+    assert state.requesting_broker(2, ahead, b"i").epoch == ahead
     fence(state, 2)
     assert code(ahead) is ErrorCode.STALE_BROKER_EPOCH
 
@@ -194,7 +194,7 @@ def test_maintenance_keeps_leadership_away_until_it_ends() -> None:
     apply(state, c.ElectLeaders(None, unclean=False))
     assert part(state).leader == second
     apply(state, c.SetMaintenance(first, False))
-    assert apply(state, c.ElectLeaders(None, unclean=False)).answer == 1
+    assert apply(state, c.ElectLeaders(None, unclean=False)).result == 1
     assert part(state).leader == first
 
 
@@ -204,7 +204,7 @@ def test_unclean_election_accepts_any_replica_and_is_reported() -> None:
     fence(state, first)
     fence(state, second, third)
     apply(state, register(first))
-    assert apply(state, c.ElectLeaders(None, unclean=False)).answer == 0
+    assert apply(state, c.ElectLeaders(None, unclean=False)).result == 0
     changes = apply(state, c.ElectLeaders((("t", 0),), unclean=True))
     assert "acknowledged records may be lost" in changes.warnings[0]
     assert (part(state).leader, part(state).in_sync) == (first, (first,))
@@ -306,7 +306,7 @@ def test_in_sync_sets_are_validated_individually() -> None:
         (*old[:2], old[2] - 9, *old[3:]),
     )
     changes = apply(state, c.AlterInSyncs(1, wanted))
-    assert changes.answer == [
+    assert changes.result == [
         0, ErrorCode.STALE_PARTITION_EPOCH, 0, ErrorCode.STALE_PARTITION_EPOCH,
         ErrorCode.FENCED_LEADER_EPOCH, ErrorCode.UNKNOWN_TOPIC, ErrorCode.UNKNOWN_PARTITION,
     ]  # fmt: skip
@@ -420,8 +420,8 @@ def test_broker_with_replicas_is_not_removed() -> None:
 
 def test_producer_ids_are_handed_out_once() -> None:
     state = cluster()
-    first = apply(state, TakeProducerIds(1000)).answer
-    assert apply(state, TakeProducerIds(1000)).answer == first + 1000
+    first = apply(state, TakeProducerIds(1000)).result
+    assert apply(state, TakeProducerIds(1000)).result == first + 1000
 
 
 @pytest.mark.parametrize("data", [b"", b"\x93\x02\x01\x01", b"\x92\x01\x63", b"\x92\x01\x02"])

@@ -65,10 +65,10 @@ def test_full_disks_refuse_only_records_until_space_is_freed(brokers, remedy):
 def test_the_refusal_names_the_free_space_at_which_writing_resumes():
     free = iter([999, 1249, 1250])
     guard = DiskGuard("data", 1000, lambda _: (next(free), 10_000))
-    guard.look([])
-    guard.look([])
+    guard.check([])
+    guard.check([])
     assert "1249 bytes are free, and writing resumes at 1250" in str(guard.problem())
-    guard.look([])
+    guard.check([])
     assert guard.problem() is None
 
 

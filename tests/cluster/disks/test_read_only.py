@@ -35,12 +35,12 @@ def test_read_only_leader_steps_down_and_leaves_the_in_sync_set() -> None:
     assert (part(state).leader, part(state).leader_epoch) == (second, before + 1)
     assert part(state).in_sync == (second, third)
     assert not state.brokers[first].leads
-    assert apply(state, c.ElectLeaders(None, unclean=False)).answer == 0, "it is not preferred now"
+    assert apply(state, c.ElectLeaders(None, unclean=False)).result == 0, "it is not preferred now"
     assert refused(state, in_sync(state, first, second, third)) is ErrorCode.STALE_BROKER_EPOCH
     set_read_only(state, first, on=False)
     assert part(state).leader == second, "it has to catch up first"
     apply(state, in_sync(state, first, second, third))
-    assert apply(state, c.ElectLeaders(None, unclean=False)).answer == 1
+    assert apply(state, c.ElectLeaders(None, unclean=False)).result == 1
     assert part(state).leader == first
 
 

@@ -26,7 +26,7 @@ async def lose_all(cluster: CalmCluster, admin: AsyncAdmin) -> ClusterState:
     state = node.state
 
     def is_fenced(number: int) -> bool:
-        return number not in state.living
+        return number not in state.live_brokers
 
     await admin.alter_member(CONTROLLER, "transfer")
     await admin.create_topic("t", config={"min_insync_replicas": 1})
@@ -50,7 +50,7 @@ def test_a_shorter_log_returns_during_the_election() -> None:
         async with AsyncAdmin(hosts.bootstrap, random=Random(1)) as admin:
             state = await lose_all(cluster, admin)
             hosts.start(hosts.hosts[LONGER])
-            await cluster.until(lambda: LONGER in state.living, "the return")
+            await cluster.until(lambda: LONGER in state.live_brokers, "the return")
             await admin.describe_cluster()
             controller = hosts.hosts[CONTROLLER]
             for voter in (2, 3):
@@ -58,7 +58,7 @@ def test_a_shorter_log_returns_during_the_election() -> None:
             hosts.start(hosts.hosts[SHORTER])
             await asyncio.sleep(0.1)  # virtual time
             await admin.elect_leaders([WHERE], unclean=True)
-            assert SHORTER in state.living
+            assert SHORTER in state.live_brokers
             assert state.partition(*WHERE).leader == LONGER
 
     cluster.run(script)

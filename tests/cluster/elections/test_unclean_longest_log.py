@@ -30,7 +30,7 @@ def test_the_replica_that_left_last_leads(longer: int, stall_s: float) -> None:
         state = node.state
 
         def is_fenced(number: int) -> bool:
-            return number not in state.living
+            return number not in state.live_brokers
 
         async with (
             AsyncAdmin(hosts.bootstrap, random=Random(1)) as admin,
@@ -48,7 +48,7 @@ def test_the_replica_that_left_last_leads(longer: int, stall_s: float) -> None:
                 await cluster.until(partial(is_fenced, number), "the fence")
         for number in (shorter, longer):
             hosts.start(hosts.hosts[number])
-        await cluster.until(lambda: {shorter, longer} <= state.living, "the return")
+        await cluster.until(lambda: {shorter, longer} <= state.live_brokers, "the return")
         async with AsyncAdmin(hosts.bootstrap, random=Random(3)) as admin:
             await admin.alter_member(CONTROLLER, "transfer")
             if stall_s:

@@ -137,7 +137,7 @@ def test_failed_action_is_retried_after_a_pause() -> None:
     answer = data_of(1, error=ErrorCode.OFFSET_OUT_OF_RANGE, log_start_offset=20)
     assert session.received((answer,), 5.0) == [StartOver(1, 20)]
     session.positioned(1, 10, 2)
-    session.rests(1, 5.0)
+    session.back_off(1, 5.0)
     assert session.request(5.0) == ((), ())
     assert session.received((answer,), 5.1) == []
     assert session.retry_at_s == 5.0 + RETRY_S

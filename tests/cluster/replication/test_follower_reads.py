@@ -92,7 +92,7 @@ class RackedCluster:
     def stop(self) -> None:
         """End all processes."""
         for server in self.servers.values():
-            server.ask_to_stop()
+            server.request_stop()
         for server in self.servers.values():
             server.stop()
 

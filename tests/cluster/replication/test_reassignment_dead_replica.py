@@ -51,7 +51,7 @@ def test_a_broker_dies_just_before(factor: int | None, power_loss: bool) -> None
                 await admin.set_replication_factor("t", factor)
             else:
                 await admin.reassign({where: (DEAD,)})
-            await world.until(lambda: DEAD not in state.living, "the fence")
+            await world.until(lambda: DEAD not in state.live_brokers, "the fence")
             assert state.partition(*where).in_sync == (2, 3)[:factor]
             assert (await producer.send("t", b"")).offset == 1
 

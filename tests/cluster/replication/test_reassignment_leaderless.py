@@ -19,7 +19,7 @@ def test_an_unclean_election_ends_the_replacement_of_a_dead_broker() -> None:
     state = cluster(3, topic=False)
     apply(state, topic_of(factor=1))
     (dead,) = part(state).replicas
-    new = min(state.living - {dead})
+    new = min(state.live_brokers - {dead})
     fence(state, dead)
     apply(state, c.ReplaceBroker(dead, new))
     apply(state, c.ElectLeaders(None, unclean=True, fullest=(("t", 0, new),)))

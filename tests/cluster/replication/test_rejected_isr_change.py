@@ -32,7 +32,7 @@ def test_rejected_isr_change_commits_replicated_records() -> None:
         node = leader.node
         assert node is not None
         hosts.kill(follower, power_loss=False)
-        await cluster.until(lambda: follower.node_id not in node.state.living, "it is fenced")
+        await cluster.until(lambda: follower.node_id not in node.state.live_brokers, "it is fenced")
 
         propose, asked, arrives = node.propose, asyncio.Event(), asyncio.Event()
 
@@ -48,7 +48,9 @@ def test_rejected_isr_change_commits_replicated_records() -> None:
         now_ms = cluster.simulation.wall_clock_ms
         async with AsyncProducer(hosts.bootstrap, random=Random(1), now_ms=now_ms) as producer:
             sending = asyncio.create_task(producer.send(TOPIC, b"v"))
-            await cluster.until(lambda: follower.node_id not in node.state.living, "it is fenced")
+            await cluster.until(
+                lambda: follower.node_id not in node.state.live_brokers, "it is fenced"
+            )
             await asyncio.sleep(3.0)  # of virtual time: all fetches come to rest
             assert not sending.done()
             arrives.set()

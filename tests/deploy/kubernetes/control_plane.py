@@ -134,7 +134,7 @@ class ControlPlane:
         self._stack.callback(process.kill)
 
     def _write_credentials(self) -> None:
-        authority = Authority.found()
+        authority = Authority.create()
         certificate, key = authority.issue("broker", "1", [HOST, "kubernetes.default.svc"])
         server = {"server": f"https://{HOST}:{PORT}", "certificate-authority": "ca.crt"}
         config = {

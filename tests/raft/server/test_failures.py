@@ -18,7 +18,7 @@ from streambus_raft import (
 )
 from streambus_raft._model.envelope import Envelope, decode_envelope, encode_envelope
 from streambus_raft._server.replica import Replica
-from streambus_raft._server.sessions import ANSWERS_MAX
+from streambus_raft._server.sessions import RESULTS_MAX
 from streambus_raft.errors import (
     AnswerForgottenError,
     EnvelopeError,
@@ -341,7 +341,7 @@ def test_session_evicted_within_entry_keeps_its_results(
 def test_evicted_request_is_never_reapplied() -> None:
     """This holds for any request order; here the newest arrives first."""
     replica, session = replica_with_session()
-    count = ANSWERS_MAX + 10
+    count = RESULTS_MAX + 10
     requests = [SessionRequest(session, sequence, 1) for sequence in range(count, 0, -1)]
     replica.apply(2, Envelope(1, 2, [put("a", 1)] * count, requests))
     for sequence in range(1, count + 1):
@@ -358,7 +358,7 @@ def test_retry_of_acknowledged_or_evicted_result_is_rejected() -> None:
         replica.apply(1 + sequence, one(session, sequence, 1))
     replica.apply(4, one(session, 3, 3))
     assert isinstance(replica.apply(5, one(session, 1, 3))[0], AnswerForgottenError)
-    for sequence in range(4, 4 + ANSWERS_MAX + 1):
+    for sequence in range(4, 4 + RESULTS_MAX + 1):
         replica.apply(2 + sequence, one(session, sequence, 3))
     answer = replica.apply(5000, one(session, 3, 3))[0]
     assert isinstance(answer, AnswerForgottenError | SessionExpiredError)

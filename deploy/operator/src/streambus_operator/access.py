@@ -39,14 +39,14 @@ def authority_name(cluster: Document) -> str:
     return "" if cluster["spec"]["insecure"] else cluster["spec"].get("securitySecret", default)
 
 
-def found_authority(api: Kubernetes, cluster: Document) -> None:
+def bootstrap_ca(api: Kubernetes, cluster: Document) -> None:
     """Create a new cluster's CA, unless the cluster already has one or needs none.
 
     The Secret has no owner: like the volumes, it outlives the cluster's resource.
     """
     name = authority_name(cluster)
     if name and "securitySecret" not in cluster["spec"] and api.get("Secret", name) is None:
-        api.create(secret_of(name, Authority.found().files()))
+        api.create(secret_of(name, Authority.create().files()))
 
 
 def read_authority(api: Kubernetes, cluster: Document) -> Authority:

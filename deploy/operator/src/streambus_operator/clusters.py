@@ -9,13 +9,13 @@ from lightkube.utils.quantity import parse_quantity
 
 from streambus_broker.kubernetes.command import manifests
 from streambus_broker.kubernetes.values import CHOICES
-from streambus_operator.access import administer, authority_name, found_authority
+from streambus_operator.access import administer, authority_name, bootstrap_ca
 from streambus_operator.errors import BlockedError
 from streambus_operator.observing import CLAIM, by_broker, observe
 from streambus_operator.planning import Action, Observed, Step, next_step
 from streambus_operator.resources import (
+    BOOTSTRAPPED,
     DRAINING,
-    FOUNDED,
     Document,
     Outcome,
     check_identity,
@@ -46,7 +46,7 @@ def reconcile(api: Kubernetes, cluster: Document) -> Outcome:
     name = cluster["metadata"]["name"]
     if api.get("StatefulSet", name) is None:
         _check_claims(api, cluster)
-        found_authority(api, cluster)
+        bootstrap_ca(api, cluster)
     with administer(api, cluster) as admin:
         _apply_manifests(api, cluster)
         stateful_set = api.get("StatefulSet", name)
@@ -68,16 +68,16 @@ def reconcile(api: Kubernetes, cluster: Document) -> Outcome:
     return Outcome(step.reason, step.message)
 
 
-def _founding_fields(cluster: Document) -> str:
+def _bootstrap_fields(cluster: Document) -> str:
     return f"voters: {cluster['spec']['voters']}, insecure: {cluster['spec']['insecure']}".lower()
 
 
 def _check_claims(api: Kubernetes, cluster: Document) -> None:
     """Reject volumes left by an earlier resource with different immutable fields."""
     for claim in by_broker(api, CLAIM, cluster["metadata"]["name"]).values():
-        founded = claim["metadata"].get("annotations", {}).get(FOUNDED)
-        if founded not in (None, _founding_fields(cluster)):
-            problem = f"claim {claim['metadata']['name']} belongs to a cluster with {founded}"
+        bootstrapped = claim["metadata"].get("annotations", {}).get(BOOTSTRAPPED)
+        if bootstrapped not in (None, _bootstrap_fields(cluster)):
+            problem = f"claim {claim['metadata']['name']} belongs to a cluster with {bootstrapped}"
             raise BlockedError(f"{problem}; create the resource with these values")
 
 
@@ -103,7 +103,7 @@ def _apply_manifests(api: Kubernetes, cluster: Document) -> None:
             # `planning` decides when pods restart and how many there are.
             document["spec"]["updateStrategy"] = {"type": "OnDelete"}
             (template,) = document["spec"]["volumeClaimTemplates"]
-            template["metadata"]["annotations"] = {FOUNDED: _founding_fields(cluster)}
+            template["metadata"]["annotations"] = {BOOTSTRAPPED: _bootstrap_fields(cluster)}
             if present is not None:
                 for key in ("replicas", "volumeClaimTemplates"):  # the latter is immutable
                     document["spec"][key] = present["spec"][key]

@@ -20,9 +20,9 @@ from streambus_operator.resources import (
     Document,
     Outcome,
     check_identity,
+    conflict_of,
     is_deleted,
     name_in_cluster,
-    rival_of,
     status_of,
 )
 
@@ -72,7 +72,7 @@ def _reconcile(api: Kubernetes, resource: Document) -> Outcome:
     with _managing(api, cluster) as admin:
         if kind == GRANT:
             return grants.reconcile(admin, resource, siblings)
-        if rival := rival_of(resource, siblings):
+        if rival := conflict_of(resource, siblings):
             raise BlockedError(f"{kind} {rival} has the same name in the cluster: delete one")
         if kind == USER:
             return users.reconcile(api, admin, cluster, resource)
@@ -96,7 +96,7 @@ def _clean_up(api: Kubernetes, resource: Document) -> None:
     with _managing(api, cluster) as admin:
         if kind == GRANT:
             grants.reconcile(admin, resource, siblings)
-        elif rival_of(resource, siblings):
+        elif conflict_of(resource, siblings):
             return
         elif kind == USER:
             users.remove(api, admin, resource)

@@ -101,8 +101,8 @@ class Observed:
     @property
     def needs_partitions(self) -> bool:
         """Whether the next step depends on where the replicas are."""
-        unbegun = self.surplus and self.members[max(self.surplus)].replaced_by < 0
-        return bool(unbegun) or any(claim.lost for claim in self.claims.values())
+        not_started = self.surplus and self.members[max(self.surplus)].replaced_by < 0
+        return bool(not_started) or any(claim.lost for claim in self.claims.values())
 
 
 class Action(Enum):
@@ -198,7 +198,7 @@ def _risk_of_discarding(seen: Observed, number: int) -> str | None:
                     f"no other broker has {name} in sync; to give its records up, annotate the"
                     f" claim with {LOST}={ACCEPT_LOSS}"
                 )
-    return _unrest(seen) if number in seen.serving else None
+    return _disruption_blocker(seen) if number in seen.serving else None
 
 
 def _revive(seen: Observed) -> Step | None:
@@ -270,14 +270,14 @@ def _drain(seen: Observed) -> Step | None:
 
 
 def _wait(seen: Observed) -> Step | None:
-    unrest = _unrest(seen)
-    if unrest is None:
+    blocker = _disruption_blocker(seen)
+    if blocker is None:
         return None
-    troubles = seen.cluster.troubles if seen.cluster else ()
-    behind = {n for each in troubles for n in each.replicas if n not in each.in_sync + each.adding}
+    problems = seen.cluster.troubles if seen.cluster else ()
+    behind = {n for each in problems for n in each.replicas if n not in each.in_sync + each.adding}
     if any(pod.outdated and (n in behind or not pod.ready) for n, pod in seen.pods.items()):
-        unrest += "; if an outdated pod causes that, delete the pod"
-    return Step("Waiting", unrest)
+        blocker += "; if an outdated pod causes that, delete the pod"
+    return Step("Waiting", blocker)
 
 
 def _report_loss(seen: Observed) -> Step | None:
@@ -289,7 +289,7 @@ def _report_loss(seen: Observed) -> Step | None:
     return None
 
 
-def _unrest(seen: Observed) -> str | None:
+def _disruption_blocker(seen: Observed) -> str | None:
     """Return the reason why no serving broker may be stopped now, if there is one."""
     for number in range(1, seen.size + 1):
         if number not in seen.pods or not seen.pods[number].ready:
@@ -303,8 +303,8 @@ def _unrest(seen: Observed) -> str | None:
             return f"broker {number} is {member.state}"
         if member.pending:
             return f"broker {number}: {member.pending}"
-    for trouble in seen.cluster.troubles:
-        return f"{trouble.topic}[{trouble.partition}] is {trouble.problem.replace('_', ' ')}"
+    for failure in seen.cluster.troubles:
+        return f"{failure.topic}[{failure.partition}] is {failure.problem.replace('_', ' ')}"
     return None
 
 

@@ -18,7 +18,7 @@ LOST = f"{GROUP}/lost"
 ACCEPT_LOSS = "accept-data-loss"
 DRAINING = f"{GROUP}/draining"
 """The claim annotation that the operator sets to the cluster id before removing the broker."""
-FOUNDED = f"{GROUP}/founded-with"
+BOOTSTRAPPED = f"{GROUP}/founded-with"
 """The claim annotation with the spec fields that are immutable for the volume's lifetime."""
 CLUSTER_ID = f"{GROUP}/cluster-id"
 """The annotation with which an administrator accepts a new cluster id after losing all volumes."""
@@ -63,7 +63,7 @@ def is_owned(document: Document, owner: Document) -> bool:
     return any(each["uid"] == owner["metadata"]["uid"] for each in references)
 
 
-def rival_of(resource: Document, siblings: list[Document]) -> str | None:
+def conflict_of(resource: Document, siblings: list[Document]) -> str | None:
     """Return the name of another resource that manages the same topic or user, if there is one.
 
     The oldest resource takes precedence. A resource that is being deleted has the lowest

@@ -41,8 +41,8 @@ def reconcile(admin: Admin, resource: Document) -> Outcome:
         return Outcome()
     # A partition under reassignment lists both old and new replicas. A second request would
     # redirect the reassignment.
-    troubles = admin.describe_cluster().troubles
-    if not any(each.adding or each.removing for each in troubles):
+    problems = admin.describe_cluster().troubles
+    if not any(each.adding or each.removing for each in problems):
         admin.set_replication_factor(name, factor)
     return Outcome("Reassigning", "replicas are being moved")
 

@@ -74,7 +74,7 @@ class BrokerAliases:
 
     def broker_count(self: Any) -> int:
         """Return the number of live brokers in the cluster."""
-        return len(self.node.state.living)
+        return len(self.node.state.live_brokers)
 
     def more_metrics(self, *, detail: bool = False) -> Iterator[Metric]:
         """Yield a subclass's own metrics for ``/metrics``, or for ``/metrics/detail``."""

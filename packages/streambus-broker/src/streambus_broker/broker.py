@@ -23,8 +23,8 @@ from streambus_broker.controller.commands import DeleteTopic
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.coordinators.add_partitions import AddPartitionsManager
 from streambus_broker.coordinators.end_offsets import ASK_S, Ends
+from streambus_broker.coordinators.service import CHECK_INTERVAL_S as COORDINATE_S
 from streambus_broker.coordinators.service import EXPIRE_S, Coordinators
-from streambus_broker.coordinators.service import LOOK_S as COORDINATE_S
 from streambus_broker.coordinators.txn.hanging import CHECK_S as HANGING_S
 from streambus_broker.coordinators.txn.hanging import HangingTransactions
 from streambus_broker.coordinators.txn.markers import Markers
@@ -35,14 +35,14 @@ from streambus_broker.http.history import History
 from streambus_broker.jobs import Jobs
 from streambus_broker.liveness.control import Control
 from streambus_broker.liveness.level_2 import stamp_periodically
-from streambus_broker.liveness.log_comparison import LOOK_S as COMPARE_S
+from streambus_broker.liveness.log_comparison import CHECK_INTERVAL_S as COMPARE_S
 from streambus_broker.liveness.log_comparison import LogComparison
 from streambus_broker.liveness.losses import note_clean_stop
-from streambus_broker.liveness.outage import LOOK_S as OUTAGE_LOOK_S
+from streambus_broker.liveness.outage import CHECK_INTERVAL_S as OUTAGE_CHECK_S
 from streambus_broker.liveness.outage import Outage, why_apart
 from streambus_broker.liveness.registration import IncompatibleReleaseError, Registration
 from streambus_broker.liveness.reporting import REPORT_S, DefaultsReporter
-from streambus_broker.liveness.storage_watch import LOOK_S, StorageWatch
+from streambus_broker.liveness.storage_watch import CHECK_INTERVAL_S, StorageWatch
 from streambus_broker.log.store import LogStore
 from streambus_broker.network.listener import bind
 from streambus_broker.network.server import DataServer
@@ -52,7 +52,7 @@ from streambus_broker.partitions.fetcher import Fetchers
 from streambus_broker.partitions.housekeeping import CHECKPOINT_S, Housekeeping
 from streambus_broker.partitions.isr_shrink_expand import CHECK_S, InSyncRequests
 from streambus_broker.partitions.node import Node
-from streambus_broker.partitions.stamps import LOOK_S as STAMP_S
+from streambus_broker.partitions.stamps import CHECK_INTERVAL_S as STAMP_S
 from streambus_broker.partitions.throttle import Throttle
 from streambus_broker.quorum.bootstrap import find_origin
 from streambus_broker.quorum.identity import keep_group, note_damage, note_repair
@@ -60,7 +60,7 @@ from streambus_broker.quorum.joining import be_taken_in, seeds, withdraw
 from streambus_broker.quorum.metadata import MetadataQuorum
 from streambus_broker.quorum.opening import identify, inspect
 from streambus_broker.quorum.raft_log import LogGapError
-from streambus_broker.requests.guarding import begin_upkeep, problems, set_rules
+from streambus_broker.requests.guarding import problems, set_rules, start_maintenance
 from streambus_broker.requests.links import LinksApi
 from streambus_broker.requests.logins import Logins
 from streambus_broker.requests.pipeline import Pipeline
@@ -70,11 +70,11 @@ from streambus_broker.schemas.registry import Registry
 from streambus_broker.scrubbing.scrubber import Scrubber, scrub
 from streambus_broker.security.loading import load_credentials
 from streambus_broker.status.reporter import StatusReporter
-from streambus_broker.status.stalls import LOOK_S as STALLS_S
+from streambus_broker.status.stalls import CHECK_INTERVAL_S as STALLS_S
 from streambus_broker.status.stalls import Stalls
 from streambus_broker.system import require_supported_system
 from streambus_broker.telemetry import check_tracing
-from streambus_broker.telemetry.health import Facts, judge
+from streambus_broker.telemetry.health import Facts, evaluate
 from streambus_broker.telemetry.lag import LoopLag
 from streambus_broker.telemetry.logs import Logger, LogSink
 from streambus_raft.errors import QuarantinedError, RaftError, StoppedError, StorageFullError
@@ -93,7 +93,7 @@ if TYPE_CHECKING:
 
 _POLL_S = 0.005
 _HTTP_DELAY_S = 0.25
-_FAREWELL_S = 0.05
+_SHUTDOWN_GRACE_S = 0.05
 
 
 async def _until(holds: Callable[[], bool]) -> None:
@@ -174,9 +174,9 @@ class Broker(BrokerAliases):
         self.failed = asyncio.Event()
         self.serving = False
         self.started_s = 0.0
-        self._doors = doors or Environment(steady_s=steady_clock_s)
-        self._directory = DataDirectory(config, self._doors)
-        self._sink = LogSink(log_stream, self._doors.clock_ms)
+        self._environment = doors or Environment(steady_s=steady_clock_s)
+        self._directory = DataDirectory(config, self._environment)
+        self._sink = LogSink(log_stream, self._environment.clock_ms)
         self._logger = self.logger("broker")
         self.jobs = Jobs(self._logger, self._fail)
         self._stack: contextlib.AsyncExitStack
@@ -224,7 +224,7 @@ class Broker(BrokerAliases):
         if server.credentials is not None:
             server.audit = audit = self._directory.open_audit(self.logger("broker"))
             stack.callback(audit.close)
-        if self._doors.scheduler is None:  # busy waiting is useless under virtual time
+        if self._environment.scheduler is None:  # busy waiting is useless under virtual time
             server.stay_awake()
         with self._directory.errors(), self._group_errors():
             await self._make_parts(server)
@@ -240,7 +240,7 @@ class Broker(BrokerAliases):
         if config.kafka_listen not in ("", OFF):
             await self._listen_for_kafka(server)
         await stack.enter_async_context(self.jobs)
-        self.node.stir = self.jobs.stir
+        self.node.wake_all = self.jobs.wake_all
         self.serving = True
         with self._group_errors():
             await stack.enter_async_context(self.quorum.running())
@@ -298,18 +298,18 @@ class Broker(BrokerAliases):
 
     async def _make_parts(self, server: DataServer) -> None:
         """Create the stateful parts, and the request pipeline that leads to them."""
-        config, random = self.config, self._doors.random
+        config, random = self.config, self._environment.random
         identity = identify(
             self.meta_tree, self.data_tree, self._directory, config, random, self._logger
         )
         origin = await find_origin(config, identity, random, server.credentials, self._logger)
         keep_group(self.meta_tree, self.data_tree, identity, origin.group, origin.founders)
-        scrubbed_ms = max(1, self._doors.clock_ms() - max(0, config.scrub_interval_ms))
+        scrubbed_ms = max(1, self._environment.clock_ms() - max(0, config.scrub_interval_ms))
         note_repair(self.meta_tree, self.data_tree, self._directory.damaged_files(), scrubbed_ms)
         state = ClusterState()
         store = LogStore(self.data_tree, config.data_dir, config.tail_cache_bytes)
         self.node = node = Node(
-            config, state, store, server, self._doors, self.logger, self._met_damage
+            config, state, store, server, self._environment, self.logger, self._met_damage
         )
         node.fetch_sessions = FetchSessions(node, Throttle(config.replication_throttle_bytes_per_s))
         node.fetchers = Fetchers(node)
@@ -334,15 +334,18 @@ class Broker(BrokerAliases):
         quorum.transport.awake = self.registration.send_if_due
         self.handlers = make_handlers(node)
         self.coordinators = Coordinators(node, Markers(node, quorum.transport))
-        enlisting = AddPartitionsManager(node, self.coordinators, quorum.transport)
-        node.enlist, node.release_offsets = enlisting.enlist, self.coordinators.release
+        partition_adder = AddPartitionsManager(node, self.coordinators, quorum.transport)
+        node.add_to_transaction, node.release_offsets = (
+            partition_adder.add_to_transaction,
+            self.coordinators.release,
+        )
         self.ends = Ends(node, self.coordinators, quorum.transport)
         self.logins = Logins(node, self.logger("network"))
         self.schemas = Registry(node, quorum)
         self.conductor = BackupCoordinator(
-            node, quorum, self.coordinators.commits, self._doors.object_store
+            node, quorum, self.coordinators.commits, self._environment.object_store
         )
-        self.links = LinksApi(node, quorum, self.coordinators, self.schemas, self._doors)
+        self.links = LinksApi(node, quorum, self.coordinators, self.schemas, self._environment)
         self.status = StatusReporter(node, quorum, Stalls(node, self.coordinators), self.health)
         table = make_table(
             self.handlers,
@@ -350,7 +353,7 @@ class Broker(BrokerAliases):
             quorum,
             control,
             self.coordinators,
-            enlisting,
+            partition_adder,
             self.logins,
             self.schemas,
             self.conductor,
@@ -367,7 +370,9 @@ class Broker(BrokerAliases):
         compactor = Compactor(node, self.logger("retention"))
         in_sync = InSyncRequests(node)
         storage = StorageWatch(node, quorum, self.data_tree, self.meta_tree)
-        self.scrubber = scrub(jobs, node, quorum, self.meta_tree, self._doors.aside, self.logger)
+        self.scrubber = scrub(
+            jobs, node, quorum, self.meta_tree, self._environment.aside, self.logger
+        )
         quorum.follow_addresses()
         if seeds(self.config, quorum.name):
             joining = be_taken_in(self.node, self.quorum, self.registration.own_record)
@@ -380,23 +385,23 @@ class Broker(BrokerAliases):
         )
         jobs.keep("control", control.run)
         jobs.keep("watch_office", self.registration.watch_leadership)
-        jobs.every(CHECK_S, "in_sync_sets", in_sync.look)
-        jobs.every(COORDINATE_S, "coordinate", self.coordinators.look)
+        jobs.every(CHECK_S, "in_sync_sets", in_sync.check)
+        jobs.every(COORDINATE_S, "coordinate", self.coordinators.check)
         hanging = HangingTransactions(node, self.coordinators, quorum.transport)
-        jobs.every(HANGING_S, "hanging_transactions", hanging.look)
+        jobs.every(HANGING_S, "hanging_transactions", hanging.check)
         jobs.every(EXPIRE_S, "expire_groups", self.coordinators.expire)
         jobs.every(ASK_S, "group_lag", self.ends.ask)
-        jobs.every(LOOK_S, "watch_storage", storage.look)
-        jobs.every(STALLS_S, "watch_stalls", self.status.stalls.look)
-        jobs.every(STAMP_S, "stamp_directory", node.stamps.look)
-        jobs.every(COMPARE_S, "compare_logs", LogComparison(node, quorum).look)
+        jobs.every(CHECK_INTERVAL_S, "watch_storage", storage.check)
+        jobs.every(STALLS_S, "watch_stalls", self.status.stalls.check)
+        jobs.every(STAMP_S, "stamp_directory", node.stamps.check)
+        jobs.every(COMPARE_S, "compare_logs", LogComparison(node, quorum).check)
         jobs.begin(stamp_periodically(node, quorum))
-        jobs.every(REPORT_S, "topic_defaults", DefaultsReporter(node, quorum).look)
+        jobs.every(REPORT_S, "topic_defaults", DefaultsReporter(node, quorum).check)
         outage = Outage(self._cluster_problem, node.cluster_logger, node.steady_s)
-        jobs.every(OUTAGE_LOOK_S, "watch_outage", outage.look)
+        jobs.every(OUTAGE_CHECK_S, "watch_outage", outage.check)
         jobs.every(CHECKPOINT_S, "checkpoints", housekeeping.checkpoint)
         jobs.every(CHECKPOINT_S, "addresses", quorum.follow_addresses)
-        begin_upkeep(jobs, node, quorum, self._logger)
+        start_maintenance(jobs, node, quorum, self._logger)
         self.conductor.begin(jobs)
         self.links.begin(jobs)
         jobs.every(self.config.retention_check_ms / 1000, "retention", housekeeping.retain)
@@ -423,10 +428,10 @@ class Broker(BrokerAliases):
             return
         if self.quorum.is_controller:
             await self._hand_over_control()
-        if len(self.node.state.living) > 1:
+        if len(self.node.state.live_brokers) > 1:
             await self.registration.leave()
             # Clients learn the new leaders from this broker while it still responds.
-            await asyncio.sleep(_FAREWELL_S)
+            await asyncio.sleep(_SHUTDOWN_GRACE_S)
         self.node.fetch_sessions.close()
         await self.node.fetchers.stop()
 
@@ -446,7 +451,7 @@ class Broker(BrokerAliases):
         server.stop_listening()
         self.coordinators.close()
         node.server.due.extend(node.waits.everything())
-        server.answer_due()
+        server.response_due()
         with anyio.move_on_after(self.config.shutdown_timeout_ms / 1000):
             # Do not wait for followers' long polls: new ones would keep coming.
             await _until(lambda: server.pending <= node.fetch_sessions.waiting_count)
@@ -566,7 +571,7 @@ class Broker(BrokerAliases):
         """Assess this broker's health."""
         node = self.node
         error = node.storage.error or self.data_tree.background_error
-        return judge(
+        return evaluate(
             Facts(
                 uptime_ms=int((time.monotonic() - self.started_s) * 1000),
                 serving=self.serving,

@@ -48,13 +48,13 @@ class DataDirectory:
 
     Args:
         config: The broker's configuration.
-        doors: The injected file system and threads.
+        environment: The injected file system and threads.
     """
 
-    def __init__(self, config: BrokerConfig, doors: Environment) -> None:
+    def __init__(self, config: BrokerConfig, environment: Environment) -> None:
         self.path = config.data_dir
         self._config = config
-        self._doors = doors
+        self._environment = environment
 
     def make(self) -> None:
         """Create the directory with owner-only permissions, and fsync each new entry's parent.
@@ -65,7 +65,7 @@ class DataDirectory:
         Raises:
             DataDirectoryError: The directory cannot be created.
         """
-        files = self._doors.file_system or RealFileSystem()
+        files = self._environment.file_system or RealFileSystem()
         path = os.path.abspath(self.path)
         missing = []
         while not files.exists(path):
@@ -75,7 +75,7 @@ class DataDirectory:
             for new in reversed(missing):
                 files.make_directory(new)
                 files.sync_directory(os.path.dirname(new))
-            if missing and self._doors.file_system is None:
+            if missing and self._environment.file_system is None:
                 os.chmod(self.path, 0o700)  # file access would bypass authentication
 
     def open_meta(self) -> LSMTree:
@@ -106,7 +106,7 @@ class DataDirectory:
             StorageError: The tree cannot be read.
         """
         path, tree = f"{self.path}/{name}", None
-        if (self._doors.file_system or RealFileSystem()).exists(path):
+        if (self._environment.file_system or RealFileSystem()).exists(path):
             with contextlib.suppress(NotATreeError):
                 tree = LSMTree.open(path, self._options(), read_only=True)
         with contextlib.nullcontext() if tree is None else tree:
@@ -120,7 +120,7 @@ class DataDirectory:
         """
         path = f"{self.path}/{name}"
         with self.errors():
-            if not (self._doors.file_system or RealFileSystem()).exists(f"{path}/CURRENT"):
+            if not (self._environment.file_system or RealFileSystem()).exists(f"{path}/CURRENT"):
                 try:
                     LSMTree.open(path, self._options(), create=False).close()
                 except NotATreeError as exc:
@@ -136,26 +136,31 @@ class DataDirectory:
         Raises:
             DataDirectoryError: The directory belongs to Kafka, or is itself an LSM tree.
         """
-        files = self._doors.file_system or RealFileSystem()
+        files = self._environment.file_system or RealFileSystem()
         for name, kind in _FOREIGN_FILES.items():
             if files.exists(f"{self.path}/{name}"):
                 raise DataDirectoryError(self.path, f"is {kind} (it has {name})", _FOREIGN_REMEDY)
 
     def damaged_files(self) -> list[str]:
         """The files that `streambus storage repair` has set aside in the data tree."""
-        files = self._doors.file_system or RealFileSystem()
+        files = self._environment.file_system or RealFileSystem()
         names = files.list_directory(f"{self.path}/data")
         return sorted(each for each in names if each.endswith(".damaged"))
 
     def open_audit(self, logger: Logger) -> AuditLog:
         """Open the audit log with owner-only permissions; see `errors` for exceptions."""
-        files, folder = self._doors.file_system or RealFileSystem(), f"{self.path}/audit"
+        files, folder = self._environment.file_system or RealFileSystem(), f"{self.path}/audit"
         with self.errors():
-            if self._doors.file_system is None:
+            if self._environment.file_system is None:
                 os.makedirs(folder, mode=0o700, exist_ok=True)
             config = self._config
             return AuditLog(
-                folder, files, config.node_id, self._doors.clock_ms, config.audit_bytes_max, logger
+                folder,
+                files,
+                config.node_id,
+                self._environment.clock_ms,
+                config.audit_bytes_max,
+                logger,
             )
 
     @contextlib.contextmanager
@@ -200,8 +205,8 @@ class DataDirectory:
             return LSMTree.open(f"{self.path}/{name}", self._options(**options))
 
     def _options(self, **options: Any) -> Options:
-        if self._doors.file_system is not None:
-            options["file_system"] = self._doors.file_system
-        if self._doors.scheduler is not None:
-            options["scheduler"] = self._doors.scheduler()
+        if self._environment.file_system is not None:
+            options["file_system"] = self._environment.file_system
+        if self._environment.scheduler is not None:
+            options["scheduler"] = self._environment.scheduler()
         return Options(**options)

@@ -4,7 +4,7 @@ A failing job does not stop the broker. The error is logged and reported by the 
 the job is retried with backoff.
 
 To keep an idle broker's CPU use low, a job may return how long it has nothing to do. It then sleeps
-until that time has passed or `Jobs.stir` wakes it.
+until that time has passed or `Jobs.wake_all` wakes it.
 """
 
 from __future__ import annotations
@@ -44,10 +44,10 @@ class Job:
         runs: The number of runs started.
         failures: The number of failed runs.
         problem: The last error; None after a successful run.
-        stirred: Set to wake the job.
+        woken: Set to wake the job.
     """
 
-    __slots__ = ("failures", "interval_s", "name", "problem", "runs", "stirred", "work")
+    __slots__ = ("failures", "interval_s", "name", "problem", "runs", "woken", "work")
 
     def __init__(self, name: str, interval_s: float, work: Callable[[], Any]) -> None:
         self.name = name
@@ -55,7 +55,7 @@ class Job:
         self.work = work
         self.runs = self.failures = 0
         self.problem: str | None = None
-        self.stirred = asyncio.Event()
+        self.woken = asyncio.Event()
 
 
 class Jobs:
@@ -73,7 +73,7 @@ class Jobs:
         self.jobs: list[Job] = []
         self._broken = broken
         self._running: set[asyncio.Task[None]] = set()
-        self._stirred = asyncio.Event()
+        self._woken = asyncio.Event()
         self._logger = logger
 
     def every(
@@ -88,7 +88,7 @@ class Jobs:
             interval_s: Seconds between two runs.
             name: Its name in health, logs and metrics.
             work: Returns None, or the seconds until more work is due. The job runs again after that
-                time, or within ``interval_s`` of the next `stir`.
+                time, or within ``interval_s`` of the next `wake_all`.
         """
         self._begin(Job(name, interval_s, work))
 
@@ -96,16 +96,16 @@ class Jobs:
         """Run a long-lived task until it returns; restart it if it fails."""
         self._begin(Job(name, 0.0, work))
 
-    def stir(self) -> None:
+    def wake_all(self) -> None:
         """Wake all sleeping jobs: the metadata has changed, or a write has failed."""
-        self._stirred.set()
+        self._woken.set()
         for job in self.jobs:
-            job.stirred.set()
+            job.woken.set()
 
     async def until(self, holds: Callable[[], bool]) -> None:
-        """Wait until a condition holds; check it after each `stir`, and periodically."""
+        """Wait until a condition holds; check it after each `wake_all`, and periodically."""
         while not holds():
-            await set_or_later(self._stirred, _PAUSE_S_MIN)
+            await set_or_later(self._woken, _PAUSE_S_MIN)
 
     def begin(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Run a one-off background task; the caller may cancel its task."""
@@ -140,18 +140,18 @@ class Jobs:
 
     async def _run(self, job: Job) -> None:
         pause_s = _PAUSE_S_MIN
-        rest_s: float | None = None
+        idle_s: float | None = None
         while True:
-            if rest_s is not None and rest_s > job.interval_s:
-                await set_or_later(job.stirred, rest_s - job.interval_s)
+            if idle_s is not None and idle_s > job.interval_s:
+                await set_or_later(job.woken, idle_s - job.interval_s)
             if job.interval_s:
                 await asyncio.sleep(job.interval_s)
             job.runs += 1
-            rest_s = None
-            job.stirred.clear()
+            idle_s = None
+            job.woken.clear()
             try:
                 done = job.work()
-                rest_s = await done if inspect.isawaitable(done) else done
+                idle_s = await done if inspect.isawaitable(done) else done
             except Exception as error:  # noqa: BLE001 - the broker serves on
                 job.failures += 1
                 if job.problem != repr(error):

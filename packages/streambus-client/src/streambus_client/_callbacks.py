@@ -24,20 +24,20 @@ def call_back(callbacks: Iterable[Callable[[], None]]) -> None:
 
 
 @contextmanager
-def told_again_if_interrupted(
+def renotify_if_interrupted(
     untold: list[TopicPartition], partitions: list[TopicPartition]
 ) -> Iterator[None]:
     """Put partitions back on the list if a cancellation or Ctrl-C interrupts their callback.
 
     A callback that raises an error of its own is not repeated: the program gets that error.
     """
-    told = list(partitions)  # the callback may change its argument
+    notified = list(partitions)  # the callback may change its argument
     try:
         yield
     except Exception:
         raise
     except BaseException:
-        untold[:] = dict.fromkeys((*told, *untold))
+        untold[:] = dict.fromkeys((*notified, *untold))
         _log.warning(
             "on_assigned or on_revoked was interrupted; delivery waits until it completes, so a"
             " timeout around the consumer's call has to allow for it"

@@ -38,7 +38,7 @@ _ACKS: dict[object, int] = {0: ACKS_NONE, 1: ACKS_LEADER, "all": ACKS_ALL, -1: A
 
 EXIT_S = 10.0
 """How long an exiting process waits for its submitted records."""
-UNANSWERED_AGE_S_MAX = 1.0
+IN_FLIGHT_AGE_S_MAX = 1.0
 """How old metadata may be with ``acks=0``: a former leader drops records without a response."""
 REQUEST_OVERHEAD_BYTES = 4096
 """Kept free in a request for its header and names."""

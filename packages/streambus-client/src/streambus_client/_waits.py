@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-SAY_AFTER_S = 1.0
+REPORT_AFTER_S = 1.0
 _REPEAT_FACTOR = 5.0
 """A wait that lasts is logged again after 5 s, 25 s, and so on."""
 
@@ -27,11 +27,11 @@ class Waiting(NamedTuple):
 
 
 class _Wait:
-    __slots__ = ("began", "reason", "say_at")
+    __slots__ = ("began", "reason", "report_at")
 
     def __init__(self, began: float) -> None:
         self.began = began
-        self.say_at = began + SAY_AFTER_S
+        self.report_at = began + REPORT_AFTER_S
         self.reason = ""
 
 
@@ -65,9 +65,9 @@ class Waits:
         if wait is None:
             wait = self._waits[what] = _Wait(now if began is None else began)
         wait.reason = str(reason)
-        if now >= wait.say_at:
+        if now >= wait.report_at:
             lasted_s = now - wait.began
-            wait.say_at = wait.began + lasted_s * _REPEAT_FACTOR
+            wait.report_at = wait.began + lasted_s * _REPEAT_FACTOR
             self._warn(f"waiting for {what} for {lasted_s:.1f} s: {wait.reason}")
 
     def over(self, what: str) -> None:

@@ -184,9 +184,9 @@ class BrokerError(ClientError):
         self.retriable = code.retriable
         self.subject = subject
         self.detail = detail
-        said = detail or code.advice
-        named = not subject or said.startswith(f"{subject} ")  # a broker names itself, too
-        super().__init__(said if named else f"{subject}: {said}")
+        text = detail or code.advice
+        named = not subject or text.startswith(f"{subject} ")  # a broker names itself, too
+        super().__init__(text if named else f"{subject}: {text}")
 
 
 class TopicNotFoundError(BrokerError):
@@ -391,8 +391,8 @@ def error_for(code: int, subject: str = "", detail: str = "") -> ClientError:
             ErrorCode.INTERNAL, subject, f"{unknown}; {detail}" if detail else unknown
         )
     if known is ErrorCode.REQUEST_TIMED_OUT:
-        said = detail or known.advice
-        return RequestTimedOutError(f"{subject}: {said}" if subject else said)
+        text = detail or known.advice
+        return RequestTimedOutError(f"{subject}: {text}" if subject else text)
     return _TYPES.get(known, BrokerError)(known, subject, detail)
 
 

@@ -30,10 +30,10 @@ class State(StrEnum):
     @property
     def obstacle(self) -> str:
         """Why a topic in this state cannot import from Kafka; empty if it can."""
-        return _OBSTACLES.get(self, "")
+        return _BLOCKERS.get(self, "")
 
 
-_OBSTACLES = {
+_BLOCKERS = {
     State.MISSING: "it is not on the target: `migrate topics` creates it",
     State.SWITCHED: "it was cut over",
     State.ROLLED_BACK: (

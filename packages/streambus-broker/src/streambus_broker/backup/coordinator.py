@@ -20,7 +20,7 @@ from streambus_broker.backup.format import (
 )
 from streambus_broker.backup.ledger import Leader, Ledger
 from streambus_broker.backup.repository import opener
-from streambus_broker.backup.restore_test import LOOK_S, RestoreTests, clear
+from streambus_broker.backup.restore_test import CHECK_INTERVAL_S, RestoreTests, clear
 from streambus_broker.backup.retention import fold, let_go
 from streambus_broker.backup.upload import Uploader
 from streambus_broker.errors import BackupError
@@ -52,9 +52,9 @@ if TYPE_CHECKING:
 NOTE_S = 1.0
 SAVE_S = 3.0
 CHECK_S = 60.0
-TIDY_S = 120.0
+RETENTION_INTERVAL_S = 120.0
 OBJECT_BYTES_MAX = 8 * 1024 * 1024
-_ASK_S = 0.8
+_REQUEST_TIMEOUT_S = 0.8
 _PAUSE_MS = 500
 """The longest time that transaction commits are paused for a restore point."""
 _EXACT_S = 3.0
@@ -163,12 +163,12 @@ class BackupCoordinator:
         jobs.every(NOTE_S, "backup_moments", self.note)
         jobs.every(SAVE_S, "backup", self.save)
         jobs.every(CHECK_S, "backup_check", self.check)
-        jobs.every(TIDY_S, "backup_tidy", self.tidy)
+        jobs.every(RETENTION_INTERVAL_S, "backup_tidy", self.tidy)
         interval_ms = self._node.config.backup_rehearsal_ms
         if self._is_real:
             jobs.begin(clear(self._node))
         if self._is_real and interval_ms >= 0:
-            jobs.every(min(LOOK_S, interval_ms / 1000), "backup_rehearsal", self.rehearse)
+            jobs.every(min(CHECK_INTERVAL_S, interval_ms / 1000), "backup_rehearsal", self.rehearse)
 
     # --- restore points --------------------------------------------------------------------------
 
@@ -235,7 +235,9 @@ class BackupCoordinator:
 
         async def ask(broker_id: int) -> bool:
             try:
-                return not (await self._ask(broker_id, request, BackupPauseResponse, _ASK_S)).error
+                return not (
+                    await self._ask(broker_id, request, BackupPauseResponse, _REQUEST_TIMEOUT_S)
+                ).error
             except (PeerError, TimeoutError):
                 return False
 
@@ -250,15 +252,15 @@ class BackupCoordinator:
         """Request end offsets from one leader; return whether it responded."""
         request = BackupEndsRequest(self._node.config.node_id, self._tokens.pop(broker_id, _FULL))
         try:
-            answer: BackupEndsResponse = await self._ask(
-                broker_id, request, BackupEndsResponse, _ASK_S
+            response: BackupEndsResponse = await self._ask(
+                broker_id, request, BackupEndsResponse, _REQUEST_TIMEOUT_S
             )
         except (PeerError, TimeoutError):
             return False
-        if answer.error or self.ledger is not ledger:
+        if response.error or self.ledger is not ledger:
             return False
-        self._tokens[broker_id] = answer.token
-        ledger.heard(answer.ends)
+        self._tokens[broker_id] = response.token
+        ledger.observe(response.ends)
         return True
 
     async def _ask(
@@ -339,14 +341,14 @@ class BackupCoordinator:
             leader = self._leaders.get(partition_id)
             if leader is not None and leader.broker_id >= 0:
                 spans.setdefault(leader.broker_id, []).append(BackupSpan(partition_id, *span))
-        asked = [
+        requested = [
             self._request_upload(broker_id, backup.url, spans[broker_id], bytes_max)
             for broker_id in spans
         ]
-        responses = await asyncio.gather(*asked)
+        responses = await asyncio.gather(*requested)
         if self.ledger is not ledger:
             return False
-        objects = tuple(saved for answer in responses if answer for saved in answer.objects)
+        objects = tuple(saved for response in responses if response for saved in response.objects)
         manifest = ledger.draft(objects)
         if manifest is not None:
             manifest = manifest._replace(writer=await self._writer.id_for(backup.url, ledger))
@@ -359,7 +361,7 @@ class BackupCoordinator:
                 ledger.created(manifest, digest)
                 self._keep_times(ledger)
                 self._unchecked = [*self._unchecked, *objects][-_SAMPLE:]
-        problems = [answer.detail for answer in responses if answer and answer.error]
+        problems = [response.detail for response in responses if response and response.error]
         self._problem = problems[0] if problems else None
         is_behind = bool(objects) and bool(ledger.missing())
         if is_behind and backup.throttle_bytes_per_s > 0:
@@ -435,7 +437,7 @@ class BackupCoordinator:
             BackupError, OSError: The restore test failed.
         """
         if self._is_active() and self.last_ms >= 0:
-            await self._restore_tests.rehearse_if_due()
+            await self._restore_tests.test_restore_if_due()
 
     async def check(self) -> None:
         """Periodically have leaders read some of the newest objects back, and compare them.
@@ -456,13 +458,13 @@ class BackupCoordinator:
                 assert leader is not None
                 request = BackupCheckRequest(self._node.config.node_id, backup.url, saved)
                 try:
-                    answer = await self._ask(
+                    response = await self._ask(
                         leader.broker_id, request, BackupCheckResponse, _STORE_S
                     )
                 except (PeerError, TimeoutError):
                     return  # retry in the next round
-                if answer.error:
-                    failed[saved] = str(answer.detail)
+                if response.error:
+                    failed[saved] = str(response.detail)
                     raise BackupError(backup.url, failed[saved], _VERIFY)
             failed.pop(saved, None)
         self.verified_ms = last_ms

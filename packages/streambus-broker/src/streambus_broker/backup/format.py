@@ -115,10 +115,10 @@ def unseal(
     if len(sealed) < HEAD_BYTES or sealed[:4] != _MAGIC:
         raise DamagedObjectError(name, f"is damaged: {len(sealed)} bytes without a valid header")
     body = memoryview(sealed)[HEAD_BYTES:]
-    kind, told = sealed[4:8], digest_of(sealed)
-    if xxh3_128_digest(body) != told:
+    kind, reported = sealed[4:8], digest_of(sealed)
+    if xxh3_128_digest(body) != reported:
         raise DamagedObjectError(name, "is damaged: checksum mismatch")
-    if digest and digest != told:
+    if digest and digest != reported:
         raise DamagedObjectError(name, "is damaged: it was replaced by another object")
     if kind == _PLAIN:
         if key is not None:  # else the store's owner could forge objects, and with them grants
@@ -316,9 +316,9 @@ def _row(manifest: Manifest) -> list[Any]:
         (time_ms, ends if is_exact else {**ends, _NOT_EXACT: End(0, 0, 0)}, state)
         for time_ms, ends, state, is_exact in manifest.moments
     ]
-    number, before, anew, objects, _, standing, writer = manifest
+    number, before, restarted, objects, _, standing, writer = manifest
     stored = None if standing is None else _standing_row(standing)
-    return [FORMAT_VERSION, number, before, anew, objects, moments, stored, writer]
+    return [FORMAT_VERSION, number, before, restarted, objects, moments, stored, writer]
 
 
 def _standing_row(standing: Checkpoint) -> list[Any]:
@@ -337,11 +337,11 @@ def _manifest(name: str, row: list[Any]) -> Manifest:
     version, *fields = row
     if version != FORMAT_VERSION:
         raise DamagedObjectError(name, f"has format {version}: reading it needs a later release")
-    number, before, anew, objects, moments, standing, *writer = fields
+    number, before, restarted, objects, moments, standing, *writer = fields
     return Manifest(
         number,
         before,
-        tuple(anew),
+        tuple(restarted),
         tuple(_saved_object(*each) for each in objects),
         tuple(_moment(*each) for each in moments),
         None if standing is None else _standing(*standing),

@@ -74,7 +74,7 @@ class Ledger:
         self._written_state = b""
         self._noted = RestorePoint(-1, {}, b"")  # the next restore point is a delta against this
         self._pending: deque[RestorePoint] = deque()
-        self._anew: set[int] = set()
+        self._restarted: set[int] = set()
 
     # --- what is in the bucket -----------------------------------------------------------------
 
@@ -119,32 +119,34 @@ class Ledger:
 
     # --- reports from leaders --------------------------------------------------------------------
 
-    def heard(self, ends: Iterable[PartitionEnds]) -> None:
+    def observe(self, ends: Iterable[PartitionEnds]) -> None:
         """Record the end offsets that a leader reports.
 
         A new leader's log start and high watermark may lag behind those of its predecessor. The
         ledger keeps the higher ones.
         """
-        for told in ends:
-            partition_id = told.partition_id
-            if told.leader_epoch < self.ends.get(partition_id, _EMPTY).leader_epoch:
+        for reported in ends:
+            partition_id = reported.partition_id
+            if reported.leader_epoch < self.ends.get(partition_id, _EMPTY).leader_epoch:
                 continue  # a deposed leader
-            if told.epochs is not None:
-                self._compare(told)
+            if reported.epochs is not None:
+                self._compare(reported)
             elif partition_id not in self.ends:
                 continue  # `note` will trigger a full report
             start, end = self._restorable(partition_id)
             # Before its first restore point, a partition's saved records are as compacted as its
             # log.
-            if partition_id in self._written and told.forgetting_to > end:
-                self._save_anew(partition_id)
+            if partition_id in self._written and reported.forgetting_to > end:
+                self._restart_partition(partition_id)
                 start, end = self._restorable(partition_id)
-            if told.log_start_offset > end:  # retention was faster than the backup
-                self._give_up(partition_id, told.log_start_offset)
-            end = max(end, told.high_watermark, self.ends.get(partition_id, _EMPTY).end_offset)
-            self.ends[partition_id] = End(told.leader_epoch, max(start, told.log_start_offset), end)
+            if reported.log_start_offset > end:  # retention was faster than the backup
+                self._give_up(partition_id, reported.log_start_offset)
+            end = max(end, reported.high_watermark, self.ends.get(partition_id, _EMPTY).end_offset)
+            self.ends[partition_id] = End(
+                reported.leader_epoch, max(start, reported.log_start_offset), end
+            )
             epochs = self._epochs[partition_id]
-            inherited = epochs.end_of(told.leader_epoch - 1, told.next_offset).end_offset
+            inherited = epochs.end_of(reported.leader_epoch - 1, reported.next_offset).end_offset
             self._inherited[partition_id] = inherited
 
     def knows_commits(self, leaders: Mapping[int, Leader]) -> bool:
@@ -161,26 +163,26 @@ class Ledger:
             for partition_id, (broker_id, epoch) in leaders.items()
         )
 
-    def _compare(self, told: PartitionEnds) -> None:
+    def _compare(self, reported: PartitionEnds) -> None:
         """Forget the records that a leader's log has lost, saved ones and unsaved ones."""
-        partition_id, epochs = told.partition_id, LeaderEpochs()
-        for each in told.epochs or ():
+        partition_id, epochs = reported.partition_id, LeaderEpochs()
+        for each in reported.epochs or ():
             epochs.begin(*each)
 
         def lacks(end: int, last_epoch: int) -> bool:
-            return end > told.next_offset or epochs.epoch_before(end) != last_epoch
+            return end > reported.next_offset or epochs.epoch_before(end) != last_epoch
 
         if partition_id in self.ends:
             end = self.ends[partition_id].end_offset
             if lacks(end, self._epochs[partition_id].epoch_before(end)):
                 self._lose(partition_id)
         _, end, last_epoch = self.saved.get(partition_id, _UNSAVED)
-        if lacks(end, last_epoch) or self._restorable(partition_id)[0] > told.next_offset:
-            self._save_anew(partition_id)
+        if lacks(end, last_epoch) or self._restorable(partition_id)[0] > reported.next_offset:
+            self._restart_partition(partition_id)
         self._epochs[partition_id] = epochs
 
-    def _save_anew(self, partition_id: int) -> None:
-        self._anew.add(partition_id)
+    def _restart_partition(self, partition_id: int) -> None:
+        self._restarted.add(partition_id)
         self._forget_saved(partition_id)
         self._keep_pending(())
 
@@ -215,12 +217,12 @@ class Ledger:
                 return False
         noted, newest_ms = self._noted, max(self._noted.time_ms, self.last_ms)
         changed = {key: end for key, end in ends.items() if noted.ends.get(key) != end}
-        news = state if state != noted.state else b""
-        is_new = bool(news or changed) or is_exact > noted.is_exact
+        updates = state if state != noted.state else b""
+        is_new = bool(updates or changed) or is_exact > noted.is_exact
         is_due = is_new or time_ms >= newest_ms + QUIET_MS
         if len(self._pending) < PENDING_MAX and is_due:
             time_ms = max(time_ms, newest_ms + 1)  # the clock may have been set back
-            self._pending.append(RestorePoint(time_ms, changed, news, is_exact))
+            self._pending.append(RestorePoint(time_ms, changed, updates, is_exact))
             self._noted = RestorePoint(time_ms, ends, state, is_exact)
         return True
 
@@ -290,8 +292,8 @@ class Ledger:
         while self._pending and self._is_whole(self._pending[0]):
             moments.append(self._pending.popleft())
         self._add_moments(moments)
-        anew, self._anew = tuple(sorted(self._anew)), set()
-        return Manifest(self.number, self.digest, anew, objects, tuple(moments), standing)
+        restarted, self._restarted = tuple(sorted(self._restarted)), set()
+        return Manifest(self.number, self.digest, restarted, objects, tuple(moments), standing)
 
     def created(self, manifest: Manifest, digest: bytes) -> None:
         """Record that the manifest from `draft` is stored, so its restore points are usable."""

@@ -35,7 +35,7 @@ class Settled:
         if self._held:
             yield from self._release(min(self._open.values(), default=header.next_offset))
 
-    def rest(self) -> Iterator[tuple[BatchHeader, memoryview]]:
+    def take_remaining(self) -> Iterator[tuple[BatchHeader, memoryview]]:
         """Yield the batches still held at the log's end, except those of open transactions."""
         for transaction_id, first_offset in self._open.items():
             self._drop(transaction_id, first_offset)

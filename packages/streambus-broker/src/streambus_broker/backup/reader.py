@@ -214,7 +214,7 @@ async def verify(
         chosen.append(left_out)
     waiting = iter(chosen)
 
-    async def look() -> None:
+    async def check() -> None:
         nonlocal size_bytes
         for saved in waiting:
             try:
@@ -226,7 +226,7 @@ async def verify(
 
     async with asyncio.TaskGroup() as tasks:
         for _ in range(_VERIFIED_AT_ONCE):
-            tasks.create_task(look())
+            tasks.create_task(check())
     return Verified(len(chosen), size_bytes, sorted(problems))
 
 

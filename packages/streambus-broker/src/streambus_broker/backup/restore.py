@@ -47,7 +47,7 @@ if TYPE_CHECKING:
 
 _READS_MAX, _READ_BYTES_MAX = 32, 32 * 1024 * 1024
 """Read-ahead limits: the number of objects, and their total size."""
-_ASKED_AT_ONCE = 16
+_REQUEST_BATCH_MAX = 16
 
 
 class PartitionRestore:
@@ -86,9 +86,9 @@ class PartitionRestore:
             where = f"{self._where.topic}[{self._where.partition}]"
             raise DamagedObjectError(name, f"has a damaged batch of {where}: {exc}") from exc
 
-    def rest(self) -> Iterator[Chunk]:
+    def take_remaining(self) -> Iterator[Chunk]:
         """Return the held-back batches, and then the log's original end."""
-        yield from self._chunks(_detached(self._committed.rest()))
+        yield from self._chunks(_detached(self._committed.take_remaining()))
         yield Chunk(b"", self._end.end_offset)
 
     def _batches_to_import(self, data: bytes | memoryview) -> Iterator[Batch]:
@@ -228,7 +228,7 @@ async def _import(
                     (groups if is_coordination else transactions).play(piece.partition_id, data)
             on_progress(sum(piece.length for piece in saved.pieces))
         for partition in partitions.values():
-            for chunk in partition.rest():
+            for chunk in partition.take_remaining():
                 await sending.put(partition.append, chunk)
     await _for_each(partitions.values(), PartitionRestore.sync)
     for partition_id, batches, count in [
@@ -249,7 +249,7 @@ async def _for_each(
             await ask(each)
 
     async with _task_group() as tasks:
-        for _ in range(_ASKED_AT_ONCE):
+        for _ in range(_REQUEST_BATCH_MAX):
             tasks.create_task(work())
 
 

@@ -20,7 +20,7 @@ from streambus_broker.errors import BackupError
 if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
 
-LOOK_S = 60.0
+CHECK_INTERVAL_S = 60.0
 _RETRY_S = 600.0
 """The longest delay before a failed restore test is retried."""
 _LIMIT_S = 6 * 3600.0
@@ -53,7 +53,7 @@ class RestoreTests:
         self._url = url
         self._due_s = 0.0
 
-    async def rehearse_if_due(self) -> None:
+    async def test_restore_if_due(self) -> None:
         """Restore the newest restore point, unless the last restore test is recent.
 
         Raises:
@@ -68,15 +68,15 @@ class RestoreTests:
         folder = _folder_of(self._node)
         task = [self._url, config.backup_key, folder, config.backup_rehearsal_bytes, volumes]
         try:
-            answer = await _run(json.dumps(task))
+            response = await _run(json.dumps(task))
         finally:
             await clear(self._node)
         interval_s = config.backup_rehearsal_ms / 1000
-        if answer.isdecimal():
-            self.restored_ms, self.problem = int(answer), None
+        if response.isdecimal():
+            self.restored_ms, self.problem = int(response), None
             self._due_s = loop.time() + interval_s
             return
-        self.problem = f"the restore test failed: {answer}"
+        self.problem = f"the restore test failed: {response}"
         self._due_s = loop.time() + min(interval_s, _RETRY_S)
         raise BackupError(self._url, self.problem, "`streambus backup verify` names any damage")
 
@@ -104,8 +104,8 @@ async def _run(task: str) -> str:
         assert process.stdout is not None
         late = asyncio.get_running_loop().call_later(_LIMIT_S, process.kill)
         try:
-            answer: bytes = await asyncio.to_thread(process.stdout.read)
+            response: bytes = await asyncio.to_thread(process.stdout.read)
         finally:
             late.cancel()
             process.kill()
-    return answer.decode(errors="replace").strip() or "the process exited without a result"
+    return response.decode(errors="replace").strip() or "the process exited without a result"

@@ -84,7 +84,7 @@ class Uploader:
         self._place: Repository | None = None
         self._token = 0
         self._is_behind = False  # the last object could not fit all requested ranges
-        self._told: dict[int, _Reported] = {}
+        self._reported: dict[int, _Reported] = {}
 
     # --- where partitions end ------------------------------------------------------------------
 
@@ -95,9 +95,9 @@ class Uploader:
             return BackupEndsResponse(
                 ErrorCode.NOT_LEADER, "this broker may have lost leadership", 0, ()
             )
-        known = self._told if request.token == self._token else {}
+        known = self._reported if request.token == self._token else {}
         self._token = self._token + 1 if self._token else 1 + node.random.getrandbits(60)
-        self._told, changed = {}, []
+        self._reported, changed = {}, []
         for partition_id, replica in node.replicas.items():
             if replica.leading is None:
                 continue
@@ -105,7 +105,7 @@ class Uploader:
             offsets = log.log_start_offset, log.high_watermark, log.next_offset
             forgetting_to = log.compaction.forgetting_to
             now = _Reported((log.leader_epoch, epochs.latest), offsets, forgetting_to)
-            self._told[partition_id] = now
+            self._reported[partition_id] = now
             if now != before:
                 starts = None
                 if before is None or before.epochs != now.epochs:
@@ -180,7 +180,7 @@ class Uploader:
         )
         pieces: list[SavedPiece] = []
         backlog = sum(span.stop_offset - span.start_offset for span, _ in led)
-        pace, is_behind = Pace(is_hurried=self._is_behind), False
+        pace, is_behind = Pace(is_urgent=self._is_behind), False
         for (span, replica), problem in zip(led, problems, strict=True):
             if problem is not None or builder.size_bytes >= bytes_max:
                 continue

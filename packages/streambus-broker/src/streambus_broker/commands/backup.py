@@ -154,8 +154,8 @@ def list_moments(
     else:
         for each in found:
             saved = f"{each.saved_bytes / 1024**2:10.1f} MiB saved"
-            flaw = "" if each.is_exact else "  inexact: a partition was offline or stuck"
-            typer.echo(f"{when(each.first_ms)}  to  {when(each.last_ms)}  {saved}{flaw}")
+            defect = "" if each.is_exact else "  inexact: a partition was offline or stuck"
+            typer.echo(f"{when(each.first_ms)}  to  {when(each.last_ms)}  {saved}{defect}")
     if damage is not None:
         _fail(f"{damage}; later restore points cannot be restored", EXIT_CHECK_FAILED)
 

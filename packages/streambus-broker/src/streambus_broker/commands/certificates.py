@@ -53,7 +53,7 @@ TIMEOUT_S = 30.0
 DEFAULT_DATA_DIR = Path("streambus-data")
 
 
-def found_authority(certificate: Path | None, key: Path | None) -> Authority:
+def bootstrap_ca(certificate: Path | None, key: Path | None) -> Authority:
     """Create a new CA, or load an existing one.
 
     Raises:
@@ -63,7 +63,7 @@ def found_authority(certificate: Path | None, key: Path | None) -> Authority:
     from streambus_broker.security.authority import Authority, AuthorityError, read_authority
 
     if certificate is None and key is None:
-        return Authority.found()
+        return Authority.create()
     if certificate is None or key is None:
         raise AuthorityError("--ca-cert and --ca-key must be used together")
     authority = read_authority(certificate, key)

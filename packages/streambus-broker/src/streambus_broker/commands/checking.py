@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
     from streambus_client import Security
 
-_ASK_MS = 1_500
+_REQUEST_TIMEOUT_MS = 1_500
 _WIDE = {
     "admin": "may do everything, like the user admin",
     "manage *": "may delete every topic",
@@ -51,14 +51,16 @@ def check_cluster(servers: str, security: Security, timeout_s: float) -> Iterato
     for holder, held in sorted(grants.items()):
         for grant in held:
             if grant in _WIDE:
-                cure = f"`streambus grant {holder} {grant!r} --remove`, unless the grant is needed"
-                yield Checked(holder, "", f"grant {grant}", f"{_WIDE[grant]}: {cure}")
+                remedy = (
+                    f"`streambus grant {holder} {grant!r} --remove`, unless the grant is needed"
+                )
+                yield Checked(holder, "", f"grant {grant}", f"{_WIDE[grant]}: {remedy}")
 
 
 def _is_open(address: str) -> bool:
     """Whether a broker answers an anonymous client without TLS."""
     try:
-        with Admin(address, request_timeout_ms=_ASK_MS) as nobody:
+        with Admin(address, request_timeout_ms=_REQUEST_TIMEOUT_MS) as nobody:
             nobody.list_topics()
     except ClientError:
         return False

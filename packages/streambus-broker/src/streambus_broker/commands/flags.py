@@ -55,5 +55,5 @@ class FlagParser(argparse.ArgumentParser):
             for close in difflib.get_close_matches(flag, self._option_string_actions, 1):
                 message += f", did you mean {close}?"
         see = f"see `{self.prog} --help`"
-        said = f"{message} {see.capitalize()}" if message.endswith("?") else f"{message}; {see}"
-        self.exit(2, f"streambus: {said}\n")
+        text = f"{message} {see.capitalize()}" if message.endswith("?") else f"{message}; {see}"
+        self.exit(2, f"streambus: {text}\n")

@@ -45,10 +45,10 @@ def main(task: str) -> None:
     os.nice(19)
     threading.Thread(target=_end_with_broker, args=(folder,), daemon=True).start()
     try:
-        answer = str(rehearse(opener(key_file, None)(url), Path(folder), *limits))
+        response = str(rehearse(opener(key_file, None)(url), Path(folder), *limits))
     except Exception as error:  # noqa: BLE001 - any failure would be that of a real restore, too
-        answer = str(error) or repr(error)
-    sys.stdout.write(answer)
+        response = str(error) or repr(error)
+    sys.stdout.write(response)
 
 
 def _end_with_broker(folder: str) -> None:
@@ -82,7 +82,7 @@ def rehearse(repository: Repository, folder: Path, bytes_max: int, volumes_max: 
 
 def _secure(folder: Path) -> Security:
     """Write the scratch broker's certificates; return the administrator's credentials."""
-    authority = Authority.found()
+    authority = Authority.create()
     for name, pair in (
         ("broker", authority.issue(BROKER, "1", ["127.0.0.1"])),
         ("client", authority.issue(USER, "admin")),

@@ -192,13 +192,13 @@ async def _restore(
     repository: Repository, plan: Plan, names: dict[str, str], brokers: str, timeout_ms: float
 ) -> None:
     """Execute a plan, and print the progress every second."""
-    done_bytes, told_s = 0, time.monotonic()
+    done_bytes, reported_s = 0, time.monotonic()
 
     def on_progress(size_bytes: int) -> None:
-        nonlocal done_bytes, told_s
+        nonlocal done_bytes, reported_s
         done_bytes += size_bytes
-        if time.monotonic() - told_s >= _PROGRESS_S:
-            told_s = time.monotonic()
+        if time.monotonic() - reported_s >= _PROGRESS_S:
+            reported_s = time.monotonic()
             share = min(100, 100 * done_bytes // max(1, plan.size_bytes))
             typer.echo(f"{done_bytes / 1024**2:.0f} MiB, {share} %", err=True)
 

@@ -14,7 +14,7 @@ from streambus_broker.commands.certificates import (
     SERVERS,
     Brokers,
     TimeoutS,
-    found_authority,
+    bootstrap_ca,
     renew,
     revoke,
     rotate,
@@ -90,7 +90,7 @@ def init(
     from streambus_broker.security.authority import AuthorityError, sync_folder, write_files
 
     try:
-        authority = found_authority(ca_cert, ca_key)
+        authority = bootstrap_ca(ca_cert, ca_key)
         authority.check_valid()
     except AuthorityError as exc:
         _fail(str(exc), EXIT_USAGE)

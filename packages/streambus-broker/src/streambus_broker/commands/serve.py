@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, TextIO
 
 from streambus_broker._compat import RENAMED_SETTINGS
 from streambus_broker.commands.flags import FlagParser
-from streambus_broker.commands.supervision import begin_anew, notify, stop_on_signals
+from streambus_broker.commands.supervision import notify, reexec, stop_on_signals
 from streambus_broker.config.broker import BrokerConfig
 from streambus_broker.config.loading import load_config
 from streambus_broker.config.table import setting_text, settings_of
@@ -65,11 +65,11 @@ def run_arguments(arguments: Sequence[str]) -> int:
         log.warning("configure", warning)
     try:
         if run(loaded.config, stream):
-            begin_anew()
+            reexec()
     except ConfigError as exc:
         return _refuse(exc, stream)
     except BrokerError as exc:
-        _say_error(str(exc), "run", "internal", stream)
+        _report_error(str(exc), "run", "internal", stream)
         return EXIT_FAILED
     return EXIT_OK
 
@@ -77,11 +77,11 @@ def run_arguments(arguments: Sequence[str]) -> int:
 def _refuse(error: ConfigError, log_stream: TextIO | None = None) -> int:
     """Print the errors in the settings, a line for each; return the exit code."""
     for problem in error.problems:
-        _say_error(f"wrong configuration: {problem}", "configure", "config", log_stream)
+        _report_error(f"wrong configuration: {problem}", "configure", "config", log_stream)
     return EXIT_USAGE
 
 
-def _say_error(text: str, operation: str, category: str, log_stream: TextIO | None) -> None:
+def _report_error(text: str, operation: str, category: str, log_stream: TextIO | None) -> None:
     """Report a fatal error on stderr and in the log: as text on a terminal, otherwise as JSON."""
     for stream in {sys.stderr, log_stream or sys.stderr}:
         if stream is sys.stderr and stream.isatty():
@@ -115,11 +115,11 @@ async def _serve(config: BrokerConfig, log_stream: TextIO) -> bool:
     stop_on_signals(loop, stop)
     async with Broker(config, log_stream=log_stream) as broker:
         # The first line on stdout tells scripts where the broker listens, as soon as it does.
-        said = f"listening on {broker.address}\n"
+        text = f"listening on {broker.address}\n"
         if broker.kafka_address:
-            said += f"listening for Kafka's clients on {broker.kafka_address}\n"
+            text += f"listening for Kafka's clients on {broker.kafka_address}\n"
         with contextlib.suppress(OSError):  # a full or closed stream must not stop the broker
-            os.write(sys.stdout.fileno(), said.encode())
+            os.write(sys.stdout.fileno(), text.encode())
         broker.node.restart = restart.set
         notify("READY=1")
         tune_collector()

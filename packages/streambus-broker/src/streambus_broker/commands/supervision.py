@@ -33,7 +33,7 @@ def notify(state: str) -> None:
             logging.getLogger(__name__).warning("cannot send %s to systemd: %s", state, error)
 
 
-def begin_anew() -> None:
+def reexec() -> None:
     """Re-execute this process's command, with the release that is installed now.
 
     The supervisor sees the same process continue. Only the environment, the arguments and the

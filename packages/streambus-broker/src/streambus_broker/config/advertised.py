@@ -18,7 +18,7 @@ def check_advertised(config: BrokerConfig) -> None:
         ConfigError: `listen` or `kafka_listen` is a wildcard address, and no advertised address is
             set.
     """
-    told = {
+    advertised = {
         "advertise": config.advertise or config.listen,
         "kafka_advertise": config.kafka_advertise or config.kafka_listen or OFF,
     }
@@ -30,7 +30,7 @@ def check_advertised(config: BrokerConfig) -> None:
             f"set it (--{key.replace('_', '-')}) to the HOST:PORT at which clients reach this "
             "broker",
         )
-        for key, address in told.items()
+        for key, address in advertised.items()
         if address != OFF and is_every_address(split_address(address)[0])
     ]
     if problems:

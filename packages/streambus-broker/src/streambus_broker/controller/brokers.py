@@ -6,7 +6,7 @@ from typing import Any, Self
 
 from streambus_protocol import NamedTuple
 
-NOBODY = -1
+NO_BROKER = -1
 
 
 class BrokerRecord(NamedTuple):
@@ -45,7 +45,7 @@ class BrokerRecord(NamedTuple):
     fenced: bool = False
     leaving: bool = False
     maintenance: bool = False
-    replaced_by: int = NOBODY
+    replaced_by: int = NO_BROKER
     vote: bool | None = None
     level_min: int = 1
     level_max: int = 1
@@ -71,7 +71,7 @@ class BrokerRecord(NamedTuple):
     @property
     def takes_replicas(self) -> bool:
         """Whether new replicas may be placed on the broker once it is alive."""
-        return not self.maintenance and self.replaced_by == NOBODY
+        return not self.maintenance and self.replaced_by == NO_BROKER
 
     def row(self) -> list[Any]:
         """Encode the record as a list for msgpack."""

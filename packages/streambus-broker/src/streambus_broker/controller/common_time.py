@@ -25,10 +25,10 @@ class CommonTime:
 
     # --- the controller ------------------------------------------------------------------------
 
-    def heard(self, broker_id: int, says_ms: int, now_s: float) -> None:
+    def observe(self, broker_id: int, reported_ms: int, now_s: float) -> None:
         """Record the wall-clock time that a broker reports; it may be this broker."""
-        if says_ms >= 0:
-            self._ahead_ms[broker_id] = says_ms - int(now_s * 1000)
+        if reported_ms >= 0:
+            self._ahead_ms[broker_id] = reported_ms - int(now_s * 1000)
 
     def agreed_ms(self, brokers: set[int], now_s: float) -> int:
         """The lower median of these brokers' clocks; UNKNOWN_MS until a majority has reported.
@@ -54,7 +54,7 @@ class CommonTime:
 
     # --- every broker --------------------------------------------------------------------------
 
-    def told(self, agreed_ms: int, now_s: float) -> None:
+    def set_agreed(self, agreed_ms: int, now_s: float) -> None:
         """Record the agreed time from the controller, unless it is UNKNOWN_MS."""
         if agreed_ms >= 0:
             self._agreed_ahead_ms = agreed_ms - int(now_s * 1000)

@@ -29,11 +29,11 @@ def member_state(broker: BrokerRecord) -> str:
     return "maintenance" if broker.maintenance else "alive"
 
 
-def problem_of(record: PartitionRecord, living: set[int], min_in_sync: int) -> str | None:
+def problem_of(record: PartitionRecord, alive: set[int], min_in_sync: int) -> str | None:
     """A partition's most severe problem, or None."""
     return replication_problem(
         record.leader,
-        sum(each in living for each in record.proven),
+        sum(each in alive for each in record.proven),
         min_in_sync,
         len(record.replicas) - len(record.adding),
         is_moving=bool(record.adding or record.removing),
@@ -42,12 +42,12 @@ def problem_of(record: PartitionRecord, living: set[int], min_in_sync: int) -> s
 
 def troubles(state: ClusterState) -> Iterator[PartitionTrouble]:
     """Every partition that needs attention. Reassignments come last: responses are truncated."""
-    living, moves = state.living, []
+    alive, moves = state.live_brokers, []
     for topic in state.topics.values():
         for number, record in enumerate(topic.partitions):
-            problem = problem_of(record, living, min_in_sync_of(record, topic.overrides))
+            problem = problem_of(record, alive, min_in_sync_of(record, topic.overrides))
             if problem is not None:
-                in_sync = tuple(each for each in record.proven if each in living)
+                in_sync = tuple(each for each in record.proven if each in alive)
                 found = PartitionTrouble(
                     topic.name, number, problem, record.leader, record.replicas, in_sync,
                     record.adding, record.removing,

@@ -32,19 +32,19 @@ class FailureDetector:
         self._ends_s: dict[int, float] = {}
         self._epochs: dict[int, int] = {}
         self._ending: set[int] = set()
-        self._heard: set[int] = set()
+        self._contacted: set[int] = set()
 
-    def heard(self, broker_id: int, now_s: float) -> bool:
+    def observe(self, broker_id: int, now_s: float) -> bool:
         """Record a keepalive; return False if `end` has already decided to fence the broker."""
         if broker_id in self._ending:
             return False
         self._ends_s[broker_id] = now_s + self.timeout_s
-        self._heard.add(broker_id)
+        self._contacted.add(broker_id)
         return True
 
     def is_silent(self, broker_id: int) -> bool:
         """Whether the broker has yet to send a keepalive to this controller and get a lease."""
-        return broker_id not in self._heard
+        return broker_id not in self._contacted
 
     def suspect(self, broker_id: int, now_s: float, left_s: float | None = None) -> None:
         """Shorten a suspected broker's deadline to ``left_s``; by default to `suspect_s`."""
@@ -53,22 +53,22 @@ class FailureDetector:
             left_s = self.suspect_s if left_s is None else left_s
             self._ends_s[broker_id] = min(ends_s, now_s + left_s)
 
-    def follow(self, living: Mapping[int, int], now_s: float) -> None:
+    def follow(self, alive: Mapping[int, int], now_s: float) -> None:
         """Track these registrations and no others; new ones start with the full timeout.
 
         Args:
-            living: The epoch of each registered broker. A new epoch starts a new timeout.
+            alive: The epoch of each registered broker. A new epoch starts a new timeout.
             now_s: The current time in seconds.
         """
-        if living == self._epochs:
+        if alive == self._epochs:
             return
-        for broker_id in set(self._ends_s) - set(living):
+        for broker_id in set(self._ends_s) - set(alive):
             self._forget(broker_id)
-        for broker_id, epoch in living.items():
+        for broker_id, epoch in alive.items():
             if self._epochs.get(broker_id) != epoch:
                 self._forget(broker_id)
                 self._ends_s[broker_id] = now_s + self.timeout_s
-        self._epochs = dict(living)
+        self._epochs = dict(alive)
 
     def _forget(self, broker_id: int) -> None:
         self._ends_s.pop(broker_id, None)
@@ -104,4 +104,4 @@ class FailureDetector:
         self._ends_s.clear()
         self._epochs.clear()
         self._ending.clear()
-        self._heard.clear()
+        self._contacted.clear()

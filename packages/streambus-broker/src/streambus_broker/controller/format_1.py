@@ -6,7 +6,7 @@ produce the state that they produced then. Otherwise the in-sync changes that fo
 refused, and a replica without the committed records can be elected.
 
 A cluster is at `LEVEL` from the first registration of format 1, or from a snapshot of that format,
-until the first registration of a later release. While it is, `judge` applies the rules below.
+until the first registration of a later release. While it is, `evaluate` applies the rules below.
 Brokers of the two formats never form one quorum, so no entry of format 1 follows that registration.
 """
 
@@ -27,7 +27,7 @@ from streambus_broker.controller import (
     state_machine,
     topics,
 )
-from streambus_broker.controller.brokers import NOBODY
+from streambus_broker.controller.brokers import NO_BROKER
 from streambus_broker.controller.state import Changes, with_partitions
 from streambus_broker.errors import RefusedError
 from streambus_protocol import ErrorCode, pack_value
@@ -63,7 +63,7 @@ def convert(state: ClusterState, data: bytes) -> bytes:
     return pack_value([version, kind, *row])
 
 
-def judge(state: ClusterState, index: int, command: c.Command) -> Changes:
+def evaluate(state: ClusterState, index: int, command: c.Command) -> Changes:
     """Compute the changes of a converted command, by the rules of the release that wrote it.
 
     Raises:
@@ -75,11 +75,11 @@ def judge(state: ClusterState, index: int, command: c.Command) -> Changes:
             return _register(state, index, command)
         if level == LEVEL:
             cluster = state.cluster._replace(level=_NEXT_LEVEL)
-            changes = state_machine.judge(replace(state, cluster=cluster), index, command)
+            changes = state_machine.evaluate(replace(state, cluster=cluster), index, command)
             return changes._replace(cluster=cluster)
     elif level == LEVEL and type(command) in _RULES:
         return _RULES[type(command)](state, command)
-    return state_machine.judge(state, index, command)
+    return state_machine.evaluate(state, index, command)
 
 
 def _refused() -> RefusedError:
@@ -105,7 +105,7 @@ def _register(state: ClusterState, index: int, command: c.RegisterBroker) -> Cha
     # The checks and the broker's record are today's; only the partitions changed differently.
     empty = replace(state, cluster=state.cluster._replace(level=_NEXT_LEVEL), topics={})
     checked = replace(command, level_min=_NEXT_LEVEL, level_max=_NEXT_LEVEL)
-    changes = state_machine.judge(empty, index, checked)
+    changes = state_machine.evaluate(empty, index, checked)
     [broker] = changes.brokers
     known, electable = state.brokers.get(broker.broker_id), state.electable(broker)
 
@@ -184,7 +184,7 @@ def _alter_topic(state: ClusterState, command: c.AlterTopic) -> Changes:
 
 
 def _elect(state: ClusterState, command: c.ElectLeaders) -> Changes:
-    electable, living = state.electable(), state.living
+    electable, alive = state.electable(), state.live_brokers
     for name, number in command.partitions or ():
         state.partition(name, number)
     chosen = None if command.partitions is None else set(command.partitions)
@@ -195,7 +195,7 @@ def _elect(state: ClusterState, command: c.ElectLeaders) -> Changes:
             return record
         leader = election.choose_leader(record, electable)
         if command.unclean and leader < 0 and record.leader < 0:
-            leader = next((each for each in record.replicas if each in living), -1)
+            leader = next((each for each in record.replicas if each in alive), -1)
             record = record._replace(in_sync=(leader,)) if leader >= 0 else record
         stays = (
             leader in (-1, record.leader)
@@ -204,7 +204,7 @@ def _elect(state: ClusterState, command: c.ElectLeaders) -> Changes:
         )
         return record if stays else election.with_leader(record, leader)
 
-    return Changes(state.each_partition(change), answer=0)
+    return Changes(state.each_partition(change), result=0)
 
 
 def _in_sync_altered(state: ClusterState, command: c.AlterInSync) -> PartitionRecord:
@@ -336,7 +336,7 @@ def _cancel_replace(state: ClusterState, command: c.CancelReplace) -> Changes:
         ordered = record._replace(replicas=(*before, *record.adding))
         ordered = election.with_in_sync(ordered, record.in_sync)
         changed.setdefault(name, {})[number] = _move(state, name, ordered, None)
-    old = state.broker(command.old_id)._replace(replaced_by=NOBODY)
+    old = state.broker(command.old_id)._replace(replaced_by=NO_BROKER)
     return Changes(_with_changed(state, changed), brokers=(old,))
 
 

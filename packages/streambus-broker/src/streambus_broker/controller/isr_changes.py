@@ -35,7 +35,7 @@ def alter_many(state: ClusterState, command: c.AlterInSyncs) -> Changes:
     """Decide many requests independently: a refusal does not affect the others."""
     electable = state.electable()
     changed: dict[str, dict[int, PartitionRecord]] = {}
-    answer = []
+    result = []
     for topic, number, partition_id, leader_epoch, partition_epoch, members in command.wanted:
         one = c.AlterInSync(topic, number, command.leader, leader_epoch, partition_epoch, members)
         try:
@@ -45,12 +45,12 @@ def alter_many(state: ClusterState, command: c.AlterInSyncs) -> Changes:
                 raise RefusedError(ErrorCode.STALE_PARTITION_EPOCH, "duplicate partition")
             altered = _altered(state, one, electable)
         except RefusedError as error:
-            answer.append(int(error.code))
+            result.append(int(error.code))
         else:
-            answer.append(0)
+            result.append(0)
             changed.setdefault(topic, {})[number] = altered
     topics = tuple(with_partitions(state.topics[name], some) for name, some in changed.items())
-    return Changes(topics, answer=answer)
+    return Changes(topics, result=result)
 
 
 def elect_by_logs(state: ClusterState, command: c.ElectByLogs) -> Changes:
@@ -71,7 +71,7 @@ def elect_by_logs(state: ClusterState, command: c.ElectByLogs) -> Changes:
         if leader != election.NO_LEADER:
             changed.setdefault(name, {})[number] = election.with_leader(record, leader)
     topics = tuple(with_partitions(state.topics[name], some) for name, some in changed.items())
-    return Changes(topics, answer=sum(map(len, changed.values())))
+    return Changes(topics, result=sum(map(len, changed.values())))
 
 
 def _altered(state: ClusterState, command: c.AlterInSync, electable: Electable) -> PartitionRecord:

@@ -41,10 +41,10 @@ class Lease:
     def __init__(self) -> None:
         self.until_s = NEVER_S
 
-    def granted(self, asked_s: float, lasts_s: float) -> None:
-        """Extend the lease by a grant for the keepalive sent at ``asked_s``; 0 grants nothing."""
+    def granted(self, requested_s: float, lasts_s: float) -> None:
+        """Extend the lease for the keepalive sent at ``requested_s``; 0 grants nothing."""
         if lasts_s > 0:
-            self.until_s = max(self.until_s, asked_s + lasts_s * (1 - DRIFT))
+            self.until_s = max(self.until_s, requested_s + lasts_s * (1 - DRIFT))
 
     def shortened(self, now_s: float, left_s: float) -> None:
         """Cap the lease at ``left_s`` from now, because a controller's lease is shorter."""
@@ -77,9 +77,9 @@ class Leadership:
         """How long the controller may act after it was confirmed, and its successor waits."""
         return self.timeout_s * CONTROLLER_SHARE
 
-    def confirmed(self, asked_s: float) -> None:
-        """Record a majority's response to a request sent at ``asked_s``, in the current term."""
-        self._confirmed_s = max(self._confirmed_s, asked_s)
+    def confirmed(self, requested_s: float) -> None:
+        """Record a majority's response to a request sent at ``requested_s``, in this term."""
+        self._confirmed_s = max(self._confirmed_s, requested_s)
 
     def left(self) -> None:
         """Record that this broker is no longer the controller."""

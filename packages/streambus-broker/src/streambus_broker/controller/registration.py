@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller import cluster_version, election, level_2
-from streambus_broker.controller.brokers import NOBODY, BrokerRecord
+from streambus_broker.controller.brokers import NO_BROKER, BrokerRecord
 from streambus_broker.controller.state import Changes
 from streambus_broker.controller.truncations import with_truncations
 from streambus_broker.errors import RefusedError
@@ -50,7 +50,7 @@ def register(state: ClusterState, index: int, command: c.RegisterBroker) -> Chan
         command.port,
         command.rack,
         maintenance=known is not None and known.maintenance,
-        replaced_by=NOBODY if known is None else known.replaced_by,
+        replaced_by=NO_BROKER if known is None else known.replaced_by,
         vote=None if known is None else known.vote,
         level_min=command.level_min,
         level_max=command.level_max,
@@ -108,7 +108,7 @@ def register(state: ClusterState, index: int, command: c.RegisterBroker) -> Chan
         truncations=lost,
         brokers=(broker,),
         stamps=stamps,
-        answer=index,
+        result=index,
         warnings=warnings,
     )
 

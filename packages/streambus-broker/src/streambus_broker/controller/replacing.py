@@ -14,7 +14,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller import election, placement, reassignment
-from streambus_broker.controller.brokers import NOBODY
+from streambus_broker.controller.brokers import NO_BROKER
 from streambus_broker.controller.state import Changes, with_partitions
 from streambus_broker.errors import RefusedError
 from streambus_protocol import ErrorCode, NamedTuple
@@ -51,7 +51,7 @@ def plan(state: ClusterState, old_id: int, new_id: int) -> list[Move]:
             f"broker {new_id} cannot take over: it is not registered, is in maintenance, or is"
             " being replaced itself"
         )
-    if old.replaced_by not in (NOBODY, new_id):
+    if old.replaced_by not in (NO_BROKER, new_id):
         raise _refused(f"broker {old_id} is being replaced by {old.replaced_by}; cancel that first")
     if any(each.replaced_by == old_id for each in state.brokers.values()):
         raise _refused(f"broker {old_id} is replacing another broker; cancel that first")
@@ -91,7 +91,7 @@ def begin(state: ClusterState, command: c.ReplaceBroker) -> Changes:
         changed.setdefault(name, {})[number] = moved
     old = state.broker(command.old_id)._replace(replaced_by=command.new_id)
     topics = tuple(with_partitions(state.topics[name], some) for name, some in changed.items())
-    return Changes(topics, brokers=(old,), answer=len(moves))
+    return Changes(topics, brokers=(old,), result=len(moves))
 
 
 def cancelled(state: ClusterState, old_id: int) -> list[Move]:
@@ -100,7 +100,7 @@ def cancelled(state: ClusterState, old_id: int) -> list[Move]:
     Raises:
         RefusedError: The broker is unknown, or not being replaced.
     """
-    if state.broker(old_id).replaced_by == NOBODY:
+    if state.broker(old_id).replaced_by == NO_BROKER:
         raise RefusedError(ErrorCode.NO_REASSIGNMENT, f"broker {old_id} is not being replaced")
     return [
         Move(name, number, record, _back(record, old_id))
@@ -124,9 +124,9 @@ def cancel(state: ClusterState, command: c.CancelReplace) -> Changes:
             state.electable(),
             state.topics[name].overrides,
         )
-    old = state.broker(command.old_id)._replace(replaced_by=NOBODY)
+    old = state.broker(command.old_id)._replace(replaced_by=NO_BROKER)
     topics = tuple(with_partitions(state.topics[name], some) for name, some in changed.items())
-    return Changes(topics, brokers=(old,), answer=len(moves))
+    return Changes(topics, brokers=(old,), result=len(moves))
 
 
 def _back(record: PartitionRecord, old_id: int) -> tuple[int, ...]:

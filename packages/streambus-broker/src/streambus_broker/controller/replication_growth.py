@@ -76,5 +76,5 @@ def check_factor(
 
 
 def _factor_min(state: ClusterState, voters: Iterable[int], default_factor: int) -> int:
-    living = sum(each in state.able for each in voters)
-    return min(default_factor, living) if living >= _VOTERS_MIN else 1
+    alive = sum(each in state.able for each in voters)
+    return min(default_factor, alive) if alive >= _VOTERS_MIN else 1

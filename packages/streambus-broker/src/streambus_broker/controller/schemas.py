@@ -102,7 +102,7 @@ class SubjectRecord(NamedTuple):
     mode: str = ""
 
     @property
-    def living(self) -> tuple[VersionRecord, ...]:
+    def live_versions(self) -> tuple[VersionRecord, ...]:
         """The versions that are not deleted."""
         return tuple(each for each in self.versions if not each.deleted)
 

@@ -71,7 +71,7 @@ class Changes(NamedTuple):
         backup_writers: The writer ids of each backup repository; None if unchanged.
         links: The links to other clusters, by name; None if unchanged.
         truncations: The possible losses of all partitions; None if unchanged.
-        answer: The result for the proposer; any value that msgpack can encode.
+        result: The result for the proposer; any value that msgpack can encode.
         warnings: Warnings for the operator.
     """
 
@@ -97,7 +97,7 @@ class Changes(NamedTuple):
     links: dict[str, LinkRecord] | None = None
     truncations: Truncations | None = None
     restored: ClusterState | None = None
-    answer: Any = None
+    result: Any = None
     warnings: tuple[str, ...] = ()
 
 
@@ -189,7 +189,7 @@ class ClusterState:
         return {each.broker_id: each.epoch for each in self.brokers.values() if not each.fenced}
 
     @property
-    def living(self) -> set[int]:
+    def live_brokers(self) -> set[int]:
         """The registered brokers that are not fenced."""
         return {each.broker_id for each in self.brokers.values() if not each.fenced}
 
@@ -232,7 +232,7 @@ class ClusterState:
             )
         return broker
 
-    def broker_asking(self, broker_id: int, epoch: int, incarnation: bytes) -> BrokerRecord:
+    def requesting_broker(self, broker_id: int, epoch: int, incarnation: bytes) -> BrokerRecord:
         """Return the broker that sent a request, if the request has its current epoch.
 
         Raises:
@@ -283,7 +283,7 @@ class ClusterState:
     # --- changes -------------------------------------------------------------------------------
 
     def adopt(self, changes: Changes) -> None:
-        """Apply the changes that `state_machine.judge` returned."""
+        """Apply the changes that `state_machine.evaluate` returned."""
         if changes.restored is not None:
             self.become(changes.restored)
             return
@@ -335,13 +335,13 @@ class ClusterState:
 
     def loads(self) -> list[placement.Load]:
         """The loads of the brokers that may take new replicas, including dead ones."""
-        takers = (
+        recipients = (
             (each.broker_id, each.rack, each.leads)
             for each in self.brokers.values()
             if each.takes_replicas
         )
         return placement.measure(
-            takers,
+            recipients,
             (record.replicas for topic in self.topics.values() for record in topic.partitions),
         )
 

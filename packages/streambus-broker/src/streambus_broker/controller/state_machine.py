@@ -1,6 +1,6 @@
 """The metadata state machine: dispatches each command to its handler. Pure and deterministic.
 
-`judge` returns the changes that a command makes, or raises `RefusedError`. `ClusterState.adopt`
+`evaluate` returns the changes that a command makes, or raises `RefusedError`. `ClusterState.adopt`
 applies the changes. Every broker calls both, in the order of the metadata log.
 """
 
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from streambus_broker.controller.state import ClusterState, Placed
 
 
-def judge(state: ClusterState, index: int, command: Command) -> Changes:
+def evaluate(state: ClusterState, index: int, command: Command) -> Changes:
     """Validate the command at ``index`` of the log; return its changes without applying them.
 
     Raises:
@@ -56,14 +56,14 @@ def plan(state: ClusterState, command: Any) -> Changes:
     Raises:
         RefusedError: The command would be refused.
     """
-    return judge(state, state.index + 1, command)
+    return evaluate(state, state.index + 1, command)
 
 
 def _form(state: ClusterState, command: c.FormCluster) -> Changes:
     if state.cluster.cluster_id:
-        return Changes(answer=state.cluster.cluster_id)
+        return Changes(result=state.cluster.cluster_id)
     cluster = state.cluster._replace(cluster_id=command.cluster_id, level=command.level)
-    return Changes(cluster=cluster, answer=command.cluster_id)
+    return Changes(cluster=cluster, result=command.cluster_id)
 
 
 def _reassign(state: ClusterState, command: c.Reassign) -> Changes:
@@ -87,12 +87,12 @@ def _reassign(state: ClusterState, command: c.Reassign) -> Changes:
 
 
 def _elect(state: ClusterState, command: c.ElectLeaders) -> Changes:
-    electable, living = state.electable(), state.living
+    electable, alive = state.electable(), state.live_brokers
     chosen = None if command.partitions is None else set(command.partitions)
     for name, number in command.partitions or ():
         state.partition(name, number)
     fullest = {(name, number): broker_id for name, number, broker_id in command.fullest}
-    if gone := set(fullest.values()) - living:
+    if gone := set(fullest.values()) - alive:
         detail = f"broker {min(gone)} has the most complete log, but was fenced just now; try again"
         raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
     warnings: list[str] = []
@@ -111,7 +111,7 @@ def _elect(state: ClusterState, command: c.ElectLeaders) -> Changes:
         if command.unclean and is_compared and leader < 0 and record.leader < 0:
             ranked = [*reassignment.settled(record), *record.adding]
             ranked.sort(key=lambda each: each != fullest.get((name, placed.number)))
-            leader = next((each for each in ranked if each in living), -1)
+            leader = next((each for each in ranked if each in alive), -1)
             if leader >= 0:
                 record = record._replace(in_sync=(leader,), unproven=())
                 if (name, placed.number) in reported:
@@ -132,12 +132,12 @@ def _elect(state: ClusterState, command: c.ElectLeaders) -> Changes:
 
     changed = state.each_partition(change)
     lost = with_truncations(state.truncations, state.topics.values(), ends) if ends else None
-    return Changes(changed, truncations=lost, answer=elected, warnings=tuple(warnings))
+    return Changes(changed, truncations=lost, result=elected, warnings=tuple(warnings))
 
 
 def _take_ids(state: ClusterState, command: c.TakeProducerIds) -> Changes:
     first = state.next_producer_id
-    return Changes(next_producer_id=first + command.count, answer=first)
+    return Changes(next_producer_id=first + command.count, result=first)
 
 
 def _set_vote(state: ClusterState, command: c.SetVote) -> Changes:
@@ -171,14 +171,14 @@ def _change_schemas(state: ClusterState, command: c.ChangeSchemas) -> Changes:
     """
     schemas = state.schemas
     if command.revision != schemas.revision:
-        return Changes(answer=False)
+        return Changes(result=False)
     for row in command.records:
         record = record_from(row)
         known = schemas.records.get(record.schema_id)
         if known is not None and known.digest != record.digest:
             detail = f"schema id {record.schema_id} is taken, and ids are never reused"
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
-    return Changes(schemas=command, answer=True)
+    return Changes(schemas=command, result=True)
 
 
 def _report_topic_defaults(state: ClusterState, command: c.ReportTopicDefaults) -> Changes:

@@ -193,10 +193,10 @@ def _check_factor(state: ClusterState, factor: int, loads: list[placement.Load])
             f"replication factor {factor}, but {brokers} broker{'s' * (brokers != 1)} may "
             f"take replicas{but}; use 1 to {brokers}, or add brokers",
         )
-    living = sum(load.able for load in loads)
-    if living < factor // 2 + 1:
+    alive = sum(load.able for load in loads)
+    if alive < factor // 2 + 1:
         raise RefusedError(
             ErrorCode.NOT_ENOUGH_REPLICAS,
-            f"replication factor {factor}, but only {living} of {brokers} brokers are alive; "
+            f"replication factor {factor}, but only {alive} of {brokers} brokers are alive; "
             "start the others first",
         )

@@ -25,7 +25,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller import commands as c
-from streambus_broker.controller.brokers import NOBODY
+from streambus_broker.controller.brokers import NO_BROKER
 from streambus_broker.controller.election import NO_LEADER
 from streambus_broker.controller.replacing import held_by
 from streambus_protocol import NamedTuple
@@ -71,7 +71,7 @@ def lag(status: Status, node_id: int) -> int:
     return -1 if known is None or not known.active else max(0, status.commit - known.match)
 
 
-def harm(status: Status, changes: Iterable[Change]) -> str | None:
+def quorum_risk(status: Status, changes: Iterable[Change]) -> str | None:
     """Why the changes would leave the group without a reachable majority, or None."""
     voters = set(status.membership.voters)
     for kind, node_id in changes:
@@ -88,7 +88,7 @@ def harm(status: Status, changes: Iterable[Change]) -> str | None:
 def pending(state: ClusterState, status: Status, broker: BrokerRecord) -> str | None:
     """Describe a pending change of a broker's role and what it waits for; None for none."""
     number = NodeId(broker.broker_id)
-    if broker.replaced_by != NOBODY:
+    if broker.replaced_by != NO_BROKER:
         leaders = [record.leader for _, _, record in held_by(state, number)]
         left = f"{len(leaders)} partitions left" if leaders else "to be removed"
         if offline := leaders.count(NO_LEADER):  # offline partitions cannot be copied
@@ -112,8 +112,8 @@ def next_step(state: ClusterState, status: Status) -> Step:
     for broker in state.brokers.values():
         step = (
             _replace(state, status, broker)
-            if broker.replaced_by != NOBODY
-            else _wish(status, broker)
+            if broker.replaced_by != NO_BROKER
+            else _role_step(status, broker)
         )
         if step != NOTHING:
             return step
@@ -123,7 +123,7 @@ def next_step(state: ClusterState, status: Status) -> Step:
 def _fill_voters(state: ClusterState, status: Status) -> Step:
     """Request a vote for a learner, if the cluster can have three voters and has fewer."""
     membership, brokers = status.membership, state.brokers.values()
-    if any(each.replaced_by != NOBODY for each in brokers):
+    if any(each.replaced_by != NO_BROKER for each in brokers):
         return NOTHING  # a replacement moves the votes itself
     voting = {*membership.voters, *(each.broker_id for each in brokers if each.vote)}
     ready = sorted(
@@ -139,7 +139,7 @@ def _fill_voters(state: ClusterState, status: Status) -> Step:
     return NOTHING
 
 
-def _wish(status: Status, broker: BrokerRecord) -> Step:
+def _role_step(status: Status, broker: BrokerRecord) -> Step:
     """The next step towards a broker's requested role."""
     number, membership = NodeId(broker.broker_id), status.membership
     known = status.members.get(number)
@@ -170,13 +170,15 @@ def _replace(state: ClusterState, status: Status, old: BrokerRecord) -> Step:
             return Step(command=c.ReplaceBroker(old.broker_id, old.replaced_by))
         return NOTHING
     number, successor = NodeId(old.broker_id), NodeId(old.replaced_by)
-    heir = state.brokers.get(successor)
+    replacement = state.brokers.get(successor)
     if number in status.membership.voters:
         changes = [Change(ChangeKind.LEARNER, number)]
         if successor not in status.membership.voters:
             if not _is_near(status, successor):
                 return NOTHING
-            if heir is not None and heir.vote is False:  # an earlier demotion would undo the change
+            if (
+                replacement is not None and replacement.vote is False
+            ):  # an earlier demotion would undo the change
                 return Step(command=c.SetVote(successor, wanted=True))
             changes.append(Change(ChangeKind.VOTER, successor))
         if number == status.node_id:
@@ -186,7 +188,9 @@ def _replace(state: ClusterState, status: Status, old: BrokerRecord) -> Step:
         return _unless_harmful(status, *changes)
     if number == status.node_id:
         return NOTHING  # it steps down once the change is committed
-    if old.vote and heir is not None and not heir.vote:  # as after the loss of a voter's disk
+    if (
+        old.vote and replacement is not None and not replacement.vote
+    ):  # as after the loss of a voter's disk
         return Step(command=c.SetVote(successor, wanted=True))
     return Step(command=c.RemoveBroker(number))
 
@@ -209,14 +213,14 @@ def _is_near(status: Status, node_id: NodeId) -> bool:
 
 
 def _unless_harmful(status: Status, *changes: Change) -> Step:
-    return NOTHING if harm(status, changes) else Step(changes=changes)
+    return NOTHING if quorum_risk(status, changes) else Step(changes=changes)
 
 
-def _hand_over(status: Status, leaver: NodeId) -> Step:
+def _hand_over(status: Status, departing: NodeId) -> Step:
     """Transfer leadership to the voter with the most up-to-date log."""
     found: list[tuple[int, NodeId]] = []
     for each in status.membership.voters:
         known: MemberStatus | None = status.members.get(each)
-        if each != leaver and known is not None and answers(status, each):
+        if each != departing and known is not None and answers(status, each):
             found.append((known.match, each))
     return Step(hand_over_to=max(found)[1]) if found else NOTHING

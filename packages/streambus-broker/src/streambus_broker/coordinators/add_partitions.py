@@ -42,14 +42,14 @@ class AddPartitionsManager:
         self._coordinators = coordinators
         self._transport = transport
 
-    async def enlist(self, asked: Sequence[Enlistment]) -> list[PartitionAnswer]:
+    async def add_to_transaction(self, requested: Sequence[Enlistment]) -> list[PartitionAnswer]:
         """Send each partition to its coordinator; return the results in request order."""
         by_coordinator: dict[int, list[Enlistment]] = {}
-        for each in asked:
+        for each in requested:
             number = transaction_coordinator(each.transaction_id)
             by_coordinator.setdefault(number, []).append(each)
         if len(by_coordinator) == 1:  # the usual case needs no task
-            return list(await self._ask(next(iter(by_coordinator)), asked))
+            return list(await self._ask(next(iter(by_coordinator)), requested))
         found = await asyncio.gather(
             *(self._ask(number, several) for number, several in by_coordinator.items())
         )
@@ -58,29 +58,29 @@ class AddPartitionsManager:
             for several, given in zip(by_coordinator.values(), found, strict=True)
             for each, response in zip(several, given, strict=True)
         }
-        return [responses[each] for each in asked]
+        return [responses[each] for each in requested]
 
-    async def _ask(self, number: int, asked: Sequence[Enlistment]) -> Sequence[PartitionAnswer]:
+    async def _ask(self, number: int, requested: Sequence[Enlistment]) -> Sequence[PartitionAnswer]:
         node = self._node
         topic = node.state.topics.get(COORDINATION_TOPIC)
         leader = -1 if topic is None else topic.partitions[number].leader
         try:
             if leader == node.config.node_id:
-                return await self.decide(number, asked, leader)
+                return await self.decide(number, requested, leader)
             link = self._transport.link(leader)
             if link is None:
                 detail = "the transaction's coordinator cannot be reached"
                 raise RefusedError(ErrorCode.LEADER_NOT_AVAILABLE, detail)
-            request = EnlistRequest(node.config.node_id, tuple(asked))
+            request = EnlistRequest(node.config.node_id, tuple(requested))
             return (await link.request(request, EnlistResponse, _TIMEOUT_S)).partitions
         except RefusedError as error:
-            return [PartitionAnswer(error.code, error.detail)] * len(asked)
+            return [PartitionAnswer(error.code, error.detail)] * len(requested)
         except PeerError as error:
             detail = f"the transaction's coordinator did not respond: {error}"
-            return [PartitionAnswer(ErrorCode.LEADER_NOT_AVAILABLE, detail)] * len(asked)
+            return [PartitionAnswer(ErrorCode.LEADER_NOT_AVAILABLE, detail)] * len(requested)
 
     async def decide(
-        self, number: int, asked: Sequence[Enlistment], broker_id: int
+        self, number: int, requested: Sequence[Enlistment], broker_id: int
     ) -> Sequence[PartitionAnswer]:
         """Add partitions to their transactions at a coordinator on this broker.
 
@@ -89,7 +89,7 @@ class AddPartitionsManager:
                 metadata, or the write's outcome is unknown.
         """
         coordinator = await self._coordinators.loaded(number)
-        check_leader(self._node.state, broker_id, asked)
-        responses = coordinator.transactor.enlist(asked)
+        check_leader(self._node.state, broker_id, requested)
+        responses = coordinator.transactor.add_to_transaction(requested)
         await coordinator.committed()
         return responses

@@ -22,7 +22,7 @@ from streambus_broker.coordinators.deferred_responses import DeferredResponses
 from streambus_broker.coordinators.entries import Kind, encode_entry
 from streambus_broker.coordinators.group import membership
 from streambus_broker.coordinators.group import offsets as claims
-from streambus_broker.coordinators.group.membership import NO_NEWS
+from streambus_broker.coordinators.group.membership import NO_UPDATES
 from streambus_broker.coordinators.group.pending_heartbeats import (
     PendingHeartbeat,
     PendingHeartbeats,
@@ -65,7 +65,7 @@ if TYPE_CHECKING:
 INTERVAL_S = 3.0
 """How long a heartbeat may be held."""
 SLEPT_S = 1.0
-"""A longer gap between two calls of `look` means that this process was paused."""
+"""A longer gap between two calls of `check` means that this process was paused."""
 _REFRESH_ENTRIES = 1000
 
 
@@ -108,12 +108,12 @@ class Coordinator:
         self._truncations: Truncations = {}
         self._sessions: dict[str, GroupSessions] = {}
         self._nothing_new = GroupHeartbeatResponse(
-            0, None, int(INTERVAL_S * 1000), int(SESSION_S * 1000), *NO_NEWS, ()
+            0, None, int(INTERVAL_S * 1000), int(SESSION_S * 1000), *NO_UPDATES, ()
         )
         self._responses = DeferredResponses(node, replica)
         self._heartbeats = PendingHeartbeats(node.loop, self._over, self._ready_response)
         self._wakes: dict[str, tuple[float, asyncio.TimerHandle]] = {}
-        self._looked_s = node.loop.time()
+        self._checked_s = node.loop.time()
 
     @property
     def is_leader(self) -> bool:
@@ -137,8 +137,8 @@ class Coordinator:
             return False
         now_s = self._node.loop.time()
         for name, group in self.shard.groups.items():
-            self._sessions_of(name).meet(group, now_s)
-        self._looked_s = now_s
+            self._sessions_of(name).sync_members(group, now_s)
+        self._checked_s = now_s
         self.loaded = True
         return True
 
@@ -179,30 +179,32 @@ class Coordinator:
         name, sessions = group.name, self._sessions_of(group.name)
         call.body = b""  # the call is kept for seconds
         if sessions.is_overtaken(request):
-            self._answer(Later(call), self._told(request.topics, NO_NEWS))  # a stale heartbeat
+            self._respond(
+                Later(call), self._build_response(request.topics, NO_UPDATES)
+            )  # a stale heartbeat
             return
         entries = membership.heartbeat(group, sessions, request, call.connection.address)
         if entries:
             self._decide(name, entries)
-        pending = self._heartbeats.heard(name, request, call.connection)
+        pending = self._heartbeats.observe(name, request, call.connection)
         if request.leaving:
             self._heartbeats.forget(pending)
         else:
-            sessions.heard(request, now_s)
+            sessions.observe(request, now_s)
             pending.topics = self._group(name).members[request.member_id].topics  # share the tuple
         if not sessions.settled:
-            if sessions.rests_until_s <= now_s:
+            if sessions.paused_until_s <= now_s:
                 self._settle(name, now_s)
             else:
-                self._wake(name, sessions.rests_until_s)
+                self._wake(name, sessions.paused_until_s)
         wait_s = min(request.wait_max_ms / 1000, INTERVAL_S)
-        news = NO_NEWS if request.leaving else self._news(pending)
-        if request.leaving or any(news) or wait_s <= 0:
-            self._answer(Later(call), self._told(request.topics, news))
+        updates = NO_UPDATES if request.leaving else self._updates(pending)
+        if request.leaving or any(updates) or wait_s <= 0:
+            self._respond(Later(call), self._build_response(request.topics, updates))
         else:
             self._heartbeats.hold(pending, Later(call), now_s, wait_s)
             if not (entries or request.returning):
-                pending.judged(call, group.moves)
+                pending.mark_validated(call, group.moves)
 
     def repeat(
         self, connection: Connection, version: int, correlation_id: int, fields: tuple[Any, ...]
@@ -220,7 +222,7 @@ class Coordinator:
         if (
             pending is None
             or group is None
-            or not pending.is_judged(connection, version, group.moves)
+            or not pending.is_validated(connection, version, group.moves)
         ):
             return False
         member = group.members.get(member_id)
@@ -239,7 +241,7 @@ class Coordinator:
         if not self.is_leader:
             return False
         now_s = self._node.loop.time()
-        session.heard(sequence, fields[14], (), now_s)
+        session.observe(sequence, fields[14], (), now_s)
         connection.pending += 1
         self._heartbeats.hold(pending, correlation_id, now_s, INTERVAL_S)
         return True
@@ -257,7 +259,7 @@ class Coordinator:
         )
         entries = recovery.without_lost(entries, self._truncations)
         self._write(self.overwriting(request.group, entries, claims.partitions_of(entries)))
-        self._answer(Later(call), CommitOffsetsResponse(0, None, tuple(results)))
+        self._respond(Later(call), CommitOffsetsResponse(0, None, tuple(results)))
 
     def _end_of(self, claim: ClaimValue, leader_epoch: int) -> int | None:
         """A partition's log end offset; None if another broker may be its leader."""
@@ -331,7 +333,7 @@ class Coordinator:
         return self._sessions_of(name)
 
     def current_claims(self, group: Group) -> list[ClaimValue]:
-        """A group's claims, without those of deleted topics that `look` has not dropped yet."""
+        """A group's claims, without those of deleted topics that `check` has not dropped yet."""
         gone = membership.deleted_partitions(group, self._catalogue())
         return [claim for part, claim in group.claims.items() if part not in gone]
 
@@ -341,14 +343,14 @@ class Coordinator:
 
     # --- time ----------------------------------------------------------------------------------
 
-    def look(self, now_s: float) -> None:
+    def check(self, now_s: float) -> None:
         """Rebalance the groups whose topics may have changed, or whose rebalance is pending.
 
         Raises:
             RefusedError: A decision could not be stored; the next call retries.
         """
         self._detect_pause(now_s)
-        self._looked_s = now_s
+        self._checked_s = now_s
         self.handle_truncations()
         catalogue = self._catalogue()
         topics_changed, self._seen = catalogue is not self._seen, catalogue
@@ -358,7 +360,7 @@ class Coordinator:
             for sessions in self._sessions.values():
                 sessions.settled = False
         for name in [name for name, each in self._sessions.items() if not each.settled]:
-            if self._sessions[name].rests_until_s <= now_s:
+            if self._sessions[name].paused_until_s <= now_s:
                 self._settle(name, now_s)
 
     def closed(self, connection: Connection) -> None:
@@ -372,10 +374,10 @@ class Coordinator:
 
     def _detect_pause(self, now_s: float) -> None:
         """Extend members' sessions if this process was paused."""
-        if now_s - self._looked_s > SLEPT_S:
+        if now_s - self._checked_s > SLEPT_S:
             for sessions in self._sessions.values():
-                sessions.extend_sessions(now_s - self._looked_s)
-            self._looked_s = now_s
+                sessions.extend_sessions(now_s - self._checked_s)
+            self._checked_s = now_s
 
     def _wake(self, name: str, at_s: float) -> None:
         """Schedule a check of a group for ``at_s``, unless an earlier one is scheduled."""
@@ -398,7 +400,7 @@ class Coordinator:
         if due_s > now_s:
             self._wake(name, due_s)
             return
-        with contextlib.suppress(RefusedError):  # the next `look` retries
+        with contextlib.suppress(RefusedError):  # the next `check` retries
             self._settle(name, now_s)
 
     def expire(self, retention_ms: int) -> None:
@@ -443,7 +445,7 @@ class Coordinator:
         """Rebalance: expire silent members, assign free partitions, answer held heartbeats."""
         self._detect_pause(now_s)
         group, sessions = self._group(name), self._sessions_of(name)
-        sessions.meet(group, now_s)
+        sessions.sync_members(group, now_s)
         sessions.settled = False  # until every change is stored
         silent = membership.dead(group, sessions, now_s)
         if silent:
@@ -458,23 +460,23 @@ class Coordinator:
         placed = membership.place(group, sessions, self._catalogue(), now_s, unstable)
         self._write(placed.entries)
         sessions.follow(placed.asked_back, self._group(name), now_s)
-        self._tell(name, placed.concerned)
+        self._notify(name, placed.concerned)
         self._wake(name, sessions.next_due(group))
 
-    def _tell(self, name: str, members: Iterable[str]) -> None:
+    def _notify(self, name: str, members: Iterable[str]) -> None:
         """Answer the held heartbeats of those ``members`` whose assignment has changed."""
         for member_id in members:
             pending = self._heartbeats.find(name, member_id)
             if (
                 pending is not None
                 and pending.waiting is not None
-                and any(news := self._news(pending))
+                and any(updates := self._updates(pending))
             ):
                 later = self._heartbeats.take(pending)
                 assert later is not None
-                self._answer(later, self._told(pending.topics, news))
+                self._respond(later, self._build_response(pending.topics, updates))
 
-    def _news(self, pending: PendingHeartbeat) -> membership.News:
+    def _updates(self, pending: PendingHeartbeat) -> membership.Updates:
         name = pending.group
         return membership.news(
             self._group(name),
@@ -484,20 +486,22 @@ class Coordinator:
             pending.returning,
         )
 
-    def _told(self, topics: Iterable[str], news: membership.News) -> GroupHeartbeatResponse:
+    def _build_response(
+        self, topics: Iterable[str], updates: membership.Updates
+    ) -> GroupHeartbeatResponse:
         unmatched = membership.unmatched(self._catalogue(), topics)
-        if news is NO_NEWS and not unmatched:
+        if updates is NO_UPDATES and not unmatched:
             return self._nothing_new
-        return GroupHeartbeatResponse(*self._nothing_new[:4], *news, unmatched)
+        return GroupHeartbeatResponse(*self._nothing_new[:4], *updates, unmatched)
 
     def _over(self, pending: PendingHeartbeat, later: Later) -> None:
         """Respond to a held heartbeat that timed out without an assignment change."""
-        self._answer(later, self._told(pending.topics, NO_NEWS))
+        self._respond(later, self._build_response(pending.topics, NO_UPDATES))
 
     def _ready_response(self, topics: tuple[str, ...]) -> GroupHeartbeatResponse | None:
         """The response that `_over` would send; None while the state is uncommitted."""
         is_ready = self._responses.is_committed(self.shard.next_offset)
-        return self._told(topics, NO_NEWS) if is_ready else None
+        return self._build_response(topics, NO_UPDATES) if is_ready else None
 
     # --- the log -------------------------------------------------------------------------------
 
@@ -523,7 +527,7 @@ class Coordinator:
             size_bytes = len(keys[place]) + len(values[place] or b"")
             self.shard.apply(appended.base_offset + place, entry, size_bytes)
 
-    def _answer(self, later: Later, message: Any) -> None:
+    def _respond(self, later: Later, message: Any) -> None:
         """Respond once the current state is committed."""
         self._responses.give(self.shard.next_offset, later, message)
 

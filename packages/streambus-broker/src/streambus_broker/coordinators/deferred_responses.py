@@ -34,26 +34,26 @@ class DeferredResponses:
     def give(self, end: int, later: Later, message: Any) -> None:
         """Respond once everything before ``end`` is committed; ``end`` never decreases."""
         if self.is_committed(end):
-            later.answer(message)
+            later.respond(message)
             return
         self._waiting.append((end, later, message))
         if len(self._waiting) == 1:
-            when_committed(self._node, self._replica, end, self._heard)
+            when_committed(self._node, self._replica, end, self._on_commit)
 
     def is_committed(self, end: int) -> bool:
         """Whether a response that reflects everything before ``end`` may be given now."""
         leading = self._replica.leading
         return leading is not None and leading.high_watermark >= end
 
-    def _heard(self, problem: str | None) -> None:
+    def _on_commit(self, problem: str | None) -> None:
         """Send the responses that are committed; after a failed commit, fail all of them."""
         waiting = self._waiting
         while waiting and (problem is not None or self.is_committed(waiting[0][0])):
             _, later, message = waiting.popleft()
             if problem is None:
-                later.answer(message)
+                later.respond(message)
             else:
                 detail = f"the change may or may not have been committed: {problem}"
                 later.refuse(ErrorCode.NOT_LEADER, detail)
         if waiting:
-            when_committed(self._node, self._replica, waiting[0][0], self._heard)
+            when_committed(self._node, self._replica, waiting[0][0], self._on_commit)

@@ -102,18 +102,18 @@ class Ends:
         for leader, claims in remote.items():
             if (link := self._transport.link(leader)) is not None:
                 with contextlib.suppress(PeerError, TimeoutError):
-                    await _ask_leader(link, claims, sample)
+                    await _query_leader(link, claims, sample)
         self._elsewhere = sample
 
 
-async def _ask_leader(
+async def _query_leader(
     link: PeerConnection, claims: list[tuple[str, ClaimValue]], sample: _Sample
 ) -> None:
     """Add a leader's end offsets to a sample, then the lags; earlier releases refuse the latter."""
     wanted = (OffsetQuery(claim.topic, claim.partition, LATEST) for _, claim in claims)
-    asked = tuple(dict.fromkeys(wanted))[:_PARTITIONS_MAX]
-    ends = await link.request(ListOffsetsRequest(asked), ListOffsetsResponse, _TIMEOUT_S)
-    for query, one in zip(asked, ends.partitions, strict=True):
+    requested = tuple(dict.fromkeys(wanted))[:_PARTITIONS_MAX]
+    ends = await link.request(ListOffsetsRequest(requested), ListOffsetsResponse, _TIMEOUT_S)
+    for query, one in zip(requested, ends.partitions, strict=True):
         if not one.error:
             sample.ends[query.topic, query.partition] = one.offset
     behind = [

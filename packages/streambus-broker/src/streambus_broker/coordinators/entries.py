@@ -14,9 +14,9 @@ import msgpack
 from streambus_protocol import NO_OFFSET, NamedTuple
 
 ENTRY_VERSION = 2
-NOBODY = ""
+NO_MEMBER = ""
 """The owner of an unassigned partition."""
-LIVING = -1
+ALIVE = -1
 """The value of ``emptied_ms`` while a group has members."""
 
 
@@ -61,7 +61,7 @@ class GroupValue(NamedTuple):
     Attributes:
         kind: The group's protocol type, such as ``consumer``.
         epoch: The highest claim epoch issued in this group; it never decreases.
-        emptied_ms: When the last member left; `LIVING` while the group has members.
+        emptied_ms: When the last member left; `ALIVE` while the group has members.
         new_from: Partitions with this id or higher were created after the group started consuming,
             and are read from the beginning. 0 until the group starts.
         transactional: Whether a transaction has ever committed offsets of the group.
@@ -90,7 +90,8 @@ class ClaimValue(NamedTuple):
     Attributes:
         topic: Name of the topic.
         partition: The partition's number.
-        owner: Id of the member; `NOBODY` for none. An owner that has left the group counts as none.
+        owner: Id of the member; `NO_MEMBER` for none. An owner that has left the group counts as
+            none.
         epoch: The epoch of this ownership; unique within the group.
         offset: The next offset to read, or one of the negative values of `GroupClaim`.
         leader_epoch: The partition's leader epoch at the commit; -1 for unknown.

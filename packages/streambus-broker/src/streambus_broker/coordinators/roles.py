@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 _NO_EPOCH = -1
 
 
-def check_leader(state: ClusterState, broker_id: int, asked: Iterable[Enlistment]) -> None:
+def check_leader(state: ClusterState, broker_id: int, requested: Iterable[Enlistment]) -> None:
     """Check that a broker leads the partitions that it adds to a transaction.
 
     Otherwise the marker could go to a deposed leader, which finds nothing open and confirms it.
@@ -33,7 +33,7 @@ def check_leader(state: ClusterState, broker_id: int, asked: Iterable[Enlistment
     Raises:
         RefusedError: One of the two brokers has stale metadata.
     """
-    for each in asked:
+    for each in requested:
         record = _led_by(state, each.topic, each.partition, broker_id, each.leader_epoch)
         if record is None or record.partition_id != each.partition_id:
             detail = (

@@ -28,11 +28,11 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
     from streambus_protocol import TransactionMarker
 
-LOOK_S = 0.25
-_REST_S = 60.0
-"""The interval of `look` until a group or a transaction is first used."""
+CHECK_INTERVAL_S = 0.25
+_IDLE_INTERVAL_S = 60.0
+"""The interval of `check` until a group or a transaction is first used."""
 EXPIRE_S = 60.0
-UNTOLD_MS = 30_000
+MARKER_OVERDUE_MS = 30_000
 """The health check reports a partition that has lacked a transaction's marker for this long."""
 
 
@@ -153,7 +153,7 @@ class Coordinators:
         """Describe a partition whose transaction marker is overdue; None if there is none."""
         now_ms = self._node.own_time_ms()
         for each in self.transactions():
-            if each.state is not State.OPEN and now_ms - each.ended_ms >= UNTOLD_MS:
+            if each.state is not State.OPEN and now_ms - each.ended_ms >= MARKER_OVERDUE_MS:
                 _, topic, partition = each.partitions[0]
                 return (
                     f"{topic}[{partition}] has been missing a transaction marker for"
@@ -240,7 +240,7 @@ class Coordinators:
 
     # --- background ----------------------------------------------------------------------------
 
-    async def look(self) -> float | None:
+    async def check(self) -> float | None:
         """Start and stop coordinators, and run the periodic work of each.
 
         Returns:
@@ -250,14 +250,14 @@ class Coordinators:
             coordinator = self._begun(number)
             if coordinator is not None and coordinator.loaded:
                 with contextlib.suppress(RefusedError):  # too few replicas: retried next time
-                    coordinator.look(self._node.loop.time())
-                    coordinator.transactor.look(self._node.loop.time())
+                    coordinator.check(self._node.loop.time())
+                    coordinator.transactor.check(self._node.loop.time())
                     coordinator.refresh()
                 await asyncio.sleep(0)
         await self._follow()
         if self._by_partition or COORDINATION_TOPIC in self._node.state.topics:
             return None
-        return _REST_S
+        return _IDLE_INTERVAL_S
 
     async def expire(self) -> None:
         """Expire the offsets of unused groups, and old transactions."""

@@ -12,7 +12,7 @@ from itertools import islice
 from typing import TYPE_CHECKING
 
 from streambus_broker.coordinators.entries import (
-    NOBODY,
+    NO_MEMBER,
     ClaimValue,
     ClassicValue,
     Entry,
@@ -108,7 +108,7 @@ class Group:
         self.moves += 1
         if before is not None:
             self.by_epoch.pop(before.epoch, None)
-            if before.owner != NOBODY:
+            if before.owner != NO_MEMBER:
                 owned = self.owned[before.owner]
                 del owned[bisect_left(owned, partition_id)]
                 if not owned:
@@ -116,7 +116,7 @@ class Group:
         if claim is not None:
             self.claims[partition_id] = claim
             self.by_epoch[claim.epoch] = partition_id
-            if claim.owner != NOBODY:
+            if claim.owner != NO_MEMBER:
                 insort(self.owned.setdefault(claim.owner, []), partition_id)
 
 

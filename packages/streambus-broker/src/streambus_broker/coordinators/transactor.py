@@ -48,7 +48,7 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
     from streambus_protocol import EndTransactionRequest, OpenTransaction, TransactionMarker
 
-_TELL_S = 10.0
+_MARKER_TIMEOUT_S = 10.0
 _TURN_S = 0.002
 _FORGOTTEN_AT_ONCE = 1_000
 """Deletions per batch; this many fit even with the longest names."""
@@ -70,8 +70,8 @@ class Transactor:
         self._reservations = reservation.Reservations()
         self._expires_s: dict[int, float] = {}
         self._commits_from_s = -math.inf
-        self._telling: set[int] = set()  # transactions whose markers are in flight
-        self._told: dict[int, set[int]] = {}  # partitions that have the marker; not stored yet
+        self._notifying: set[int] = set()  # transactions whose markers are in flight
+        self._marked: dict[int, set[int]] = {}  # partitions that have the marker; not stored yet
 
     @property
     def known(self) -> transactions.Transactions:
@@ -109,10 +109,10 @@ class Transactor:
             detail = f"{user} lacks the grant `write` for this transactional ID or its topics"
             raise RefusedError(ErrorCode.NOT_ALLOWED, detail)
 
-    def enlist(self, asked: Sequence[Enlistment]) -> list[PartitionAnswer]:
+    def add_to_transaction(self, requested: Sequence[Enlistment]) -> list[PartitionAnswer]:
         """Add partitions to transactions; the results are valid once the state is committed."""
         by_transaction: dict[tuple[int, int], list[Enlistment]] = {}
-        for each in asked:
+        for each in requested:
             by_transaction.setdefault((each.transaction_id, each.epoch), []).append(each)
         responses: dict[tuple[int, int], PartitionAnswer] = {}
         now_ms = self._node.own_time_ms()
@@ -123,7 +123,7 @@ class Transactor:
                 self.authorise(first.user, transaction_id)
                 if first.reused:
                     transactional_ids.check_added(self.known, transaction_id, epoch, partitions)
-                entries = transactions.enlist(
+                entries = transactions.add_to_transaction(
                     self.known, transaction_id, epoch, partitions, first.client, now_ms,
                     reused=first.reused,
                 )  # fmt: skip
@@ -134,9 +134,9 @@ class Transactor:
                 responses[transaction_id, epoch] = PartitionAnswer(0, None)
                 if transaction_id in self._reservations.unused:  # the timeout starts now
                     self._expires_s.pop(transaction_id, None)
-                self._reservations.enlisted(transaction_id, partitions)
+                self._reservations.partitions_added(transaction_id, partitions)
                 self._expires_s.setdefault(transaction_id, self._expiry_s(transaction_id))
-        return [responses[each.transaction_id, each.epoch] for each in asked]
+        return [responses[each.transaction_id, each.epoch] for each in requested]
 
     def end(self, request: EndTransactionRequest, owner: str = "") -> None:
         """Commit or abort a transaction, together with its group's offsets.
@@ -196,15 +196,19 @@ class Transactor:
         for entries in recovery.aborts(self.known, ends, own_id, self._node.own_time_ms()):
             self._store(entries)
 
-    def recover(self, asked: OpenTransaction) -> State:
+    def recover(self, requested: OpenTransaction) -> State:
         """Apply `txn.state.recover`; the result is valid once the state is committed.
 
         Raises:
             RefusedError: The decision could not be stored.
         """
-        partition = Participant(asked.partition_id, asked.topic, asked.partition)
+        partition = Participant(requested.partition_id, requested.topic, requested.partition)
         state, entries = transactions.recover(
-            self.known, asked.transaction_id, asked.epoch, partition, self._node.own_time_ms()
+            self.known,
+            requested.transaction_id,
+            requested.epoch,
+            partition,
+            self._node.own_time_ms(),
         )
         self._store(entries)
         return state
@@ -243,7 +247,7 @@ class Transactor:
         transactions.check_producer(self.known, transaction_id, epoch, name)
         now_ms = self._node.own_time_ms()
         self._store(
-            transactions.enlist(
+            transactions.add_to_transaction(
                 self.known, transaction_id, epoch, partitions, client, now_ms, reused=True
             )
         )
@@ -277,7 +281,7 @@ class Transactor:
         producer = known.producers[name]  # a successor may take the name during the wait
         ending = (before or producer).transaction_id
         await self._coordinator.committed()
-        ends_s = self._node.loop.time() + _TELL_S
+        ends_s = self._node.loop.time() + _MARKER_TIMEOUT_S
         while ending in known.unsettled and known.by_id[ending].state is not State.OPEN:
             if self._node.loop.time() > ends_s or not self._coordinator.is_leader:
                 detail = "the transaction's markers are still being written; try again"
@@ -300,7 +304,7 @@ class Transactor:
         number = leading.announced.begin(transaction_id)
         where = (replica.partition_id, replica.topic, replica.partition)
         leader_epoch = replica.record.leader_epoch
-        [response] = await self._node.enlist(
+        [response] = await self._node.add_to_transaction(
             [Enlistment(transaction_id, epoch, *where, "", True, user, leader_epoch)]
         )
         accepted = not response.error
@@ -365,7 +369,7 @@ class Transactor:
 
     # --- time ----------------------------------------------------------------------------------
 
-    def look(self, now_s: float) -> None:
+    def check(self, now_s: float) -> None:
         """Abort timed-out transactions, and send outstanding markers.
 
         Raises:
@@ -382,7 +386,7 @@ class Transactor:
                 until_s = self._expires_s.get(transaction_id, self._expiry_s(transaction_id))
                 expires_s[transaction_id] = until_s
             else:
-                self._tell(transaction_id, None)
+                self._send_markers(transaction_id, None)
         self._expires_s = expires_s
         for transaction_id in [each for each, until_s in expires_s.items() if until_s <= now_s]:
             self.abort(transaction_id)
@@ -418,7 +422,7 @@ class Transactor:
             for transaction_id in self.known.unsettled
             if (value := self.known.by_id[transaction_id]).state is State.COMMITTED
             for each in value.partitions
-            if each.partition_id not in self._told.get(transaction_id, ())
+            if each.partition_id not in self._marked.get(transaction_id, ())
         )
         return min(lacking, default=math.inf)
 
@@ -444,44 +448,44 @@ class Transactor:
         for transaction_id, state in ended:
             self._markers.ended[state] += 1
             self._expires_s.pop(transaction_id, None)
-            self._coordinator.when_committed(partial(self._tell, transaction_id))
+            self._coordinator.when_committed(partial(self._send_markers, transaction_id))
 
-    def _tell(self, transaction_id: int, problem: str | None) -> None:
+    def _send_markers(self, transaction_id: int, problem: str | None) -> None:
         """Send a transaction's markers, if its outcome is committed to the log."""
         value = self.known.by_id.get(transaction_id)
-        if problem is not None or value is None or transaction_id in self._telling:
+        if problem is not None or value is None or transaction_id in self._notifying:
             return
         if not self._coordinator.has_committed(Key(Kind.TRANSACTION, "", transaction_id)):
             return
         missing = [
             each for each in value.partitions
-            if each.partition_id not in self._told.get(transaction_id, ())
+            if each.partition_id not in self._marked.get(transaction_id, ())
         ]  # fmt: skip
         if missing:
-            self._telling.add(transaction_id)
+            self._notifying.add(transaction_id)
             self._markers.send(
                 transaction_id, value, self._coordinator.replica.record.leader_epoch, missing,
                 partial(self._marker_written, transaction_id), lambda: self._coordinator.is_leader,
             )  # fmt: skip
 
     def _marker_written(self, transaction_id: int, partition_id: int) -> None:
-        told = self._told.setdefault(transaction_id, set())
-        told.add(partition_id)
+        marked = self._marked.setdefault(transaction_id, set())
+        marked.add(partition_id)
         value = self.known.by_id.get(transaction_id)
-        if value is None or all(each.partition_id in told for each in value.partitions):
-            self._telling.discard(transaction_id)
+        if value is None or all(each.partition_id in marked for each in value.partitions):
+            self._notifying.discard(transaction_id)
             if value is not None and value.reused:  # the producer is waiting
-                with contextlib.suppress(RefusedError):  # the next `look` retries
+                with contextlib.suppress(RefusedError):  # the next `check` retries
                     self._store_written_markers()
 
     def _store_written_markers(self) -> None:
         """Store which partitions have their markers; batched, since this is rarely urgent."""
         entries = [
             entry
-            for transaction_id, partition_ids in self._told.items()
-            for entry in transactions.told(self.known, transaction_id, partition_ids)
+            for transaction_id, partition_ids in self._marked.items()
+            for entry in transactions.markers_written(self.known, transaction_id, partition_ids)
         ]
         self._coordinator.store(entries)
-        for transaction_id in list(self._told):
-            if transaction_id not in self._telling:
-                del self._told[transaction_id]
+        for transaction_id in list(self._marked):
+            if transaction_id not in self._notifying:
+                del self._marked[transaction_id]

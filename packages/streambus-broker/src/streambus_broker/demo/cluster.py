@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 _FORM_TIMEOUT_S = 60.0
 _POLL_S = 0.02
 _PORTS = range(10_000, 32_768)
-_PATIENT = ("--broker-timeout-ms", "6000")
+_LONG_TIMEOUT_FLAGS = ("--broker-timeout-ms", "6000")
 """A long timeout for busy machines; a killed broker is detected by its closed connections."""
 
 
@@ -70,7 +70,7 @@ class ClusterProcesses:
                 f"{directory}/{node}",
                 address,
                 (
-                    *_PATIENT,
+                    *_LONG_TIMEOUT_FLAGS,
                     "--node-id",
                     str(node),
                     "--voters",
@@ -142,7 +142,7 @@ class ClusterProcesses:
     def stop(self) -> None:
         """Stop all brokers."""
         for server in self.servers.values():
-            server.ask_to_stop()
+            server.request_stop()
         for server in self.servers.values():
             server.stop()
 

@@ -93,10 +93,10 @@ def main() -> None:
     """Run the second process."""
     address, topic = sys.argv[1:]
     expected: list[int] = []
-    told = threading.Thread(
+    notifier = threading.Thread(
         target=lambda: expected.append(int(sys.stdin.readline() or 0)), daemon=True
     )
-    told.start()
+    notifier.start()
     reading = read_along(address, topic, expected)
     again_s = read_again(address, topic, reading.records) if reading.records else 0.0
     result = {

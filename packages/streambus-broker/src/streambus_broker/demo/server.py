@@ -46,7 +46,7 @@ class ServerProcess:
         self.address = address
         self._flags = flags
         self._prefix = prefix
-        self._asked = False
+        self._requested = False
         self.started_s = 0.0
         self._data_dir = os.path.join(directory, "data")
         self._log_path = os.path.join(directory, "broker.log")
@@ -63,7 +63,7 @@ class ServerProcess:
 
     def launch(self) -> None:
         """Start the process, without waiting for it."""
-        self._asked = False
+        self._requested = False
         command = [*self._prefix, *RUN_MODULE, "streambus_broker", "--data-dir", self._data_dir]
         command += ["--listen", self.address, "--http", "off", *self._flags]
         self.started_s = time.monotonic()
@@ -101,10 +101,10 @@ class ServerProcess:
         """Resume the process after `pause`."""
         self._running().send_signal(signal.SIGCONT)
 
-    def ask_to_stop(self) -> None:
+    def request_stop(self) -> None:
         """Send SIGTERM, without waiting for the exit."""
-        if self._process is not None and not self._asked:
-            self._asked = True  # a second signal would end it at once
+        if self._process is not None and not self._requested:
+            self._requested = True  # a second signal would end it at once
             self._process.terminate()
 
     def stop(self) -> None:
@@ -112,7 +112,7 @@ class ServerProcess:
         process = self._process
         if process is None:
             return
-        self.ask_to_stop()
+        self.request_stop()
         try:
             process.wait(20)
         except subprocess.TimeoutExpired:

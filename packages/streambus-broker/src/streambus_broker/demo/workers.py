@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 RESULTS = "counts"
 WORKERS = 3
-_PATIENCE_S = 120.0
+_WAIT_TIMEOUT_S = 120.0
 _QUIET_S = 0.5  # how long to wait for unexpected extra results
 
 
@@ -75,7 +75,7 @@ def count(address: str, topic: str, total: int) -> Counts:
             workers.append(subprocess.Popen(command))  # noqa: S603 - our own interpreter and module
             stack.callback(workers[-1].wait)
             stack.callback(workers[-1].kill)
-        ends_s = time.monotonic() + _PATIENCE_S
+        ends_s = time.monotonic() + _WAIT_TIMEOUT_S
         while time.monotonic() < ends_s:
             complete = summed(found).lines >= total
             records = reader.poll(timeout=_QUIET_S)

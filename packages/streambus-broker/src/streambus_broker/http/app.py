@@ -110,10 +110,10 @@ async def serve_http(broker: BrokerView, listener: socket.socket) -> None:
         proxy_headers=False,  # any local caller could choose its address in the audit log
     )
     config.load()
-    said = logging.getLogger("uvicorn.error")
+    logger = logging.getLogger("uvicorn.error")
     handler = LibraryMessages(broker.logger("http"))
-    said.addHandler(handler)
-    said.propagate = False
+    logger.addHandler(handler)
+    logger.propagate = False
     server = _Server(config)
     port = None
     if credentials is not None:
@@ -133,4 +133,4 @@ async def serve_http(broker: BrokerView, listener: socket.socket) -> None:
             for connection in list(server.server_state.connections):
                 connection.transport.abort()  # a TLS shutdown could wait forever for the client
             await asyncio.sleep(0)
-        said.removeHandler(handler)
+        logger.removeHandler(handler)

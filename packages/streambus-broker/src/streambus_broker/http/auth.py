@@ -33,7 +33,7 @@ SELF_AUTHORIZING = frozenset(
 """Paths with these prefixes check permissions themselves: ``scope["state"]["caller"]`` names the
 caller."""
 
-_ASK = {"WWW-Authenticate": 'Basic realm="streambus"'}
+_CHALLENGE = {"WWW-Authenticate": 'Basic realm="streambus"'}
 
 
 class AuthMiddleware:
@@ -79,7 +79,7 @@ class AuthMiddleware:
             detail = (
                 "present a client certificate of this cluster, or log in with a user's password\n"
             )
-            app = PlainTextResponse(detail, status_code=401, headers=_ASK)
+            app = PlainTextResponse(detail, status_code=401, headers=_CHALLENGE)
             self._note("http without a login", None)
         elif scope["path"].lstrip("/").partition("/")[0] in SELF_AUTHORIZING:
             scope["state"] = {**scope.get("state", {}), "caller": caller}

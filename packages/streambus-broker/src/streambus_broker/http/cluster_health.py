@@ -72,7 +72,7 @@ async def _status_of(
 ) -> BrokerStatusResponse | HealthResponse:
     transport = broker.quorum.transport
     # A broker that has just registered may not be connected yet.
-    is_expected = broker.quorum.has_quorum and node_id in broker.node.state.living
+    is_expected = broker.quorum.has_quorum and node_id in broker.node.state.live_brokers
     link = await transport.link_within(node_id, _RESPONSE_S / 2 if is_expected else 0)
     if link is None:
         raise PeerError(transport.problems.get(node_id, "there is no connection to it"))

@@ -34,30 +34,30 @@ def health_routes(broker: BrokerView) -> Sequence[Route]:
     for_all = is_open(broker)
 
     async def live(_: Request) -> Response:
-        judged = broker.health()
-        return _status(judged.live, judged, for_all=for_all)
+        assessed = broker.health()
+        return _status(assessed.live, assessed, for_all=for_all)
 
     async def ready(_: Request) -> Response:
-        judged = broker.health()
-        return _status(judged.ready, judged, for_all=for_all)
+        assessed = broker.health()
+        return _status(assessed.ready, assessed, for_all=for_all)
 
     async def started(_: Request) -> Response:
-        judged, number = broker.health(), broker.node.config.node_id
+        assessed, number = broker.health(), broker.node.config.node_id
         behind = [
             f"{each.topic}[{each.partition}]"
             for each in broker.node.replicas.values()
             if number not in each.record.proven
         ]
-        if judged.ready and behind and judged.uptime_ms < _COPYING_MS_MAX:
+        if assessed.ready and behind and assessed.uptime_ms < _COPYING_MS_MAX:
             reason = f"{len(behind)} replicas are not in sync yet" + f": {behind[0]}" * for_all
             return JSONResponse({"ok": False, "reasons": [reason]}, status_code=503)
-        return _status(judged.ready, judged, for_all=for_all)
+        return _status(assessed.ready, assessed, for_all=for_all)
 
     async def health(_: Request) -> Response:
-        judged = broker.health()
-        status = 200 if judged.ready else 503
-        components = [each._asdict() for each in judged.components]
-        return JSONResponse(judged._asdict() | {"components": components}, status_code=status)
+        assessed = broker.health()
+        status = 200 if assessed.ready else 503
+        components = [each._asdict() for each in assessed.components]
+        return JSONResponse(assessed._asdict() | {"components": components}, status_code=status)
 
     return (
         Route("/health/live", live),

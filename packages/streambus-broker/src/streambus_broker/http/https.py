@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from streambus_broker.network.server import DataServer
     from streambus_broker.security.credentials import Credentials
 
-GREETING_MAX = 100
+HANDSHAKES_MAX = 100
 _PLAIN = b"this port speaks TLS: use https://\n"
 _REFUSAL = b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\nContent-Length: %d\r\n\r\n%b"
 
@@ -52,7 +52,7 @@ class HttpsPort(TlsPort):
     def admits(self, arrival: Arrival) -> bool:
         """See `TlsPort`."""
         del arrival
-        if len(self.greeting) >= GREETING_MAX:
+        if len(self.greeting) >= HANDSHAKES_MAX:
             oldest = next(iter(self.greeting))
             del self.greeting[oldest]
             oldest.cancel()

@@ -10,10 +10,10 @@ import asyncio
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from streambus_broker.errors import RefusedError
-from streambus_broker.network.calls import REST_MS_MAX, Call
+from streambus_broker.network.calls import PAUSE_MS_MAX, Call
 from streambus_broker.network.connection import Connection
 from streambus_broker.requests.meters import CHANGES
-from streambus_broker.requests.pipeline import WRITER_REST_MS_MAX
+from streambus_broker.requests.pipeline import WRITER_PAUSE_MS_MAX
 from streambus_protocol import (
     APIS,
     ApiKey,
@@ -88,7 +88,7 @@ class _LocalCall(Call):
     async def pause(self) -> None:
         """Delay the response by the throttle time that the data port would apply."""
         if self.throttle_ms:
-            await asyncio.sleep(min(self.throttle_ms, self.rest_ms_max) / 1000)
+            await asyncio.sleep(min(self.throttle_ms, self.pause_ms_max) / 1000)
 
 
 def _sized(message: Any, call: Call) -> bytes:
@@ -115,7 +115,7 @@ class LocalConnection(Connection):
         self.address = address
         self.ready = True
 
-    def rest(self, rest_ms: int) -> None:
+    def pause_for(self, pause_ms: int) -> None:
         """Do nothing: `ask` does the waiting."""
 
     def hold_requests(self) -> None:
@@ -173,7 +173,7 @@ class LocalConnection(Connection):
         meter, now_s = self._pipeline.meter_of(self), self.server.loop.time()
         if meter is not None:
             meter.spend(limit, amount, now_s)
-            wait_ms_max = WRITER_REST_MS_MAX if limit == CHANGES else REST_MS_MAX
+            wait_ms_max = WRITER_PAUSE_MS_MAX if limit == CHANGES else PAUSE_MS_MAX
             await asyncio.sleep(min(meter.wait_ms(now_s), wait_ms_max) / 1000)
 
     def _new_call(self, request: tuple[Any, ...]) -> _LocalCall:

@@ -107,8 +107,8 @@ class BoundedProtocol(HttpToolsProtocol):
 
     def _parse(self) -> None:
         for _ in range(_PIECES_MAX):
-            is_answering = not (self._is_in_body or self.is_idle)
-            if is_answering or not self.flow.unparsed or self.transport.is_closing():
+            is_responding = not (self._is_in_body or self.is_idle)
+            if is_responding or not self.flow.unparsed or self.transport.is_closing():
                 return
             self._parse_piece()
         self._is_put_off = True
@@ -174,7 +174,7 @@ class BoundedProtocol(HttpToolsProtocol):
         self._is_in_body, self._framing_bytes = True, 0
         self.headers = []  # trailers must not join the request's headers
         if version == "1.0":
-            _answer_as_1_0(self.cycle)
+            _respond_as_1_0(self.cycle)
 
     def on_body(self, body: bytes) -> None:
         """Hand a part of the body to the request."""
@@ -219,7 +219,7 @@ def _to_blank_line(seam: bytes, data: bytearray, bytes_max: int) -> int:
     return min(len(data), bytes_max) if start < 0 else start + len(_BLANK_LINE)
 
 
-def _answer_as_1_0(cycle: RequestResponseCycle) -> None:
+def _respond_as_1_0(cycle: RequestResponseCycle) -> None:
     """Respond without chunks or ``100 Continue``: HTTP/1.0, which nginx sends, has neither."""
     cycle.waiting_for_100_continue = False
     send, cycle.chunked_encoding = cycle.send, False

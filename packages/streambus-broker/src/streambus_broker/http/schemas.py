@@ -17,7 +17,7 @@ from starlette.responses import StreamingResponse
 from streambus_broker.http.cross_site import is_from_page
 from streambus_broker.http.local_connection import LocalConnection
 from streambus_broker.requests.meters import BYTES_IN, BYTES_OUT, CHANGES
-from streambus_broker.schemas.rest import ROOTS, Ask, Text, answer
+from streambus_broker.schemas.rest import ROOTS, Ask, Text, handle_request
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
@@ -105,11 +105,11 @@ class SchemaPaths:
             address,
             partial(pay, CHANGES, 1),
         )
-        status, told = await answer(self._broker.schemas, ask)
-        if isinstance(told, list):
-            response = StreamingResponse(_in_parts(told, pay), status, media_type=MEDIA_TYPE)
+        status, document = await handle_request(self._broker.schemas, ask)
+        if isinstance(document, list):
+            response = StreamingResponse(_in_parts(document, pay), status, media_type=MEDIA_TYPE)
             return await response(scope, receive, send)
-        content = (told if isinstance(told, Text) else _json(told)).encode()
+        content = (document if isinstance(document, Text) else _json(document)).encode()
         await pay(BYTES_OUT, len(content))
         return await _respond(send, status, content)
 

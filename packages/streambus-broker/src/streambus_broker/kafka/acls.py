@@ -228,9 +228,11 @@ def wanted(acls: Iterable[Acl]) -> Wanted:
             alike.setdefault((user, acl.resource_type, name), {})[place] = acl.operation
     grants: dict[str, list[Grant]] = {}
     for (user, kind, name), operations in alike.items():
-        asked = set(operations.values())
+        requested = set(operations.values())
         rights = [
-            right for right in _PERMISSIONS[kind] if a.ALL in asked or _OPERATIONS[right] <= asked
+            right
+            for right in _PERMISSIONS[kind]
+            if a.ALL in requested or _OPERATIONS[right] <= requested
         ]
         covered = {a.ALL, *(each for right in rights for each in _OPERATIONS[right])}
         if rights:

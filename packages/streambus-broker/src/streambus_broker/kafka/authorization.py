@@ -66,7 +66,7 @@ class Refused(NamedTuple):
 
 
 def split(
-    key: int, request: Any, node: Node, judge: Callable[[Resource], RefusedError | None]
+    key: int, request: Any, node: Node, authorize: Callable[[Resource], RefusedError | None]
 ) -> tuple[Any, Refused | None]:
     """Split a request into its allowed and its refused parts.
 
@@ -74,7 +74,7 @@ def split(
         key: The Kafka API key.
         request: Kafka's request.
         node: This broker, for the names of topics that are named by their ids.
-        judge: Returns the authorization error for a resource, or None if access is allowed.
+        authorize: Returns the authorization error for a resource, or None if access is allowed.
 
     Raises:
         RefusedError: Every part of the request is refused.
@@ -82,8 +82,8 @@ def split(
     parts = next((each for each in _PARTS.get(key, ()) if getattr(request, each.asked)), None)
     if parts is None:
         return request, None
-    asked: Sequence[Any] = getattr(request, parts.asked)
-    errors = [judge(parts.resource(each, node)) for each in asked]
+    requested: Sequence[Any] = getattr(request, parts.asked)
+    errors = [authorize(parts.resource(each, node)) for each in requested]
     places = tuple(each is not None for each in errors)
     first = next((each for each in errors if each is not None), None)
     if first is None:
@@ -93,7 +93,9 @@ def split(
 
     def half(refused: bool) -> Any:
         chosen = (
-            each for each, is_refused in zip(asked, places, strict=True) if is_refused is refused
+            each
+            for each, is_refused in zip(requested, places, strict=True)
+            if is_refused is refused
         )
         return request._replace(**{parts.asked: tuple(chosen)})
 
@@ -135,7 +137,7 @@ def _group(item: Any, _: Node) -> Resource:
     return Resource("group", item if isinstance(item, str) else item.group_id)
 
 
-def _offsets_asked(request: Any) -> list[Hashable]:
+def _requested_offsets(request: Any) -> list[Hashable]:
     """The groups that are asked for as a whole, and the single partitions of the others."""
     groups = request.groups or (request,)  # before version 8, a request names one group
     whole: list[Hashable] = [group.group_id for group in groups if group.topics is None]
@@ -149,7 +151,7 @@ def _offsets_asked(request: Any) -> list[Hashable]:
 
 
 _DESCRIBED: dict[int, Callable[[Any], Sequence[Hashable]]] = {
-    9: _offsets_asked,
+    9: _requested_offsets,
     15: lambda request: request.groups,
     32: lambda request: [(each.resource_type, each.resource_name) for each in request.resources],
     69: lambda request: request.group_ids,

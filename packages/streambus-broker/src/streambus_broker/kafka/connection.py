@@ -30,7 +30,7 @@ from streambus_broker.kafka.sasl import (
     choose,
     is_login,
 )
-from streambus_broker.kafka.table import API_VERSIONS, SERVED, answer_versions
+from streambus_broker.kafka.table import API_VERSIONS, SERVED, api_versions_response
 from streambus_broker.kafka.topic_ids import with_names
 from streambus_broker.network.calls import Call
 from streambus_broker.network.connection import ApiStats, Connection
@@ -111,12 +111,12 @@ class KafkaCall(Call):
     def refusal(self, code: int, detail: str) -> bytes:
         """Build a response with the same error for every item of the request."""
         found = self.translation.refused(ErrorCode(code), detail)
-        return self._frame(self.translation.answer(found, self.throttle_ms))
+        return self._frame(self.translation.to_response(found, self.throttle_ms))
 
     def answered(self, found: Any) -> bytes:
         """Build the response."""
         try:
-            return self._frame(self.translation.answer(found, self.throttle_ms))
+            return self._frame(self.translation.to_response(found, self.throttle_ms))
         except Exception as error:  # noqa: BLE001 - one bad response must not affect others
             self.connection.server.unexpected(self.api, error)
             return self.refusal(ErrorCode.INTERNAL, ErrorCode.INTERNAL.advice)
@@ -147,7 +147,9 @@ class FastPathCall(KafkaCall):
 
     def answered(self, found: Any) -> bytes:
         """Build the response."""
-        usual = None if self.throttle_ms else self._fast_path.answer(found, self.correlation_id)
+        usual = (
+            None if self.throttle_ms else self._fast_path.to_response(found, self.correlation_id)
+        )
         return usual or super().answered(found)
 
 
@@ -186,7 +188,7 @@ class KafkaConnection(Connection):
         "speaks_tokens",
     )
     offers_binding = False
-    hears_refusals = False
+    receives_errors = False
     serves_brokers = False
 
     def __init__(self, node: Node, pipeline: Pipeline, groups: KafkaGroups) -> None:
@@ -205,8 +207,8 @@ class KafkaConnection(Connection):
     def data_received(self, data: bytes) -> None:
         """Decode the bytes, and serve every whole request."""
         self.take_note(len(data))
-        if not self.is_greeted and data[4:8] in _PRODUCE_HEADS:
-            self.greet()  # some clients ask one broker for versions, and then produce to all
+        if not self.is_handshake_done and data[4:8] in _PRODUCE_HEADS:
+            self.handshake()  # some clients ask one broker for versions, and then produce to all
         self.take(data)
         busy_poll = self.server.busy_poll
         busy_poll.last_ns = perf_counter_ns()
@@ -241,7 +243,7 @@ class KafkaConnection(Connection):
         if stats is None:
             return None
         if not self.ready:
-            self.greet()
+            self.handshake()
         order = self._order
         # Requests with acks=0 are not counted. Pausing would flush other responses, and writing to
         # a client that has already closed would reset the connection before its last records are
@@ -272,7 +274,7 @@ class KafkaConnection(Connection):
         except Exception as error:  # noqa: BLE001 - one bad request must not affect others
             self._refuse(call, error, fast_path.stats)
         if len(self.server.due) == 1:  # one waiting consumer delays the acknowledgement little
-            self.server.answer_due()
+            self.server.response_due()
         return fast_path.stats
 
     def _take_general_way(self, frame: bytes) -> ApiStats | None:
@@ -280,9 +282,9 @@ class KafkaConnection(Connection):
         try:
             header = TOKEN_HEADER if self.speaks_tokens else kafka.read_request_header(frame)
             if header.api_key == API_VERSIONS:
-                response, version = answer_versions(header.api_version)
-                answer = kafka.encode_response(response, version, header.correlation_id)
-                self._order.append(_Ready(answer))
+                response, version = api_versions_response(header.api_version)
+                reply = kafka.encode_response(response, version, header.correlation_id)
+                self._order.append(_Ready(reply))
                 return self._pipeline.stats_of("kafka_api_versions")
             if header.api_key == SASL_HANDSHAKE:
                 return self._choose_mechanism(frame, header)
@@ -307,8 +309,8 @@ class KafkaConnection(Connection):
         self._mechanism = kafka.decode_request(frame, header).mechanism
         response = choose(self, self._mechanism)
         self.speaks_tokens = header.api_version == 0 and not response.error_code
-        answer = kafka.encode_response(response, header.api_version, header.correlation_id)
-        self._order.append(_Ready(answer))
+        reply = kafka.encode_response(response, header.api_version, header.correlation_id)
+        self._order.append(_Ready(reply))
         return self._pipeline.stats_of("kafka_sasl_handshake")
 
     def _translate(self, frame: bytes, header: kafka.RequestHeader) -> ApiStats:
@@ -330,14 +332,14 @@ class KafkaConnection(Connection):
         request = with_names(self._node, key, version, renamed(request) if is_renamed else request)
         refused: Refused | RefusedError | None = None
         if self._pipeline.has_rules:
-            judge = partial(
+            authorize = partial(
                 self._pipeline.authorise_one,
                 self,
                 served.translation.api,
                 served.translation.operation,
             )
             try:
-                request, refused = split(key, request, self._node, judge)
+                request, refused = split(key, request, self._node, authorize)
             except RefusedError as error:
                 refused = error
         translation = served.translation(request, version, self._node)
@@ -416,7 +418,7 @@ class KafkaConnection(Connection):
         """Return a function that merges the errors of the refused parts into the response."""
         translation = served.translation(refused.request, version, self._node)
         found = translation.refused(ErrorCode(refused.error.code), refused.error.detail)
-        refusals = translation.answer(found, 0)
+        refusals = translation.to_response(found, 0)
         return lambda response: refused.merge(response, refusals)
 
 

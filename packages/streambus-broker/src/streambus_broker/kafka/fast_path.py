@@ -85,7 +85,7 @@ class FastPath:
         """Return the native request for a frame; None if the general path is needed."""
         raise NotImplementedError
 
-    def answer(self, found: Any, correlation_id: int) -> bytes | None:
+    def to_response(self, found: Any, correlation_id: int) -> bytes | None:
         """Build the usual response's frame; None if the translation has to build it."""
         raise NotImplementedError
 
@@ -102,7 +102,9 @@ class FastPath:
 
     def _cut(self, found: Any) -> tuple[bytes, bytes]:
         """Encode a response; split the bytes after the correlation id at `_MARKS`."""
-        frame = kafka.encode_response(self.translation.answer(found, 0), self.header.api_version, 0)
+        frame = kafka.encode_response(
+            self.translation.to_response(found, 0), self.header.api_version, 0
+        )
         before, _, behind = frame[ID_TO:].rpartition(_NUMBERS.pack(*_MARKS))
         return before, behind
 
@@ -142,7 +144,7 @@ class ProduceFastPath(FastPath):
         partition = _new_tuple(ProducePartition, (*self._key, batch))
         return ProduceRequest(self._acks, self._timeout_ms, (partition,))
 
-    def answer(self, found: Any, correlation_id: int) -> bytes | None:
+    def to_response(self, found: Any, correlation_id: int) -> bytes | None:
         """Acknowledge a batch."""
         [(error, _, *numbers)] = found
         if error:
@@ -207,7 +209,7 @@ class FetchFastPath(FastPath):
         changed: FetchRequest = request._replace(partitions=(wanted,))
         return changed
 
-    def answer(self, found: Any, correlation_id: int) -> bytes | None:
+    def to_response(self, found: Any, correlation_id: int) -> bytes | None:
         """Build the fetch response for a partition without transactions."""
         [(error, _, watermark, log_start, batches, replica, next_offset)] = found
         if error or replica != NO_REPLICA or next_offset >= 0 or self._log.transactions.matters:

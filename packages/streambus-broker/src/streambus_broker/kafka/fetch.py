@@ -73,7 +73,7 @@ class FetchTranslation(Translation):
             committed,
         )
 
-    def answer(self, found: Any, throttle_ms: int) -> FetchResponse:
+    def to_response(self, found: Any, throttle_ms: int) -> FetchResponse:
         """Put the fetched records into the request's order."""
         outcomes = iter(found)
         # Aborted batches are already filtered out. Null means that they were not searched for.
@@ -107,7 +107,7 @@ class FetchTranslation(Translation):
                     log = self.node.logs.get((topic.topic, one.partition))
                     if log is not None and log.transactions.matters:
                         watermark, stable_offset = log.high_watermark, log.stable_offset
-                answer = PartitionData(
+                reply = PartitionData(
                     one.partition,
                     code,
                     watermark,
@@ -118,8 +118,8 @@ class FetchTranslation(Translation):
                     records=records,
                 )
                 if leader is not None and self.version >= _LEADERS_FROM:
-                    answer = answer._replace(current_leader=LeaderIdAndEpoch(*leader))
-                responses.append(answer)
+                    reply = reply._replace(current_leader=LeaderIdAndEpoch(*leader))
+                responses.append(reply)
             topics.append(FetchableTopicResponse(topic.topic, topic.topic_id, tuple(responses)))
         response = FetchResponse(throttle_ms, responses=tuple(topics))
         if hints.endpoints and self.version >= _LEADERS_FROM:
@@ -132,8 +132,8 @@ class FetchTranslation(Translation):
         return [(code, detail, -1, -1, b"", -1, -1)] * len(self.native.partitions)
 
 
-def _bytes_max(topic: str, asked: int) -> int:
-    return max(0, min(asked, FETCH_BYTES_MAX) if topic == COORDINATION_TOPIC else asked)
+def _bytes_max(topic: str, requested: int) -> int:
+    return max(0, min(requested, FETCH_BYTES_MAX) if topic == COORDINATION_TOPIC else requested)
 
 
 def _skip_to(next_offset: int) -> bytes:

@@ -56,7 +56,7 @@ class MetadataTranslation(Translation):
         create = request.allow_auto_topic_creation
         self.native = MetadataRequest(tuple(wanted), create)
 
-    def answer(self, found: Any, throttle_ms: int) -> metadata.MetadataResponse:
+    def to_response(self, found: Any, throttle_ms: int) -> metadata.MetadataResponse:
         """Report the partitions' leaders, and the brokers' addresses for Kafka clients."""
         brokers = {one.broker_id: one for one in _reachable(self.node)}
         topics = {one.name: one for one in found.topics}
@@ -84,13 +84,13 @@ class MetadataTranslation(Translation):
         )
 
     def _topic(self, topic: TopicInfo, reachable: set[int]) -> metadata.MetadataResponseTopic:
-        living = self.node.state.living
+        alive = self.node.state.live_brokers
         partitions = []
         for error, number, leader, epoch, replicas, in_sync in topic.partitions:
             code = kafka_code(error) if error else KafkaErrorCode.NONE
             if not error and leader not in reachable:
                 code = KafkaErrorCode.LISTENER_NOT_FOUND
-            offline = tuple(one for one in replicas if one not in living)
+            offline = tuple(one for one in replicas if one not in alive)
             partitions.append(
                 metadata.MetadataResponsePartition(
                     code, number, leader, epoch, replicas, in_sync, offline
@@ -168,7 +168,7 @@ class DescribeClusterTranslation(Translation):
         super().__init__(request, version, node)
         self.native = MetadataRequest(())
 
-    def answer(self, found: Any, throttle_ms: int) -> describe_cluster.DescribeClusterResponse:
+    def to_response(self, found: Any, throttle_ms: int) -> describe_cluster.DescribeClusterResponse:
         """Name the cluster and its brokers."""
         brokers = tuple(
             describe_cluster.DescribeClusterBroker(

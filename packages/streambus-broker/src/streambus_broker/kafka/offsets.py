@@ -52,7 +52,7 @@ class ListOffsetsTranslation(Translation):
             committed=request.isolation_level == READ_COMMITTED,
         )
 
-    def answer(self, found: Any, throttle_ms: int) -> list_offsets.ListOffsetsResponse:
+    def to_response(self, found: Any, throttle_ms: int) -> list_offsets.ListOffsetsResponse:
         """Put the offsets into the request's order."""
         outcomes = iter(found.partitions)
         with_epoch = self.version >= _EPOCHS_FROM
@@ -96,7 +96,7 @@ class EpochEndsTranslation(Translation):
             )
         )
 
-    def answer(
+    def to_response(
         self, found: Any, throttle_ms: int
     ) -> offset_for_leader_epoch.OffsetForLeaderEpochResponse:
         """Put the end offsets into the request's order."""

@@ -143,7 +143,7 @@ class ProduceTranslation(Translation):
         )
         self.request, self.native = self.request._replace(topic_data=topics), None
 
-    def answer(self, found: Any, throttle_ms: int) -> ProduceResponse:
+    def to_response(self, found: Any, throttle_ms: int) -> ProduceResponse:
         """Put the outcomes into the request's order."""
         outcomes = iter(found)
         topics = []

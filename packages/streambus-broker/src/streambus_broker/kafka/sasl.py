@@ -37,7 +37,7 @@ class SaslAuthenticate(Translation):
         """Take the mechanism that SaslHandshake has chosen."""
         self.native = AuthenticateRequest(name, self.request.auth_bytes)
 
-    def answer(self, found: Any, throttle_ms: int) -> tuple[Any, ...]:
+    def to_response(self, found: Any, throttle_ms: int) -> tuple[Any, ...]:
         """See `Translation`."""
         del throttle_ms
         assert isinstance(found, AuthenticateResponse)

@@ -188,7 +188,7 @@ _VERSIONS = ApiVersionsResponse(
 )
 
 
-def answer_versions(version: int) -> tuple[ApiVersionsResponse, int]:
+def api_versions_response(version: int) -> tuple[ApiVersionsResponse, int]:
     """Return the supported versions, and the version in which to encode them.
 
     A client that uses an unknown version gets the list in version 0 (KIP-511).

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from streambus_protocol import ApiKey
     from streambus_protocol.kafka import KafkaErrorCode
 
-_NOT_ASKED = -(2**31)
+_NOT_REQUESTED = -(2**31)
 READ_COMMITTED = 1
 """The isolation level of a consumer that reads only committed transactions."""
 
@@ -54,7 +54,7 @@ class Translation:
     def operations(self, kind: str, name: str = "", *, asked: bool) -> int:
         """The response field that lists the caller's authorised operations on a resource."""
         if not asked:
-            return _NOT_ASKED
+            return _NOT_REQUESTED
         return authorized_operations(self.node.state, self.caller, kind, name)
 
     def check(self) -> bool:
@@ -71,7 +71,7 @@ class Translation:
     def release(self) -> None:
         """Free the data that the response does not need; called if the response is deferred."""
 
-    def answer(self, found: Any, throttle_ms: int) -> tuple[Any, ...]:
+    def to_response(self, found: Any, throttle_ms: int) -> tuple[Any, ...]:
         """Convert the native response into Kafka's response."""
         raise NotImplementedError
 

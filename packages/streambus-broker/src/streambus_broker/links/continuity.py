@@ -66,8 +66,8 @@ def detached(batches: bytes) -> Iterator[tuple[BatchHeader, bytes]]:
             found = None if is_marker(header) else read_mark(batch)
             if found is None:
                 continue
-            nobody = ProducerStates().encode(header.base_offset)
-            mark = encode_mark(found[0], nobody, header.max_timestamp_ms)
+            no_producers = ProducerStates().encode(header.base_offset)
+            mark = encode_mark(found[0], no_producers, header.max_timestamp_ms)
             batch = stamp_batch(mark, header.base_offset, header.leader_epoch)
         kept = detach_batch(batch)
         yield read_batch_header(kept), kept

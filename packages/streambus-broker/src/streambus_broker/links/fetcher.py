@@ -165,17 +165,17 @@ class LinkFetcher:
         ready.sort(key=lambda each: each.served_s)
         positions = tuple(each.position() for each in ready)
         wait_ms = _WAIT_MS if len(ready) == len(awake) else _SHORT_WAIT_MS
-        asked_s = node.steady_s()
+        requested_s = node.steady_s()
         request = LinkFetchRequest(wait_ms, self._bytes_max, positions)
         response = await client.ask(request, LinkFetchResponse, _FETCH_S, self._address)
         # On a slow network a smaller response still arrives in time.
-        slow = node.steady_s() - asked_s > _FETCH_S / 4
+        slow = node.steady_s() - requested_s > _FETCH_S / 4
         wanted_bytes = self._bytes_max // 2 if slow else self._bytes_max * 4
         self._bytes_max = max(_BYTES_MIN, min(wanted_bytes, _BYTES_MAX))
-        for copy, asked, data in zip(ready, positions, response.partitions, strict=True):
+        for copy, requested, data in zip(ready, positions, response.partitions, strict=True):
             try:
-                if await self._admits(copy, asked.offset, data):
-                    await self._take(copy, data, asked_s)
+                if await self._admits(copy, requested.offset, data):
+                    await self._take(copy, data, requested_s)
             except (*FAILURES, ProtocolError, StorageError) as error:
                 self._failed(copy, error)
         if sum(len(each.batches) for each in response.partitions) < _BYTES_MIN:
@@ -206,11 +206,11 @@ class LinkFetcher:
             raise RefusedError(ErrorCode.OFFSET_NOT_AVAILABLE, detail)
         return True
 
-    async def _take(self, copy: LedCopy, data: LinkData, asked_s: float) -> None:
+    async def _take(self, copy: LedCopy, data: LinkData, requested_s: float) -> None:
         node, replica = self._node, copy.replica
         log = replica.stored.log
         copy.lag.committed(copy.high_watermark)
-        copy.lag.heard(data.high_watermark, data.behind_bytes, asked_s)
+        copy.lag.observe(data.high_watermark, data.behind_bytes, requested_s)
         start = min(data.log_start_offset, copy.high_watermark)
         if start > log.log_start_offset:
             node.store.cut_head(log, start)

@@ -31,14 +31,14 @@ class Lag:
         self._complete_s = complete_s
         self._goals: deque[tuple[int, float]] = deque()
 
-    def heard(self, source_end: int, behind_bytes: int, asked_s: float) -> None:
-        """Note the source's high watermark, from the response to a request sent at ``asked_s``."""
+    def observe(self, source_end: int, behind_bytes: int, requested_s: float) -> None:
+        """Record the source's high watermark, fetched by a request sent at ``requested_s``."""
         self._source_end, self.behind_bytes = source_end, behind_bytes
         if self._goals and self._goals[-1][0] == source_end:
             self._goals.pop()
         elif len(self._goals) >= _GOALS_MAX:  # fewer goals only overstate the lag
             self._goals = deque(list(self._goals)[::2])
-        self._goals.append((source_end, asked_s))
+        self._goals.append((source_end, requested_s))
 
     def committed(self, high_watermark: int) -> None:
         """Note the copy's high watermark."""

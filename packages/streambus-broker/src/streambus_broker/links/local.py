@@ -58,8 +58,8 @@ class Local(NamedTuple):
             PeerError, RefusedError: The broker does not respond, or rejects the request.
         """
         if broker_id == self.node.config.node_id:
-            answer: _ResponseT = await self.serve(request)
-            return answer
+            reply: _ResponseT = await self.serve(request)
+            return reply
         peer = self.quorum.transport.link(broker_id)
         if peer is None:
             raise PeerError(f"broker {broker_id} of this cluster cannot be reached")
@@ -76,10 +76,10 @@ class Local(NamedTuple):
             except FAILURES:
                 return LinkProgressResponse(None, ())
 
-        brokers = sorted(state.living, key=lambda each: each != self.quorum.controller)
+        brokers = sorted(state.live_brokers, key=lambda each: each != self.quorum.controller)
         responses = await asyncio.gather(*map(ask, brokers))
         return Survey(
-            {each.partition_id: each for answer in responses for each in answer.partitions},
-            [answer.problem for answer in responses if answer.problem],
-            max((answer.group_count for answer in responses), default=-1),
+            {each.partition_id: each for response in responses for each in response.partitions},
+            [response.problem for response in responses if response.problem],
+            max((response.group_count for response in responses), default=-1),
         )

@@ -13,7 +13,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_broker.coordinators.entries import (
-    NOBODY,
+    NO_MEMBER,
     ClaimValue,
     Entry,
     GroupValue,
@@ -81,7 +81,7 @@ def follow(group: Group, offsets: Mapping[int, LinkOffset], now_ms: int) -> list
             continue
         epoch += 1
         claim = ClaimValue(
-            new.topic, new.partition, NOBODY, epoch, new.offset, -1, new.finished,
+            new.topic, new.partition, NO_MEMBER, epoch, new.offset, -1, new.finished,
             new.committed_ms, new.metadata,
         )  # fmt: skip
         entries.append(Entry(Key(Kind.CLAIM, group.name, partition_id), claim))

@@ -163,7 +163,7 @@ class Reconciliation:
 
     async def _open(self, topic: TopicRecord, ends: tuple[LogEnd, ...]) -> None:
         if topic.copy is not None and topic.copy.state == REWINDING and topic.copy.cuts:
-            await self._tell_coordinators((), (topic.name,))
+            await self._notify_coordinators((), (topic.name,))
         await self._node.propose(self._link.change(topic, PROMOTED, forks=ends))
 
     async def _set(self, record: LinkRecord) -> None:
@@ -177,7 +177,7 @@ class Reconciliation:
             if copy.state == REWINDING and len(copy.cuts) == len(topic.partitions)
         ]
         if done:
-            await self._tell_coordinators((), tuple(each.name for each in done))
+            await self._notify_coordinators((), tuple(each.name for each in done))
             await finish_all(
                 self._node.propose(self._link.change(each, FOLLOWING)) for each in done
             )
@@ -279,7 +279,7 @@ class Reconciliation:
                 for each in committed
                 if (each.topic_id, each.partition) in ends
             ]
-            await self._tell_coordinators(offsets, ())
+            await self._notify_coordinators(offsets, ())
 
         if not (record.groups and ends):
             return
@@ -306,7 +306,7 @@ class Reconciliation:
             for number in range(len(source.leaders))
         ]
 
-    async def _tell_coordinators(
+    async def _notify_coordinators(
         self, offsets: Sequence[LinkOffset], rewound: tuple[str, ...]
     ) -> None:
         node, state = self._node, self._node.state
@@ -316,7 +316,7 @@ class Reconciliation:
             await node.propose(creation(node))
         leaders = [each.leader for each in state.topics[COORDINATION_TOPIC].partitions]
 
-        async def tell(leader: int, numbers: tuple[int, ...]) -> None:
+        async def report(leader: int, numbers: tuple[int, ...]) -> None:
             own = tuple(each for each in offsets if coordination_partition(each.group) in numbers)
             request = LinkOffsetsRequest(node.config.node_id, state.index, numbers, (), ())
             if rewound:
@@ -325,7 +325,7 @@ class Reconciliation:
                 part = request._replace(offsets=own[start : start + _OFFSETS_MAX])
                 await self._local.ask(leader, part, LinkResponse)
 
-        await finish_all(tell(*each) for each in _by_leader(leaders).items())
+        await finish_all(report(*each) for each in _by_leader(leaders).items())
 
 
 def _by_leader(leaders: Sequence[int]) -> dict[int, tuple[int, ...]]:

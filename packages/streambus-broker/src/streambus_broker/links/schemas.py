@@ -84,9 +84,9 @@ class SchemaCopier:
                     await self._add(client, subject, versions[subject, number], versions)
                 except SchemaError as error:
                     problems.append(f"version {number} of subject {subject!r}: {error.detail}")
-            living = await self._list(client, deleted=False) if chosen else {}
+            alive = await self._list(client, deleted=False) if chosen else {}
             for subject, number in chosen:
-                if (subject, number) not in living:
+                if (subject, number) not in alive:
                     await self._hide(client, subject, versions[subject, number])
             more = f" (and {len(problems) - 1} more)" if len(problems) > 1 else ""
             self.problem = f"{PROBLEM}cannot copy {problems[0]}{more}" if problems else None

@@ -106,9 +106,11 @@ class Listing:
         for address, positions in by_leader.items():
             request = LinkFetchRequest(0, 0, tuple(positions))
             response = await client.ask(request, LinkFetchResponse, TIMEOUT_S, address)
-            for asked, data in zip(positions, response.partitions, strict=True):
+            for requested, data in zip(positions, response.partitions, strict=True):
                 if data.error:
-                    detail = f"{asked.topic}[{asked.partition}] of the source: {data.detail}"
+                    detail = (
+                        f"{requested.topic}[{requested.partition}] of the source: {data.detail}"
+                    )
                     raise RefusedError(ErrorCode.LEADER_NOT_AVAILABLE, detail)
-                found[asked.topic, asked.partition] = data
+                found[requested.topic, requested.partition] = data
         return found

@@ -167,8 +167,8 @@ class SourceHandlers:
         refuse_repeated_partitions(request.partitions, self._node.logs)
         found = await self._read_all(call, request)
         if request.wait_max_ms and all(
-            not data.error and data.end.offset == asked.offset
-            for asked, data in zip(request.partitions, found, strict=True)
+            not data.error and data.end.offset == requested.offset
+            for requested, data in zip(request.partitions, found, strict=True)
         ):
             await self._wait(request)
             found = await self._read_all(call, request)
@@ -191,14 +191,14 @@ class SourceHandlers:
         node, found = self._node, list[LinkData]()
         wants_records = request.bytes_max and not call.withholds_records
         problems = await self._sync(request) if wants_records else {}
-        asked_bytes = 0 if call.withholds_records else request.bytes_max
-        room_bytes = bytes_max = min(asked_bytes, node.config.fetch_bytes_max, _BYTES_MAX)
-        for asked in request.partitions:
+        requested_bytes = 0 if call.withholds_records else request.bytes_max
+        room_bytes = bytes_max = min(requested_bytes, node.config.fetch_bytes_max, _BYTES_MAX)
+        for requested in request.partitions:
             try:
-                if problem := problems.get(asked):
+                if problem := problems.get(requested):
                     raise RefusedError(ErrorCode.NOT_LEADER, problem)
-                replica = self._replica(asked)
-                data = self._read(replica, asked, room_bytes, first=room_bytes == bytes_max)
+                replica = self._replica(requested)
+                data = self._read(replica, requested, room_bytes, first=room_bytes == bytes_max)
             except RefusedError as error:
                 data = LinkData(error.code, error.detail)
             except StorageError as error:
@@ -213,33 +213,35 @@ class SourceHandlers:
         A partition with one replica shows records before they are synced.
         """
         unsynced = {}
-        for asked in dict.fromkeys(request.partitions):
+        for requested in dict.fromkeys(request.partitions):
             with suppress(RefusedError):  # reading reports it
-                replica = self._replica(asked)
+                replica = self._replica(requested)
                 _, stored = leading_of(self._node, replica)
-                if stored.log.stable_offset > max(asked.offset, stored.durable):
-                    unsynced[asked] = committed(self._node, replica, stored.log.stable_offset)
+                if stored.log.stable_offset > max(requested.offset, stored.durable):
+                    unsynced[requested] = committed(self._node, replica, stored.log.stable_offset)
         return dict(zip(unsynced, await asyncio.gather(*unsynced.values()), strict=True))
 
-    def _replica(self, asked: LinkPosition) -> Replica:
+    def _replica(self, requested: LinkPosition) -> Replica:
         node = self._node
-        log = node.logs.get((asked.topic, asked.partition))
+        log = node.logs.get((requested.topic, requested.partition))
         if log is None:
-            raise RefusedError(*node.why_not(asked.topic, asked.partition))
-        if node.state.topic(asked.topic).topic_id != asked.topic_id:
+            raise RefusedError(*node.why_not(requested.topic, requested.partition))
+        if node.state.topic(requested.topic).topic_id != requested.topic_id:
             raise RefusedError(ErrorCode.UNKNOWN_TOPIC, "another topic has this name")
         return node.replicas[log.partition_id]
 
     def _read(
-        self, replica: Replica, asked: LinkPosition, room_bytes: int, *, first: bool
+        self, replica: Replica, requested: LinkPosition, room_bytes: int, *, first: bool
     ) -> LinkData:
         leading, stored = leading_of(self._node, replica)
         log, store = stored.log, stored.store
-        end = LogEnd(asked.offset, asked.source_epoch)
-        copy = self._node.state.topic(asked.topic).copy
+        end = LogEnd(requested.offset, requested.source_epoch)
+        copy = self._node.state.topic(requested.topic).copy
         forks = copy.forks if copy is not None and copy.state == PROMOTED else ()
-        is_forked = asked.partition < len(forks)
-        if _diverges(stored, end) or (is_forked and _replaced(stored, end, forks[asked.partition])):
+        is_forked = requested.partition < len(forks)
+        if _diverges(stored, end) or (
+            is_forked and _replaced(stored, end, forks[requested.partition])
+        ):
             raise RefusedError(ErrorCode.IMPORT_CONFLICT, "the logs diverge")
         if log.high_watermark < leading.epoch_start and log.high_watermark <= end.offset:
             raise RefusedError(ErrorCode.OFFSET_NOT_AVAILABLE, "its leader has just changed")

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 KEEPALIVE_S = 0.2
 """The longest interval between keepalives; most are sent with Raft's heartbeats, every 0.15 s."""
 REQUEST_TIMEOUT_S = 1.0
-_LOOK_S_MIN = 0.05
+_CHECK_INTERVAL_S_MIN = 0.05
 _STEP_S = 0.5
 """The interval of the controller's checks, unless a keepalive deadline comes earlier."""
 _IDLE_S = 1.0
@@ -51,7 +51,7 @@ class Control:
         quorum: The metadata quorum.
 
     Attributes:
-        living: When each broker was last heard from, while this broker is the controller.
+        failure_detector: When each broker was last heard from, while this broker is the controller.
         leadership: When a majority last confirmed this broker as the controller.
         elections: Preferred leaders that this broker restored as the controller.
     """
@@ -59,7 +59,7 @@ class Control:
     def __init__(self, node: Node, quorum: MetadataQuorum) -> None:
         timeout_s = node.config.broker_timeout_ms / 1000
         self.elections = 0
-        self.living = FailureDetector(timeout_s, min(_SUSPECT_S, timeout_s / 4))
+        self.failure_detector = FailureDetector(timeout_s, min(_SUSPECT_S, timeout_s / 4))
         self.leadership = Leadership(timeout_s)
         self._finalizing = Finalizing(node)
         self.keepalive_s = min(KEEPALIVE_S, timeout_s / 10)
@@ -73,7 +73,7 @@ class Control:
         self._gone_in: dict[int, int] = {}  # by broker: the epoch in which it died
         self._due = asyncio.Event()
 
-    def look_now(self) -> None:
+    def check_now(self) -> None:
         """Check the brokers now: the quorum's leader has changed, or a broker has died."""
         self._due.set()
 
@@ -92,7 +92,7 @@ class Control:
             return None
         if not quorum.is_controller or quorum.term != term:
             return None
-        node.common_time.told(self._common_time_ms(), node.steady_s())
+        node.common_time.set_agreed(self._common_time_ms(), node.steady_s())
         self._confirmed_term = term
         self.leadership.confirmed(known_s)
         return known_s
@@ -126,21 +126,23 @@ class Control:
                 ErrorCode.NOT_CONTROLLER, f"broker {self._quorum.controller} is the controller"
             )
         try:
-            node.state.broker_asking(request.broker_id, request.broker_epoch, request.incarnation)
+            node.state.requesting_broker(
+                request.broker_id, request.broker_epoch, request.incarnation
+            )
         except RefusedError as error:
             return KeepaliveResponse(error.code, error.detail)
         now_s = node.steady_s()
-        node.common_time.heard(request.broker_id, request.time_ms, now_s)
+        node.common_time.observe(request.broker_id, request.time_ms, now_s)
         # A broker that is being fenced gets no lease, even before the metadata shows the fencing:
         # other leaders are elected as soon as it does.
-        goes_on = self.living.heard(request.broker_id, now_s)
+        goes_on = self.failure_detector.observe(request.broker_id, now_s)
         grant_s = self.leadership.grant_s(now_s) if goes_on else 0.0
         return KeepaliveResponse(0, None, int(grant_s * 1000), self._common_time_ms())
 
     def _common_time_ms(self) -> int:
         """As the controller: the median time of all brokers."""
         node, now_s = self._node, self._node.steady_s()
-        node.common_time.heard(node.config.node_id, node.own_time_ms(), now_s)
+        node.common_time.observe(node.config.node_id, node.own_time_ms(), now_s)
         time, brokers = node.common_time, set(node.state.brokers)
         return UNKNOWN_MS if time.is_tied(brokers) else time.agreed_ms(brokers, now_s)
 
@@ -151,7 +153,7 @@ class Control:
             self._gone_in[broker_id] = record.epoch
         self._quorum.server.leader_gone(broker_id)
         if self._quorum.is_controller:
-            self.living.suspect(broker_id, self._node.steady_s())
+            self.failure_detector.suspect(broker_id, self._node.steady_s())
             self._due.set()
 
     async def run(self) -> None:
@@ -161,8 +163,8 @@ class Control:
         while True:
             pause_s = _IDLE_S if self.is_only_broker or not quorum.is_controller else _STEP_S
             if quorum.is_controller:
-                left_s = self.living.next_end_s() - node.steady_s()
-                pause_s = min(max(left_s, _LOOK_S_MIN), pause_s)
+                left_s = self.failure_detector.next_end_s() - node.steady_s()
+                pause_s = min(max(left_s, _CHECK_INTERVAL_S_MIN), pause_s)
             await set_or_later(self._due, pause_s)
             now_s = node.steady_s()
             if not quorum.is_controller:
@@ -172,7 +174,7 @@ class Control:
                 continue
             if self._term != quorum.term:
                 self._resign()
-            self.living.follow(node.state.registrations, now_s)
+            self.failure_detector.follow(node.state.registrations, now_s)
             if not self._term:
                 self._term, balanced_s = quorum.term, now_s
                 self._began_s = now_s
@@ -188,7 +190,7 @@ class Control:
                     await quorum.take_step(
                         {each for each, s in self._away_since_s.items() if now_s - s > _AWAY_S}
                     )
-                    await self._finalizing.look(now_s)
+                    await self._finalizing.check(now_s)
                     await self._grow()
             if now_s - balanced_s > node.config.leader_balance_ms / 1000:
                 balanced_s = now_s
@@ -203,7 +205,7 @@ class Control:
                 self._node.cluster_logger.info("control", event)
             self._term = 0
             self._predecessor = (None, 0)
-            self.living.clear()
+            self.failure_detector.clear()
             self._finalizing.left()
             self._node.common_time.left()
             self.leadership.left()
@@ -217,16 +219,16 @@ class Control:
         for gone in self._quorum.transport.gone:
             record = self._node.state.brokers.get(gone)
             dead = record is not None and record.epoch == self._gone_in.get(gone)
-            if dead and self.living.is_silent(gone):  # else it has registered again since
-                self.living.suspect(gone, now_s)
+            if dead and self.failure_detector.is_silent(gone):  # else it has registered again since
+                self.failure_detector.suspect(gone, now_s)
         broker_id, former = self._predecessor
-        if broker_id is None or not self.living.is_silent(broker_id):
+        if broker_id is None or not self.failure_detector.is_silent(broker_id):
             return
-        if self._quorum.nobody_was_sure_between(former, self._term):
+        if self._quorum.no_confirmed_leader_between(former, self._term):
             # The predecessor was silent for an election timeout, and holds a controller's short
             # lease at most. If another controller had led between the two, that one could have
             # granted the predecessor an ordinary lease, which lasts longer.
-            self.living.suspect(broker_id, now_s, self.leadership.own_lease_s)
+            self.failure_detector.suspect(broker_id, now_s, self.leadership.own_lease_s)
 
     def _watch_removed(self, now_s: float) -> None:
         """Track how long each removed broker has been silent."""
@@ -240,12 +242,12 @@ class Control:
 
     async def _fence_dead(self, now_s: float) -> None:
         node = self._node
-        for broker_id in self.living.over(now_s):
+        for broker_id in self.failure_detector.over(now_s):
             record = node.state.brokers.get(broker_id)
             if record is None or record.fenced or self._may_have_longer_lease(record, now_s):
                 continue
-            self.living.follow(node.state.registrations, node.steady_s())
-            if not self.living.end(broker_id, node.steady_s()):
+            self.failure_detector.follow(node.state.registrations, node.steady_s())
+            if not self.failure_detector.end(broker_id, node.steady_s()):
                 continue  # it sent a keepalive or re-registered meanwhile
             event = "a broker's registration has expired"
             node.cluster_logger.warning(
@@ -258,18 +260,20 @@ class Control:
                 command = c.FenceBroker(broker_id, record.epoch)
                 await self._quorum.propose(command, term=self._term)
             except RefusedError as error:
-                self.living.spare(broker_id, node.steady_s())
-                self._complain(broker_id, error)
+                self.failure_detector.spare(broker_id, node.steady_s())
+                self._log_failure(broker_id, error)
             except UncertainError as error:  # the fencing may still commit: grant no lease
-                self._complain(broker_id, error)
+                self._log_failure(broker_id, error)
 
     def _may_have_longer_lease(self, record: BrokerRecord, now_s: float) -> bool:
         """Whether a lease from an earlier controller may outlast this controller's timeout."""
         timeout_s = self._node.state.topic_defaults.timeout_s(record.broker_id)
         is_dead = self._gone_in.get(record.broker_id) == record.epoch
-        return not is_dead and timeout_s > max(self.living.timeout_s, now_s - self._began_s)
+        return not is_dead and timeout_s > max(
+            self.failure_detector.timeout_s, now_s - self._began_s
+        )
 
-    def _complain(self, broker_id: int, error: BrokerError) -> None:
+    def _log_failure(self, broker_id: int, error: BrokerError) -> None:
         self._node.cluster_logger.warning(
             "fence", str(error), category="cluster", broker=broker_id, sparse=True
         )

@@ -34,7 +34,7 @@ class Finalizing:
         """Reset the timer: this broker is no longer the controller."""
         self._since_s = None
 
-    async def look(self, now_s: float) -> None:
+    async def check(self, now_s: float) -> None:
         """Raise the level if it is due; the next call retries a failure."""
         node = self._node
         level = min(highest(node.state), LEVEL_MAX)

@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-from streambus_broker.liveness.log_comparison import ask_ends, end_of
+from streambus_broker.liveness.log_comparison import end_of, query_log_ends
 from streambus_broker.partitions.epochs import NO_EPOCH
 
 if TYPE_CHECKING:
@@ -31,9 +31,11 @@ async def find_short_logs(node: Node, quorum: MetadataQuorum) -> tuple[int, ...]
     held = [each for each in node.replicas.values() if mine in each.record.in_sync]
 
     async def ask(peer: int) -> dict[int, LogEnd]:
-        await quorum.transport.link_within(peer, _CONNECT_S if peer in node.state.living else 0.0)
+        await quorum.transport.link_within(
+            peer, _CONNECT_S if peer in node.state.live_brokers else 0.0
+        )
         shared = [each.partition_id for each in held if peer in each.record.in_sync]
-        return await ask_ends(node, quorum, peer, shared)
+        return await query_log_ends(node, quorum, peer, shared)
 
     quorum.follow_addresses()
     peers = {peer for each in held for peer in each.record.in_sync} - {mine}

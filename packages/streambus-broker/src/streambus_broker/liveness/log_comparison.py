@@ -26,8 +26,8 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.replica import Replica
     from streambus_broker.quorum.metadata import MetadataQuorum
 
-LOOK_S = 0.1
-_REST_S = 1.0
+CHECK_INTERVAL_S = 0.1
+_IDLE_INTERVAL_S = 1.0
 _NO_REPLICA = -1
 _ELECTED_AT_ONCE = 2_000
 """Partitions in one command: about a hundred kilobytes."""
@@ -47,15 +47,15 @@ class LogComparison:
         self._index = -1
         self._waiting: list[Placed] = []
 
-    async def look(self) -> float | None:
+    async def check(self) -> float | None:
         """Run all pending log comparisons; return the seconds until the next check."""
         node, state = self._node, self._node.state
         if not self._quorum.is_controller:
-            return _REST_S
+            return _IDLE_INTERVAL_S
         if self._index != state.index:
             self._index, self._waiting = state.index, self._find_waiting()
         if not self._waiting:
-            return _REST_S
+            return _IDLE_INTERVAL_S
         logs = await self._collect(self._waiting)
         electable, compared = state.electable(), []
         for topic, number, record in self._waiting:
@@ -74,16 +74,16 @@ class LogComparison:
     def _find_waiting(self) -> list[Placed]:
         """The leaderless partitions with enough live members; warn of those with too few."""
         state = self._node.state
-        living, waiting, absent = state.living, [], set[int]()
+        alive, waiting, absent = state.live_brokers, [], set[int]()
         for topic in state.topics.values():
             for number, record in enumerate(topic.partitions):
-                if record.leader != NO_LEADER or living.isdisjoint(record.unproven):
+                if record.leader != NO_LEADER or alive.isdisjoint(record.unproven):
                     continue
                 needed = min(state.min_in_sync(topic, number), len(record.in_sync))
-                if len(living.intersection(record.in_sync)) >= needed:
+                if len(alive.intersection(record.in_sync)) >= needed:
                     waiting.append(Placed(topic, number, record))
                 else:
-                    absent |= set(record.in_sync) - living
+                    absent |= set(record.in_sync) - alive
         if absent:
             self._node.cluster_logger.warning(
                 "elect",
@@ -95,12 +95,18 @@ class LogComparison:
 
     async def _collect(self, waiting: Sequence[Placed]) -> dict[int, list[LogEnd]]:
         """Ask all live members at once; return the logs by partition id."""
-        asked: dict[int, list[int]] = {each: [] for each in sorted(self._node.state.living)}
+        requested: dict[int, list[int]] = {
+            each: [] for each in sorted(self._node.state.live_brokers)
+        }
         for _, _, record in waiting:
-            for member in asked.keys() & record.in_sync:
-                asked[member].append(record.partition_id)
+            for member in requested.keys() & record.in_sync:
+                requested[member].append(record.partition_id)
         responses = await asyncio.gather(
-            *(ask_ends(self._node, self._quorum, *each) for each in asked.items() if each[1])
+            *(
+                query_log_ends(self._node, self._quorum, *each)
+                for each in requested.items()
+                if each[1]
+            )
         )
         logs: dict[int, list[LogEnd]] = {}
         for response in responses:
@@ -109,13 +115,13 @@ class LogComparison:
         return logs
 
 
-async def ask_ends(
+async def query_log_ends(
     node: Node, quorum: MetadataQuorum, broker_id: int, partition_ids: Sequence[int]
 ) -> dict[int, LogEnd]:
     """Return where a broker's logs end, by partition id; nothing without a response."""
     request = ReplicaEndsRequest(node.config.node_id, node.state.index, tuple(partition_ids))
     if broker_id == node.config.node_id:
-        response = await tell_ends(node, quorum, request)
+        response = await report_log_ends(node, quorum, request)
     elif (link := quorum.transport.link(broker_id)) is None:
         return {}
     else:
@@ -127,7 +133,7 @@ async def ask_ends(
     return {each: LogEnd(broker_id, epoch, end) for each, epoch, end in rows if end != _NO_REPLICA}
 
 
-async def tell_ends(
+async def report_log_ends(
     node: Node, quorum: MetadataQuorum, request: ReplicaEndsRequest
 ) -> ReplicaEndsResponse:
     """Handle REPLICA_ENDS. With the sender's metadata applied, no deposed leader is followed."""

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from streambus_broker.quorum.metadata import MetadataQuorum
     from streambus_broker.telemetry.logs import Logger
 
-LOOK_S = 1.0
+CHECK_INTERVAL_S = 1.0
 WAIT_S_MAX = 5.0
 """Shorter outages, such as elections and restarts, are not logged."""
 
@@ -51,22 +51,22 @@ class Outage:
         self._logger = logger
         self._clock = clock
         self._since_s: float | None = None
-        self._told = False
+        self._reported = False
 
-    def look(self) -> None:
+    def check(self) -> None:
         """Check whether an outage has started or ended."""
         problem, now_s = self._problem(), self._clock()
         if problem is None:
-            if self._told and self._since_s is not None:
+            if self._reported and self._since_s is not None:
                 lasted_s = round(now_s - self._since_s, 1)
                 self._logger.info(
                     "take_part", "this broker has rejoined its cluster", after_s=lasted_s
                 )
-            self._since_s, self._told = None, False
+            self._since_s, self._reported = None, False
             return
         if self._since_s is None:
             self._since_s = now_s
-        if not self._told and now_s - self._since_s >= WAIT_S_MAX:
-            self._told = True
+        if not self._reported and now_s - self._since_s >= WAIT_S_MAX:
+            self._reported = True
             event = f"this broker cannot participate in the cluster: {problem}"
             self._logger.error("take_part", event, category="cluster")

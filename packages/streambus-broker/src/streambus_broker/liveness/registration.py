@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 _PAUSE_S = 0.05
 _EARLY_SHARE = 0.6
 """A keepalive may be sent early, after this fraction of the usual interval."""
-_DUPLICATE_PATIENCE = 4
+_DUPLICATE_TIMEOUTS = 4
 """How many timeouts a duplicate node id is tolerated: it may be this broker's previous process."""
 
 
@@ -93,9 +93,9 @@ class Registration:
         self._quorum = quorum
         self._control = control
         self._storage_id = storage_id
-        self._timeout_s = control.living.timeout_s
+        self._timeout_s = control.failure_detector.timeout_s
         self._refused_since_s: float | None = None
-        self._look_at_s = 0.0
+        self._next_check_s = 0.0
         self._due = asyncio.Event()  # set when the quorum's leader changes
         self._early_s = 0.0
 
@@ -150,25 +150,25 @@ class Registration:
             if error.code == ErrorCode.DUPLICATE_BROKER:
                 self._refuse_double(error.detail)
             elif error.code == ErrorCode.NO_QUORUM:
-                await self._look_around()
+                await self._query_peers()
         except UncertainError:
-            await self._look_around()
+            await self._query_peers()
         await asyncio.sleep(_PAUSE_S)
 
     def _refuse_double(self, detail: str) -> None:
         """Tolerate a duplicate node id for a while: it may be this broker's previous process.
 
         Raises:
-            DuplicateBrokerError: The duplicate has outlasted `_DUPLICATE_PATIENCE` timeouts.
+            DuplicateBrokerError: The duplicate has outlasted `_DUPLICATE_TIMEOUTS` timeouts.
         """
         now_s = self._node.steady_s()
         if self._refused_since_s is None:
             self._refused_since_s = now_s
             self._node.cluster_logger.warning("register", f"cannot register yet: {detail}")
-        if now_s - self._refused_since_s > self._timeout_s * _DUPLICATE_PATIENCE:
+        if now_s - self._refused_since_s > self._timeout_s * _DUPLICATE_TIMEOUTS:
             raise DuplicateBrokerError(detail)
 
-    async def _look_around(self) -> None:
+    async def _query_peers(self) -> None:
         """Ask the other brokers whether this broker was removed, or its id is used by another.
 
         The metadata quorum may have given this broker's place to another one, or removed it while
@@ -202,7 +202,7 @@ class Registration:
                     )
                     return
                 if each.broker_id == number and (each.host, each.port) != here:
-                    await self._tell_address(found.controller)
+                    await self._announce_address(found.controller)
             break
         self._refused_since_s = None
 
@@ -218,7 +218,7 @@ class Registration:
                     each.broker_id, (each.host, each.port), each.epoch
                 )
 
-    async def _tell_address(self, controller: int) -> None:
+    async def _announce_address(self, controller: int) -> None:
         """Announce a new address: a broker cannot register until the controller reaches it."""
         link = self._quorum.transport.link(controller)
         if link is not None:
@@ -287,43 +287,43 @@ class Registration:
             return
         link = quorum.transport.link(quorum.controller or -1)
         if link is None:
-            await self._look_if_alone()
+            await self._check_if_isolated()
             return
         request = KeepaliveRequest(
             me.broker_id, me.epoch, me.incarnation, node.state.index, node.own_time_ms()
         )
-        asked_s = node.steady_s()
+        requested_s = node.steady_s()
         try:
-            answer = await link.request(request, KeepaliveResponse, REQUEST_TIMEOUT_S)
+            response = await link.request(request, KeepaliveResponse, REQUEST_TIMEOUT_S)
         except PeerError:
             # Either the controller is down, and the quorum will elect another, or the connection
             # died silently. Reconnect.
             link.close()
             return
-        if not answer.error and node.me is me:
-            node.common_time.told(answer.time_ms, node.steady_s())
-            told = answer.lease_ms >= 0  # an older controller sends no lease duration
-            lease_s = min(answer.lease_ms / 1000 if told else math.inf, self._lease_s_max)
+        if not response.error and node.me is me:
+            node.common_time.set_agreed(response.time_ms, node.steady_s())
+            has_lease = response.lease_ms >= 0  # an older controller sends no lease duration
+            lease_s = min(response.lease_ms / 1000 if has_lease else math.inf, self._lease_s_max)
             # Ignore the grant if this broker has become the controller meanwhile: its successor
             # would not wait for a lease that long.
-            self._use_lease(asked_s, 0.0 if quorum.controller == me.broker_id else lease_s)
-        if answer.error == ErrorCode.STALE_BROKER_EPOCH and node.me is me:
+            self._use_lease(requested_s, 0.0 if quorum.controller == me.broker_id else lease_s)
+        if response.error == ErrorCode.STALE_BROKER_EPOCH and node.me is me:
             self.lease.ended()
             node.leads_until_s = self.lease.until_s
             await asyncio.sleep(_PAUSE_S)  # the fencing is not applied here yet
             if node.me is me:
                 await self._reregister()
 
-    async def _look_if_alone(self) -> None:
-        """While no controller can be reached, ask the others periodically: see `_look_around`.
+    async def _check_if_isolated(self) -> None:
+        """While no controller can be reached, ask the others periodically: see `_query_peers`.
 
         A broker that was removed while it was cut off would otherwise consider itself registered
         forever.
         """
         now_s = self._node.steady_s()
-        if now_s >= self._look_at_s and self._node.lapsed():
-            self._look_at_s = now_s + self._timeout_s
-            await self._look_around()
+        if now_s >= self._next_check_s and self._node.lapsed():
+            self._next_check_s = now_s + self._timeout_s
+            await self._query_peers()
 
     @property
     def _lease_s_max(self) -> float:
@@ -331,8 +331,8 @@ class Registration:
         reported_s = self._node.state.topic_defaults.timeout_s(self._node.config.node_id)
         return min(self._timeout_s, reported_s or math.inf)
 
-    def _use_lease(self, asked_s: float, lasts_s: float) -> None:
-        self.lease.granted(asked_s, lasts_s)
+    def _use_lease(self, requested_s: float, lasts_s: float) -> None:
+        self.lease.granted(requested_s, lasts_s)
         self._node.leads_until_s = self.lease.until_s
 
     async def _renew_own_lease(self) -> None:
@@ -346,10 +346,10 @@ class Registration:
         if known_s is None:
             return
         lives = node.me is not None and not self._storage_failed()
-        heard = lives and control.living.heard(node.config.node_id, known_s)
+        has_contact = lives and control.failure_detector.observe(node.config.node_id, known_s)
         if self._quorum.is_alone:
             self._use_lease(known_s, math.inf)  # no other broker could lead
-        elif heard:
+        elif has_contact:
             self._use_lease(known_s, self._lease_s_max * CONTROLLER_SHARE)
 
     def another_votes(self) -> None:
@@ -373,7 +373,7 @@ class Registration:
                         node.leads_until_s = self.lease.until_s
                     if leadership.leader is not None:
                         self._due.set()
-                        self._control.look_now()
+                        self._control.check_now()
 
     async def _reregister(self) -> None:
         try:

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from streambus_broker.quorum.metadata import MetadataQuorum
 
 REPORT_S = 0.1
-_REST_S = 60.0  # a metadata change wakes the job earlier
+_IDLE_INTERVAL_S = 60.0  # a metadata change wakes the job earlier
 
 
 class DefaultsReporter:
@@ -30,16 +30,16 @@ class DefaultsReporter:
         self._quorum = quorum
         self._logged: dict[str, Value | None] = {}
 
-    async def look(self) -> float | None:
+    async def check(self) -> float | None:
         """Report the flags if the metadata lacks them; return the seconds until the next check."""
         node, me = self._node, self._node.me
         if me is None or node.state.cluster.level < LEVEL_OF[ReportTopicDefaults]:
-            return _REST_S
+            return _IDLE_INTERVAL_S
         flags, timeout_ms = node.flags, node.config.broker_timeout_ms
         reported = node.state.topic_defaults.reports.get(me.broker_id)
         if reported == (me.storage_id, flags, timeout_ms):
             self._log_differences()
-            return _REST_S
+            return _IDLE_INTERVAL_S
         voters = tuple(self._quorum.membership.voters)
         with suppress(RefusedError, UncertainError):  # the next check retries
             await node.propose(

@@ -28,8 +28,8 @@ if TYPE_CHECKING:
     from streambus_broker.quorum.metadata import MetadataQuorum
     from streambus_storage import LSMTree
 
-LOOK_S = 0.1
-_REST_S = 1.0
+CHECK_INTERVAL_S = 0.1
+_IDLE_INTERVAL_S = 1.0
 """The check interval while no write waits for the disk and none has failed."""
 _PAUSE_S_MIN, _PAUSE_S_MAX = 1.0, 32.0
 _SOUND_S = 60.0
@@ -93,19 +93,19 @@ class StorageWatch:
         self._node = node
         self._quorum = quorum
         self._sync: int | None = None
-        self._looks = 0
+        self._checks = 0
         self._learns_s = self._checks_s = -math.inf
         self._starts: dict[int, int] | None = None  # log starts, while free space is low
 
-    async def look(self) -> float | None:
+    async def check(self) -> float | None:
         """Check whether storage accepts writes, and report a change to the metadata quorum.
 
         Returns:
             Seconds until the next check is needed; None while something is wrong or being synced.
         """
         node, trials = self._node, self.trials
-        self._look_for_damage()
-        refusal = await self._look_at_disk()
+        self._report_corruption()
+        refusal = await self._check_disk()
         now_s, me, error, hangs = node.loop.time(), node.me, node.storage.error, self._hangs()
         if error is not None or hangs:
             trials.broke(now_s)
@@ -122,18 +122,18 @@ class StorageWatch:
             or self._knows_too_little(now_s)
         )
         if refuses != me.read_only and (refuses or trials.sound):
-            await self._tell(c.SetReadOnly(me.broker_id, me.epoch, refuses))
+            await self._report(c.SetReadOnly(me.broker_id, me.epoch, refuses))
             return None
         if refuses or suspect or self._sync is not None:
             return None
-        return min(_REST_S, node.config.replica_lag_ms_max / 10_000)
+        return min(_IDLE_INTERVAL_S, node.config.replica_lag_ms_max / 10_000)
 
-    async def _look_at_disk(self) -> bool:
+    async def _check_disk(self) -> bool:
         """Check free space and files once a second; return whether records are refused."""
         node = self._node
         if node.loop.time() >= self._checks_s:
-            self._checks_s = node.loop.time() + _REST_S - LOOK_S
-            node.disk.look(self._trees)
+            self._checks_s = node.loop.time() + _IDLE_INTERVAL_S - CHECK_INTERVAL_S
+            node.disk.check(self._trees)
             await self._release_deleted()
         problem = node.disk.problem()
         if (
@@ -158,7 +158,7 @@ class StorageWatch:
             except StorageError:
                 self._starts = before  # the next check tries again
 
-    def _look_for_damage(self) -> None:
+    def _report_corruption(self) -> None:
         """Report corruption found by a merge, since reads might never reach that range."""
         for tree in self._trees:
             if isinstance(tree.background_error, CorruptionError):
@@ -171,8 +171,8 @@ class StorageWatch:
         """
         sync, before = self._node.durability.under_way, self._sync
         self._sync = sync
-        self._looks = self._looks + 1 if sync is not None and sync == before else 0
-        return self._looks * LOOK_S * 1000 >= self._node.config.replica_lag_ms_max
+        self._checks = self._checks + 1 if sync is not None and sync == before else 0
+        return self._checks * CHECK_INTERVAL_S * 1000 >= self._node.config.replica_lag_ms_max
 
     def _knows_too_little(self, now_s: float) -> bool:
         """Whether some partition's producer state is unreadable; retry it once a second."""
@@ -205,7 +205,7 @@ class StorageWatch:
         else:
             node.durability.when_durable(sequence, ended)
 
-    async def _tell(self, command: c.SetReadOnly) -> None:
+    async def _report(self, command: c.SetReadOnly) -> None:
         """Propose the change of the read-only mark; the next check retries a failure."""
         logger = self._node.cluster_logger
         try:

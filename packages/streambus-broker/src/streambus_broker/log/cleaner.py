@@ -207,7 +207,7 @@ def _save(tree: LSMTree, log: PartitionLog) -> Run[None]:
 
 
 class _Sweep:
-    """Removes the records that ``judge`` rejects, and old marks, from a part of a log.
+    """Removes the records that ``evaluate`` rejects, and old marks, from a part of a log.
 
     With ``forgets``, transaction markers are removed. Otherwise they stay, and count as tombstones.
 
@@ -222,7 +222,7 @@ class _Sweep:
         self,
         tree: LSMTree,
         log: PartitionLog,
-        judge: Callable[[Columns], list[bool] | None],
+        evaluate: Callable[[Columns], list[bool] | None],
         *,
         forgets: bool,
     ) -> None:
@@ -230,7 +230,7 @@ class _Sweep:
         self.removed_bytes = self.removed_records = 0
         self._tree = tree
         self._log = log
-        self._judge = judge
+        self._validate = evaluate
         self._forgets = forgets
         self._gone: list[bytes] = []  # keys of adjacent emptied batches, not deleted yet
         self._writes = WriteBatch()
@@ -279,7 +279,7 @@ class _Sweep:
             self.removed_records += 1
         elif not is_control(header) and not _is_aborted(self._log, header):
             columns = found.open()
-            kept = self._judge(columns)
+            kept = self._validate(columns)
             self.kept_deletions += count_deletions(columns, kept)
             if kept is None and not header.flags & TRANSACTIONAL:
                 self.kept_bytes += header.length

@@ -250,7 +250,7 @@ class Aged:
         return old
 
 
-class Dirt(NamedTuple):
+class DirtyRange(NamedTuple):
     """The dirty part of a leader's log: the records written since the last compaction.
 
     Attributes:
@@ -269,7 +269,7 @@ class Dirt(NamedTuple):
 def next_mark(
     known: Compaction,
     last: Mark,
-    dirt: Dirt,
+    dirty_range: DirtyRange,
     settings: TopicSettings,
     now_ms: int,
     copied_to: int | None = None,
@@ -279,7 +279,7 @@ def next_mark(
     Args:
         known: The log's compaction state.
         last: The newest mark of the log.
-        dirt: The log's dirty part.
+        dirty_range: The log's dirty part.
         settings: The topic's settings.
         now_ms: The time.
         copied_to: The lowest log end of the followers that are catching up; None for none.
@@ -294,14 +294,14 @@ def next_mark(
             forget_to = max(forget_to, clean_to)
     if copied_to is not None:
         forget_to = max(last.forget_to, min(forget_to, copied_to))
-    gathered = dirt.stop > max(last.offset + 1, last.clean_to)
-    enough = dirt.new_bytes >= max(DIRTY_BYTES_MIN, DIRTY_SHARE * dirt.clean_bytes)
+    gathered = dirty_range.stop > max(last.offset + 1, last.clean_to)
+    enough = dirty_range.new_bytes >= max(DIRTY_BYTES_MIN, DIRTY_SHARE * dirty_range.clean_bytes)
     lag_ms = settings.max_compaction_lag_ms
-    late = 0 <= lag_ms < now_ms - dirt.since_ms
+    late = 0 <= lag_ms < now_ms - dirty_range.since_ms
     forgets = forget_to > last.forget_to and known.deletions > 0
     if gathered and (enough or late):
-        history = remember(last.history, now_ms, dirt.stop, settings)
-        return Mark(-1, dirt.stop, forget_to, history)
+        history = remember(last.history, now_ms, dirty_range.stop, settings)
+        return Mark(-1, dirty_range.stop, forget_to, history)
     return last._replace(offset=-1, forget_to=forget_to) if forgets else None
 
 

@@ -28,22 +28,22 @@ class DurabilityQueue:
     Args:
         tree: The tree whose writes are waited for.
         loop: The event loop that runs the callbacks.
-        told: Called after each round of calls; use it to flush their output.
+        on_round: Called after each round of calls; use it to flush their output.
     """
 
     def __init__(
-        self, tree: LSMTree, loop: asyncio.AbstractEventLoop, told: Callable[[], None]
+        self, tree: LSMTree, loop: asyncio.AbstractEventLoop, on_round: Callable[[], None]
     ) -> None:
         self.syncs = 0
         self.sync_ns_total = 0
         self.sync_ns_last = 0
         self._tree = tree
         self._loop = loop
-        self._told = told
+        self._reported = on_round
         self._waiting: deque[tuple[int, Callable[[Exception | None], Any]]] = deque()
-        self._asked_ns = 0
-        self._asked_s = self._took_s = 0.0  # by the clock of the loop, which may be virtual
-        self._asked_sequence = -1
+        self._requested_ns = 0
+        self._requested_s = self._took_s = 0.0  # by the clock of the loop, which may be virtual
+        self._requested_sequence = -1
         self._idle = True
 
     def __len__(self) -> int:
@@ -56,7 +56,7 @@ class DurabilityQueue:
 
     def recent_sync_s(self) -> float:
         """How long the running sync or the last one took; 0 after a minute without any."""
-        elapsed_s = self._loop.time() - self._asked_s
+        elapsed_s = self._loop.time() - self._requested_s
         if self._idle:
             return self._took_s if elapsed_s < _RECENT_S else 0.0
         return max(elapsed_s, self._took_s)
@@ -90,11 +90,11 @@ class DurabilityQueue:
 
     def _ask(self) -> None:
         self._idle = False
-        self._asked_sequence = self._waiting[-1][0]
-        self._asked_ns = time.perf_counter_ns()
-        self._asked_s = self._loop.time()
+        self._requested_sequence = self._waiting[-1][0]
+        self._requested_ns = time.perf_counter_ns()
+        self._requested_s = self._loop.time()
         try:
-            self._tree.on_durable(self._asked_sequence, self._from_sync_thread)
+            self._tree.on_durable(self._requested_sequence, self._from_sync_thread)
         except StorageError as error:  # the tree already refuses writes
             self._loop.call_soon(self._synced, error)
 
@@ -105,11 +105,11 @@ class DurabilityQueue:
             return
 
     def _synced(self, error: Exception | None) -> None:
-        self.sync_ns_last = time.perf_counter_ns() - self._asked_ns
+        self.sync_ns_last = time.perf_counter_ns() - self._requested_ns
         self.sync_ns_total += self.sync_ns_last
-        self._took_s = self._loop.time() - self._asked_s
+        self._took_s = self._loop.time() - self._requested_s
         self.syncs += 1
-        waiting, covered = self._waiting, self._asked_sequence
+        waiting, covered = self._waiting, self._requested_sequence
         try:
             while waiting and (waiting[0][0] <= covered or error is not None):
                 waiting.popleft()[1](error)
@@ -118,4 +118,4 @@ class DurabilityQueue:
                 self._ask()
             else:
                 self._idle = True
-            self._told()
+            self._reported()

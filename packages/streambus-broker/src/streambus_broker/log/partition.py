@@ -102,7 +102,7 @@ class PartitionLog:
     rewrite: Callable[[bytes, BatchHeader, int], bytes] | None = field(init=False, repr=False)
     markers: MarkerIndex = field(default_factory=MarkerIndex, init=False, repr=False)
     prefix: bytes = field(init=False, repr=False)
-    _believed_ms: int = field(default=-1, init=False, repr=False)  # the largest trusted timestamp
+    _trusted_ms: int = field(default=-1, init=False, repr=False)  # the largest trusted timestamp
     _arrived_ms: int = field(default=-1, init=False, repr=False)  # the last clock reading
 
     def __post_init__(self) -> None:
@@ -151,8 +151,8 @@ class PartitionLog:
         if base_offset is None:
             base_offset = self.next_offset
         timestamp_ms = header.max_timestamp_ms
-        if timestamp_ms > self._believed_ms or timestamp_ms == NO_TIMESTAMP:
-            timestamp_ms = self._judge(timestamp_ms)
+        if timestamp_ms > self._trusted_ms or timestamp_ms == NO_TIMESTAMP:
+            timestamp_ms = self._validate(timestamp_ms)
         if timestamp_ms < self.max_timestamp_ms:
             timestamp_ms = self.max_timestamp_ms
         totals = STAMPED_TOTALS.pack(
@@ -167,19 +167,19 @@ class PartitionLog:
 
         Its offset is `next_offset`, or a later one where the log has a gap.
         """
-        timestamp_ms = max(self._judge(header.max_timestamp_ms), self.max_timestamp_ms)
+        timestamp_ms = max(self._validate(header.max_timestamp_ms), self.max_timestamp_ms)
         totals = TOTALS.pack(self.end_position, timestamp_ms)
         return self.prefix + header.base_offset.to_bytes(8, "big"), totals + batch
 
-    def _judge(self, timestamp_ms: int) -> int:
+    def _validate(self, timestamp_ms: int) -> int:
         """Return the timestamp, or the current time if it is missing or too far ahead."""
         is_missing = timestamp_ms == NO_TIMESTAMP
-        if is_missing or timestamp_ms > self._believed_ms:
+        if is_missing or timestamp_ms > self._trusted_ms:
             self._arrived_ms = self.clock_ms()
-            self._believed_ms = self._arrived_ms + AHEAD_MS_MAX
-            if self._believed_ms < timestamp_ms < _PLAUSIBLE_MS_MAX and not self.is_clock_checked():
-                self._believed_ms = timestamp_ms
-        return self._arrived_ms if is_missing or timestamp_ms > self._believed_ms else timestamp_ms
+            self._trusted_ms = self._arrived_ms + AHEAD_MS_MAX
+            if self._trusted_ms < timestamp_ms < _PLAUSIBLE_MS_MAX and not self.is_clock_checked():
+                self._trusted_ms = timestamp_ms
+        return self._arrived_ms if is_missing or timestamp_ms > self._trusted_ms else timestamp_ms
 
     def go_back(self, next_offset: int, end_position: int, max_timestamp_ms: int) -> None:
         """Record that everything from ``next_offset`` on was truncated."""
@@ -214,7 +214,7 @@ class PartitionLog:
         self.next_offset = base_offset + header.last_offset_delta + 1
         self.end_position += header.length
         timestamp_ms = header.max_timestamp_ms
-        if timestamp_ms > self._believed_ms or timestamp_ms == NO_TIMESTAMP:
+        if timestamp_ms > self._trusted_ms or timestamp_ms == NO_TIMESTAMP:
             timestamp_ms = self._arrived_ms
         if timestamp_ms > self.max_timestamp_ms:
             self.max_timestamp_ms = timestamp_ms

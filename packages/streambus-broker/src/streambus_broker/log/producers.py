@@ -174,7 +174,7 @@ class ProducerStates:
             and base >= 0
         ):
             return None
-        return _judge(known, header)
+        return _validate(known, header)
 
     def appended(self, header: BatchHeader, base_offset: int) -> None:
         """Record a batch that is in the log, also during recovery and replication."""
@@ -271,7 +271,7 @@ class ProducerStates:
         return int(next_offset)
 
 
-def _judge(known: _Producer | None, header: BatchHeader) -> AppendedBatch | None:
+def _validate(known: _Producer | None, header: BatchHeader) -> AppendedBatch | None:
     """Validate a batch that does not directly follow its producer's previous batch."""
     producer_id, epoch, base = header.producer_id, header.producer_epoch, header.base_sequence
     if base < 0 or epoch < 0 or producer_id < 0:

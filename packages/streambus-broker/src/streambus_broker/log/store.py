@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from streambus_broker.errors import StoredStateError
 from streambus_broker.log.compaction import (
     NO_COMPACTION,
-    Dirt,
+    DirtyRange,
     decode_compaction,
     is_control,
 )
@@ -305,7 +305,7 @@ class LogStore:
             found = self.find_timestamp(log, max(times_ms)) if times_ms else None
         return found
 
-    def dirt(self, log: PartitionLog, stable_offset: int, now_ms: int) -> Dirt:
+    def dirty_range(self, log: PartitionLog, stable_offset: int, now_ms: int) -> DirtyRange:
         """Measure the part of a log that was appended since its last compaction.
 
         Args:
@@ -321,14 +321,16 @@ class LogStore:
         first = self._first_from(log.partition_id, max(known.cleaned_to, log.log_start_offset))
         stop, position = stable_offset, log.end_position
         if lag_ms:
-            young = self._first_where(log, lambda each: each.max_timestamp_ms > now_ms - lag_ms)
-            if young is not None:
-                stop = min(stop, young.base_offset)
+            first_recent = self._first_where(
+                log, lambda each: each.max_timestamp_ms > now_ms - lag_ms
+            )
+            if first_recent is not None:
+                stop = min(stop, first_recent.base_offset)
         if stop < log.next_offset:
             behind = self._first_from(log.partition_id, stop)
             position = position if behind is None else behind.position
         since_ms = -1 if first is None else first.max_timestamp_ms
-        return Dirt(stop, max(0, position - start_position), known.clean_bytes, since_ms)
+        return DirtyRange(stop, max(0, position - start_position), known.clean_bytes, since_ms)
 
     def expire(self, log: PartitionLog, expiry: Expiry) -> int:
         """Delete the leading batches that either bound covers; return how many bytes.

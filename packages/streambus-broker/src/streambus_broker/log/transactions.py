@@ -82,7 +82,7 @@ class PartitionTransactions:
         """The first offset that readers of committed records may not see yet."""
         if self._ending and self._ending[0].marker_offset < high_watermark:
             self._ending = [each for each in self._ending if each.marker_offset >= high_watermark]
-            self._judge()
+            self._update_relevance()
         first_open = next(iter(self.open.values()), high_watermark)
         return min(high_watermark, first_open, *(each.first_offset for each in self._ending))
 
@@ -102,7 +102,7 @@ class PartitionTransactions:
                 self._aborted[transaction_id] = left
             else:
                 del self._aborted[transaction_id]
-        self._judge()
+        self._update_relevance()
 
     def before(self, offset: int) -> PartitionTransactions:
         """The state at an earlier offset, at which no transaction was open."""
@@ -110,7 +110,7 @@ class PartitionTransactions:
         for transaction_id, known in self._aborted.items():
             if left := [each for each in known if each.marker_offset < offset]:
                 earlier._aborted[transaction_id] = left
-        earlier._judge()
+        earlier._update_relevance()
         return earlier
 
     def clear(self) -> None:
@@ -120,7 +120,7 @@ class PartitionTransactions:
         self._aborted.clear()
         self.matters = False
 
-    def _judge(self) -> None:
+    def _update_relevance(self) -> None:
         self.matters = bool(self.open or self._ending or self._aborted)
 
     def encode(self) -> bytes:
@@ -146,7 +146,7 @@ class PartitionTransactions:
         except (TypeError, ValueError, msgpack.UnpackException) as exc:
             self.clear()
             raise ValueError(f"invalid transaction state: {exc}") from exc
-        self._judge()
+        self._update_relevance()
 
 
 def encode_marker(

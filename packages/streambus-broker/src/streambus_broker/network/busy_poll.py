@@ -10,8 +10,8 @@ Rules:
 
 - Bounded: the loop stays awake for `busy_poll_us` after the last request, by default 50.
 - Disabled if the process has only one core: a busy poll would keep the client from sending.
-- After a busy poll without a request, the next `REST_REQUESTS` requests get none. So an occasional
-  request costs a thirtieth of a busy poll.
+- After a busy poll without a request, the next `BACKOFF_REQUESTS` requests get none. So an
+  occasional request costs a thirtieth of a busy poll.
 - Everything else on the loop, and every other thread, continues in between.
 """
 
@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-REST_REQUESTS = 30
+BACKOFF_REQUESTS = 30
 
 
 class BusyPoll:
@@ -67,16 +67,16 @@ class BusyPoll:
             return
         self.may_begin = False
         self._began_ns = self.last_ns
-        self._call_soon(self._look)
+        self._call_soon(self._poll_again)
 
-    def _look(self) -> None:
+    def _poll_again(self) -> None:
         """Poll for one more loop iteration, or let the loop sleep."""
         if self._clock_ns() - self.last_ns < self._awake_ns:
-            self._call_soon(self._look)
+            self._call_soon(self._poll_again)
             return
         self.may_begin = True
         if self.last_ns == self._began_ns:
-            self._rest = REST_REQUESTS
+            self._rest = BACKOFF_REQUESTS
 
 
 def core_count() -> int:

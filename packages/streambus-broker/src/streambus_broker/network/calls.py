@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 TURN_S = 0.01
 """A long-running handler yields to other requests after this time."""
-REST_MS_MAX = 1_000
+PAUSE_MS_MAX = 1_000
 """The longest pause in reading from a throttled client; its group session must not expire."""
 
 
@@ -79,7 +79,7 @@ class Call:
         body: The encoded request.
         encode: Makes the response's frame out of a message and this call.
         meter: Tracks the caller's usage; None if it has no quota.
-        rest_ms_max: The longest pause in reading that a quota may impose.
+        pause_ms_max: The longest pause in reading that a quota may impose.
         throttle_ms: How long the client is asked to wait before its next request.
     """
 
@@ -90,7 +90,7 @@ class Call:
         "correlation_id",
         "encode",
         "meter",
-        "rest_ms_max",
+        "pause_ms_max",
         "throttle_ms",
         "version",
     )
@@ -111,7 +111,7 @@ class Call:
         self.body = body
         self.encode = encode
         self.meter: Meter | None = None
-        self.rest_ms_max = REST_MS_MAX
+        self.pause_ms_max = PAUSE_MS_MAX
         self.throttle_ms = 0
 
     @property
@@ -145,7 +145,7 @@ class Call:
             if self.throttle_ms:
                 frame = self.encode(message, self)
                 self.connection.server.quota_pauses += 1
-                self.connection.rest(min(self.throttle_ms, self.rest_ms_max))
+                self.connection.pause_for(min(self.throttle_ms, self.pause_ms_max))
         return frame
 
     def deliver(self, frame: bytes) -> None:
@@ -172,7 +172,7 @@ def encode_plainly(message: Any, call: Call) -> bytes:
 
 
 class Later:
-    """A deferred response; complete it exactly once, with `answer` or `refuse`.
+    """A deferred response; complete it exactly once, with `respond` or `refuse`.
 
     Until then the connection counts the request as pending: it is not idle, and a shutdown waits
     for it. The responses of one event loop iteration are sent in one write.
@@ -194,7 +194,7 @@ class Later:
         """See `Call`."""
         return self._call.withholds_records
 
-    def answer(self, message: Any) -> None:
+    def respond(self, message: Any) -> None:
         """Send the response."""
         call = self._call
         call.deliver(call.finish(message))

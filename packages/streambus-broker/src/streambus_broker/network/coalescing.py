@@ -5,7 +5,8 @@ Batching keeps the caches warm. Network cards do the same under the name of inte
 
 Rules:
 
-- Only requests that are not urgent wait, and only after a tick with more than `CROWD` of them.
+- Only requests that are not urgent wait, and only after a tick with more than `COALESCE_THRESHOLD`
+  of them.
 - A request waits for `DELAY_S` at most, as bytes that are not decoded yet. So it is served exactly
   as if the network had delayed it.
 - Any other request on its connection ends the wait. No request overtakes it, or waits for it.
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
 
     from streambus_broker.network.connection import Connection, Route
 
-CROWD = 1_000
+COALESCE_THRESHOLD = 1_000
 DELAY_S = 0.01
 
 
@@ -37,12 +38,12 @@ class Coalescing:
         self._waiting: list[Connection] = []
         self._counted: dict[Route, int] = {}
 
-    def look(self, routes: Iterable[Route]) -> None:
+    def check(self, routes: Iterable[Route]) -> None:
         """Decide for each route whether to batch its requests; called once per tick."""
         for route in routes:
             if not route.is_urgent:
                 count = route.stats.requests
-                route.coalesces = count - self._counted.get(route, 0) > CROWD
+                route.coalesces = count - self._counted.get(route, 0) > COALESCE_THRESHOLD
                 self._counted[route] = count
 
     def add(self, connection: Connection) -> None:

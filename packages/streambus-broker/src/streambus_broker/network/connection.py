@@ -4,7 +4,7 @@ Rules:
 
 - Everything decoded from one read is answered with one write.
 - A handler is a plain function. It returns the response's frame, or None if there is none or if it
-  comes later through `Connection.answer`. Responses may be sent out of order; the correlation id
+  comes later through `Connection.respond`. Responses may be sent out of order; the correlation id
   tells them apart.
 - The first request is the handshake, then comes the login, if the broker wants one. Before both are
   done, frames are limited to 64 KiB and nothing else is served.
@@ -51,7 +51,7 @@ _UNCOUNTED_BYTES = 4  # the size of the length field itself
 _LONG_READ_BYTES = 64 * 1024  # after a shorter read, libuv stops reading by itself
 _BURST_BYTES_MAX = 512 * 1024  # libuv reads up to 32 times in a row, before any timer fires
 _BURST_NS_MAX = 250_000_000  # more than a full read of produce requests takes
-_LOOK_NS = 10_000_000  # between readings of the processor time, which cost a system call each
+_CPU_SAMPLE_NS = 10_000_000  # between readings of the processor time, which cost a system call each
 _COALESCED_BYTES_MAX = 16 * 1024
 _RESPONSE = int(FrameFlags.RESPONSE)
 _ERROR = int(FrameFlags.RESPONSE | FrameFlags.ERROR)
@@ -116,13 +116,13 @@ class Connection(asyncio.Protocol):
 
     Attributes:
         offers_binding: Whether this protocol's clients support SASL channel binding.
-        hears_refusals: Whether those clients understand an error response that refuses the
+        receives_errors: Whether those clients understand an error response that refuses the
             connection.
         serves_brokers: Whether other brokers use this protocol.
     """
 
     offers_binding: ClassVar[bool] = True
-    hears_refusals: ClassVar[bool] = True
+    receives_errors: ClassVar[bool] = True
     serves_brokers: ClassVar[bool] = True
 
     __slots__ = (
@@ -143,12 +143,12 @@ class Connection(asyncio.Protocol):
         "exceeds",
         "fetch_fast_path",
         "frame_began_tick",
-        "heard_tick",
         "is_dismissed",
-        "is_greeted",
-        "is_judged",
+        "is_handshake_done",
         "is_peer",
+        "is_validated",
         "keys",
+        "last_active_tick",
         "login",
         "opened_tick",
         "pending",
@@ -167,16 +167,16 @@ class Connection(asyncio.Protocol):
         self.principal: Principal | None = None  # the authenticated identity
         self.allowed: Set[Any] = frozenset()  # cached permissions: see `requests.authorizer`
         self.is_dismissed = False  # the broker has ended the connection, not the client
-        self.is_greeted = False  # the handshake was done
+        self.is_handshake_done = False  # the handshake was done
         self.is_peer = False  # the client is another broker
         self.ready = False  # the login is done too, or not needed
         self.login: Any = None  # the login in progress: see `requests.logins`
-        self.is_judged = False  # a login message is being checked
+        self.is_validated = False  # a login message is being checked
         self.keys: Mapping[str, ScramKeys] | None = None  # the keys that verified the login
         self.ends_tick = NEVER_TICK  # from then on the client has to log in again
         self.end_point: bytes | None = None  # binds logins to this TLS connection
         self.pending = 0  # requests whose responses come later
-        self.opened_tick = self.heard_tick = server.tick
+        self.opened_tick = self.last_active_tick = server.tick
         self.frame_began_tick = -1
         self.produce_fast_path: Any = None  # see `requests.fast_path`
         self.fetch_fast_path: Any = None
@@ -208,7 +208,7 @@ class Connection(asyncio.Protocol):
         """Decode the bytes, serve every complete request, and respond in one write."""
         server = self.server
         size = len(data)
-        self.heard_tick = server.tick
+        self.last_active_tick = server.tick
         server.bytes_in += size
         if size >= _LONG_READ_BYTES:
             self.take_turn(size)
@@ -234,7 +234,7 @@ class Connection(asyncio.Protocol):
 
     def take_note(self, size: int) -> None:
         """Count received bytes, and yield to the event loop after a large burst."""
-        self.heard_tick = self.server.tick
+        self.last_active_tick = self.server.tick
         self.server.bytes_in += size
         if size >= _LONG_READ_BYTES:
             self.take_turn(size)
@@ -345,10 +345,10 @@ class Connection(asyncio.Protocol):
         if not self.transport.is_closing():
             self._go_on()
 
-    def rest(self, rest_ms: int) -> None:
-        """Pause reading and serving for ``rest_ms``."""
+    def pause_for(self, pause_ms: int) -> None:
+        """Pause reading and serving for ``pause_ms``."""
         self.hold_requests()
-        self.server.loop.call_later(rest_ms / 1000, self.release_requests)
+        self.server.loop.call_later(pause_ms / 1000, self.release_requests)
 
     def _go_on(self) -> None:
         if self._held or self._write_paused:
@@ -372,7 +372,7 @@ class Connection(asyncio.Protocol):
 
     # --- responses -----------------------------------------------------------------------------
 
-    def answer(self, frame: bytes) -> None:
+    def respond(self, frame: bytes) -> None:
         """Send a response, or buffer it if requests are currently being served."""
         if self._serving:
             self._out.append(frame)
@@ -404,9 +404,9 @@ class Connection(asyncio.Protocol):
         """Whether the client speaks TLS."""
         return self.transport.get_extra_info("ssl_object") is not None
 
-    def greet(self) -> None:
+    def handshake(self) -> None:
         """Record that the handshake is done; a login may have to follow."""
-        self.is_greeted = True
+        self.is_handshake_done = True
         if not self.server.wants_login(self):
             self.accept_large_frames()
 
@@ -436,7 +436,7 @@ class Connection(asyncio.Protocol):
             server.bytes_out += len(response)
             self.transport.write(response)
         if server.due:
-            server.answer_due()
+            server.response_due()
         now_ns = perf_counter_ns()
         took_ns = now_ns - started_ns
         stats = route.stats
@@ -448,15 +448,15 @@ class Connection(asyncio.Protocol):
             busy_poll.begin()
 
     def _serve_all(self, frames: list[Frame]) -> None:
-        out, look_ns, stop_ns = self._out, perf_counter_ns() + _LOOK_NS, 0
+        out, sample_ns, stop_ns = self._out, perf_counter_ns() + _CPU_SAMPLE_NS, 0
         self._serving = True
         try:
             for index, frame in enumerate(frames):
-                if index and (now_ns := perf_counter_ns()) > look_ns:
-                    look_ns, used_ns = now_ns + _LOOK_NS, thread_time_ns()
+                if index and (now_ns := perf_counter_ns()) > sample_ns:
+                    sample_ns, used_ns = now_ns + _CPU_SAMPLE_NS, thread_time_ns()
                     stop_ns = stop_ns or used_ns + _BURST_NS_MAX
                     if used_ns > stop_ns:
-                        self.rest(1)
+                        self.pause_for(1)
                 closing = not self.ready and self.transport.is_closing()
                 if self._write_paused or self._held or closing:
                     self._backlog.extend(frames[index:])
@@ -472,7 +472,7 @@ class Connection(asyncio.Protocol):
             self._serving = False
         self.flush()
         if self.server.due:
-            self.server.answer_due()
+            self.server.response_due()
 
     def _serve(self, frame: Frame) -> bytes | None:
         api, version, flags, correlation_id, body = frame
@@ -506,7 +506,7 @@ class Connection(asyncio.Protocol):
 
     def _handle(self, route: Route | None, frame: Frame, body: bytes) -> bytes | None:
         """Serve an unusual request: early (before the handshake), unknown, or traced."""
-        if not self.is_greeted and frame.api != _HANDSHAKE:
+        if not self.is_handshake_done and frame.api != _HANDSHAKE:
             self.server.garbage(self, ProtocolError("a request came before the handshake"))
             return None
         if route is None:

@@ -99,7 +99,7 @@ class ServerContext(Protocol[ConnectionT, TargetT]):
     def is_over_budget(self, connection: ConnectionT) -> bool:
         """Whether the memory budget has paused a connection."""
 
-    def answer_due(self) -> None:
+    def response_due(self) -> None:
         """Complete the delayed fetches that are ready."""
 
     def flush_soon(self) -> None:

@@ -117,7 +117,7 @@ class PeerConnection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Decode responses, and complete their requests."""
-        self.heard()
+        self.observe()
         try:
             for frame in self._decoder.receive(data):
                 self._take(frame)
@@ -148,7 +148,7 @@ class PeerConnection(asyncio.Protocol):
                 future.set_exception(error)
                 future.exception()  # mark it as retrieved: nobody may be awaiting it
 
-    def heard(self) -> None:
+    def observe(self) -> None:
         """Record that the peer has responded, on this connection or another one."""
         self.heard_s = self._loop.time()
 
@@ -204,14 +204,14 @@ class PeerConnection(asyncio.Protocol):
         Raises:
             PeerError: The connection broke, the time ran out, or the whole request was refused.
         """
-        answer: _ResponseT = await self._within(timeout_s, self._ask(request, response))
-        return answer
+        reply: _ResponseT = await self._within(timeout_s, self._ask(request, response))
+        return reply
 
     @staticmethod
-    async def _within(timeout_s: float, answer: asyncio.Future[Any]) -> Any:
+    async def _within(timeout_s: float, response: asyncio.Future[Any]) -> Any:
         try:
             async with asyncio.timeout(timeout_s):
-                return await answer
+                return await response
         except TimeoutError:
             raise PeerError(f"no response within {timeout_s:g} s") from None
 
@@ -257,7 +257,7 @@ class PeerConnection(asyncio.Protocol):
         shown: Mapping[str, Any] | None = self._transport.get_extra_info("peercert")
         return shown
 
-    async def greet(self, cluster_id: str | None, timeout_s: float) -> None:
+    async def handshake(self, cluster_id: str | None, timeout_s: float) -> None:
         """Do the handshake: the first thing on a connection.
 
         Raises:
@@ -280,7 +280,7 @@ def _hello(cluster_id: str | None) -> HandshakeRequest:
     return HandshakeRequest(BROKER_NAME, __version__, cluster_id)
 
 
-def _check_versions(answer: HandshakeResponse, versions: dict[int, int]) -> None:
+def _check_versions(response: HandshakeResponse, versions: dict[int, int]) -> None:
     """Refuse a broker that shares no version of an API that brokers need.
 
     Raises:
@@ -288,14 +288,14 @@ def _check_versions(answer: HandshakeResponse, versions: dict[int, int]) -> None
     """
     if versions.get(ApiKey.HEALTH) == 0:  # every later release has version 1
         raise OutdatedPeerError(
-            f"broker {answer.broker_id} runs release d22ac96, which cannot be in one cluster with"
+            f"broker {response.broker_id} runs release d22ac96, which cannot be in one cluster with"
             " later ones; stop all brokers, then start all of them with this release",
             ErrorCode.UNSUPPORTED_VERSION,
         )
     missing = [key.name for key in _BETWEEN_BROKERS if key not in versions]
     if missing:
         raise PeerError(
-            f"it runs StreamBus {answer.broker_version}, this broker is {__version__}: they share"
+            f"it runs StreamBus {response.broker_version}, this broker is {__version__}: they share"
             f" no version of {', '.join(missing)}; upgrade the older broker",
             ErrorCode.UNSUPPORTED_VERSION,
         )
@@ -386,7 +386,7 @@ async def connect(
         if credentials is not None and (peer.is_encrypted or not credentials.optional):
             peer.check_certificate(credentials.own.domain, expect)
         try:
-            await peer.greet(cluster_id or None, timeout_s)
+            await peer.handshake(cluster_id or None, timeout_s)
         except PeerError as exc:
             raise type(exc)(f"{host}:{port}: {exc}", exc.code) from exc
         if expect is not None and peer.broker_id != expect:

@@ -103,7 +103,7 @@ class DataServer:
         self.busy_poll = BusyPoll(self.loop.call_soon, perf_counter_ns, 0)
         self.coalescing = Coalescing(self.loop)
         self._backlog = min(_BACKLOG_MAX, max(1, descriptors // 4))  # as many are accepted at once
-        self._flush_asked = False
+        self._flush_requested = False
         self._ports: list[Port] = []
         self._held: dict[Connection, int] = {}  # the oldest unfinished frame first
         self._full: dict[Connection, None] = {}
@@ -199,7 +199,7 @@ class DataServer:
             connection.ends_tick = self.tick + int(credentials.left_s(certificate)) + 1
             if self.audit is not None:
                 self.audit.note("login", connection.principal, connection.address, "certificate")
-        elif principal_of(certificate) is not None and not connection.hears_refusals:
+        elif principal_of(certificate) is not None and not connection.receives_errors:
             self.close_for(connection, "revoked", "its certificate was revoked")
 
     def revoked(self, connection: Connection) -> Principal | None:
@@ -361,7 +361,7 @@ class DataServer:
 
         Its unfinished frame becomes the youngest, so that no other frame waits for it.
         """
-        connection.heard_tick = self.tick
+        connection.last_active_tick = self.tick
         if connection.frame_began_tick >= 0:
             connection.frame_began_tick = self.tick
         if connection in self._held:
@@ -380,23 +380,26 @@ class DataServer:
         """Whether a connection is paused by the shared memory budget."""
         return connection in self._full
 
-    def answer_due(self) -> None:
+    def response_due(self) -> None:
         """Complete the delayed fetches that are ready, after the triggering responses."""
         due, self.due = self.due, []
-        asked, self._flush_asked = self._flush_asked, True  # the responses are written below
+        requested, self._flush_requested = (
+            self._flush_requested,
+            True,
+        )  # the responses are written below
         self.complete_fetches(due)
-        self._flush_asked = asked
+        self._flush_requested = requested
         self.flush_dirty()
 
     def flush_soon(self) -> None:
         """Schedule one write of the buffered responses, after this loop iteration."""
-        if not self._flush_asked:
-            self._flush_asked = True
+        if not self._flush_requested:
+            self._flush_requested = True
             self._loop.call_soon(self._flush)
 
     def _flush(self) -> None:
-        self._flush_asked = False
-        self.answer_due()
+        self._flush_requested = False
+        self.response_due()
 
     def flush_dirty(self) -> None:
         """Flush the buffered responses, with one write per connection."""
@@ -411,7 +414,7 @@ class DataServer:
         while True:
             await asyncio.sleep(TICK_S)
             self.tick += 1
-            self.coalescing.look(self.routes.values())
+            self.coalescing.check(self.routes.values())
             await self._sweep(self.tick)
 
     async def _sweep(self, tick: int) -> None:
@@ -432,10 +435,12 @@ class DataServer:
                 else:
                     connection.end_session()
             if not connection.ready and tick - connection.opened_tick > handshake:
-                detail = "login timed out" if connection.is_greeted else "handshake timed out"
+                detail = (
+                    "login timed out" if connection.is_handshake_done else "handshake timed out"
+                )
                 self.close_for(connection, "handshake_timeout", detail)
             elif began >= 0 and tick - began > frame:
                 self.close_for(connection, "frame_timeout", "timed out on an incomplete frame")
-            elif tick - connection.heard_tick > idle and not connection.pending:
+            elif tick - connection.last_active_tick > idle and not connection.pending:
                 self.close_for(connection, "idle_timeout", "the connection was idle for too long")
         self.admission.forget_idle(self._loop.time())

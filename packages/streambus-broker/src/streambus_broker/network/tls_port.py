@@ -90,11 +90,11 @@ class TlsPort:
             if not self.admits(arrival):
                 accepted.close()
                 continue
-            task = self._loop.create_task(self._greet(accepted, arrival))
+            task = self._loop.create_task(self._do_handshake(accepted, arrival))
             self.greeting[task] = None
             task.add_done_callback(lambda done: self.greeting.pop(done, None))
 
-    async def _greet(self, accepted: socket.socket, arrival: Arrival) -> None:
+    async def _do_handshake(self, accepted: socket.socket, arrival: Arrival) -> None:
         """Perform the TLS handshake, and hand the socket over to its protocol object."""
         is_connected = False
         problems: list[str] = []

@@ -24,7 +24,7 @@ class Announced:
         self._known: dict[int, int] = {}  # transaction → its producer's epoch
 
     @property
-    def is_asking(self) -> bool:
+    def is_requesting(self) -> bool:
         """Whether a request to a coordinator is in flight."""
         return bool(self._under_way)
 

@@ -87,7 +87,7 @@ def append(node: Node, replica: Replica, batch: bytes | memoryview, acks: int) -
             return Appended(known.base_offset, known.last_offset + 1, -1, 0, 0)
     node.disk.admit(log.topic, header.length)
     if acks == ACKS_ALL and leading.followers:
-        check_living(node, replica, leading)
+        check_min_isr(node, replica, leading)
     append_time_ms = -1
     if log.rewrite is not None:
         if log.settings.schema_validation != "off":
@@ -194,16 +194,16 @@ def leading_of(node: Node, replica: Replica) -> tuple[LeaderReplication, Replica
     return leading, stored
 
 
-def check_living(node: Node, replica: Replica, leading: LeaderReplication) -> None:
+def check_min_isr(node: Node, replica: Replica, leading: LeaderReplication) -> None:
     """Refuse an append that could not be committed now.
 
     Raises:
         RefusedError: Fewer than min_insync_replicas in-sync replicas are alive.
     """
-    living = node.living_in_sync(replica)
-    if living < leading.min_in_sync:
+    alive = node.live_isr_count(replica)
+    if alive < leading.min_in_sync:
         raise RefusedError(
             ErrorCode.NOT_ENOUGH_REPLICAS,
-            f"{replica.topic}[{replica.partition}] has {living} live in-sync replicas,"
+            f"{replica.topic}[{replica.partition}] has {alive} live in-sync replicas,"
             f" min_insync_replicas is {leading.min_in_sync}",
         )

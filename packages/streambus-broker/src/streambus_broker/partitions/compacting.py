@@ -93,8 +93,8 @@ class Compactor:
             for number, follower in leading.followers.items()
             if number not in leading.in_sync and follower.fetched >= 0
         ]
-        dirt = stored.store.dirt(log, stop, now_ms)
-        mark = next_mark(known, last, dirt, log.settings, now_ms, min(copying, default=None))
+        dirty_range = stored.store.dirty_range(log, stop, now_ms)
+        mark = next_mark(known, last, dirty_range, log.settings, now_ms, min(copying, default=None))
         if mark is not None:
             producers = log.producers.encode(log.next_offset)
             try:

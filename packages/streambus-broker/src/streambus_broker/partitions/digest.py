@@ -31,14 +31,14 @@ _PACED_BYTES_PER_S_MAX = 8 << 20
 
 
 async def digest_of(
-    node: Node, request: ReplicaDigestRequest, *, is_hurried: bool = False
+    node: Node, request: ReplicaDigestRequest, *, is_urgent: bool = False
 ) -> ReplicaDigestResponse:
     """Read this broker's replica from the disk, and check every batch's own checksum.
 
     Args:
         node: This broker.
         request: The partition and the range.
-        is_hurried: Read in large slices: see `Pace`.
+        is_urgent: Read in large slices: see `Pace`.
 
     Raises:
         StorageError: The log cannot be read.
@@ -56,7 +56,7 @@ async def digest_of(
         return _problem(ErrorCode.OFFSET_OUT_OF_RANGE, f"the log starts at {log.log_start_offset}")
     digest, batches, size_bytes, position = xxhash.xxh3_64(), 0, 0, start
     before = log.compaction
-    pace = Pace(is_hurried=is_hurried or node.config.scrub_bytes_per_s > _PACED_BYTES_PER_S_MAX)
+    pace = Pace(is_urgent=is_urgent or node.config.scrub_bytes_per_s > _PACED_BYTES_PER_S_MAX)
     slice_bytes = min(pace.read_bytes, SLICE_BYTES)
     while position < stop and (not batches or size_bytes < request.bytes_max):
         found = node.store.tree.scan(

@@ -76,7 +76,7 @@ class DiskGuard:
             if not is_exempt and (error := self.problem()) is not None:
                 raise error
 
-    def look(self, trees: Iterable[LSMTree]) -> None:
+    def check(self, trees: Iterable[LSMTree]) -> None:
         """Measure the free space, and check that the files of the trees still exist."""
         self._missing = next(filter(None, (tree.missing_file() for tree in trees)), None)
         self._measure_space(0)

@@ -37,9 +37,9 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.throttle import Throttle
 
 _ROOM_BYTES = 256 * 1024
-_ANSWER_BYTES_MAX = FRAME_BYTES_MAX - _ROOM_BYTES
+_RESPONSE_BYTES_MAX = FRAME_BYTES_MAX - _ROOM_BYTES
 _THROTTLE_POLL_S = 0.1
-_TELL_S = 0.002
+_NOTIFY_DELAY_S = 0.002
 _READ_FROM_S = 3600.0
 
 
@@ -52,11 +52,11 @@ class _Session:
         "bytes_max",
         "due",
         "looking",
+        "notifying",
         "polling",
         "positions",
         "sent",
         "stale",
-        "telling",
         "timer",
         "waiting",
     )
@@ -73,7 +73,7 @@ class _Session:
         self.timer: asyncio.TimerHandle | None = None
         self.looking = False  # the due partitions will be served in this turn of the loop
         self.polling = False  # a later poll is scheduled because of the throttle
-        self.telling = False  # an update of the stale partitions is scheduled
+        self.notifying = False  # an update of the stale partitions is scheduled
 
 
 class FetchSessions:
@@ -122,19 +122,19 @@ class FetchSessions:
             session = _Session(request.broker_id, request.broker_epoch)
             self._sessions[connection] = session
         elif session.waiting is not None:  # a new request completes the pending long poll
-            self._answer(session)
-        session.bytes_max = min(request.bytes_max, _ANSWER_BYTES_MAX)
+            self._respond(session)
+        session.bytes_max = min(request.bytes_max, _RESPONSE_BYTES_MAX)
         for partition_id in request.forgotten:
             self._forget(connection, session, partition_id)
         errors = []
         for position in request.partitions:
-            answer = self._take_position(connection, session, position, request.metadata_index)
-            if answer is not None:
-                errors.append(answer)
-        answers = errors + self._gather(session)
-        if answers or not request.wait_max_ms:
-            answers += self._watermarks(session)
-            return ReplicaFetchResponse(0, None, tuple(answers))
+            response = self._take_position(connection, session, position, request.metadata_index)
+            if response is not None:
+                errors.append(response)
+        responses = errors + self._gather(session)
+        if responses or not request.wait_max_ms:
+            responses += self._watermarks(session)
+            return ReplicaFetchResponse(0, None, tuple(responses))
         if self._node.closing and not session.positions:
             # The follower fetches nothing here, and each of its long polls would delay the
             # shutdown.
@@ -144,7 +144,7 @@ class FetchSessions:
         session.waiting = Later(call)
         delay_s = request.wait_max_ms / 1000
         session.timer = self._node.loop.call_later(delay_s, self._expired, connection)
-        self._tell_soon(connection, session)
+        self._notify_soon(connection, session)
         return None
 
     def progress(self, call: Call, request: ReplicaProgressRequest) -> None:
@@ -170,7 +170,7 @@ class FetchSessions:
     def _check_follower(self, request: ReplicaFetchRequest) -> RefusedError | None:
         """Return an error unless the sender is a currently registered broker."""
         try:
-            self._node.state.broker_asking(
+            self._node.state.requesting_broker(
                 request.broker_id, request.broker_epoch, request.incarnation
             )
         except RefusedError as error:
@@ -234,22 +234,22 @@ class FetchSessions:
             session.due[partition_id] = None
             if session.waiting is not None and not session.looking:
                 session.looking = True
-                self._node.loop.call_soon(self._look, connection, session)
+                self._node.loop.call_soon(self._try_complete, connection, session)
 
     def watermark_moved(self, partition_id: int) -> None:
         """Send the new high watermark with the next response, or sooner if consumers need it."""
         for connection in self._followers.get(partition_id, ()):
             session = self._sessions[connection]
             session.stale[partition_id] = None
-            self._tell_soon(connection, session)
+            self._notify_soon(connection, session)
 
     def shortened(self, partition_id: int) -> None:
         """Announce a log's new start to the followers; a request waits until they have it."""
         for connection in self._followers.get(partition_id, ()):
             session = self._sessions[connection]
             session.stale[partition_id] = None
-            if session.waiting is not None and not session.telling:
-                self._tell_now(connection, session)
+            if session.waiting is not None and not session.notifying:
+                self._notify_now(connection, session)
 
     def read_from(self, broker_id: int) -> None:
         """Record that a consumer was redirected to a follower.
@@ -257,20 +257,20 @@ class FetchSessions:
         The consumer asks the leader again before this entry expires.
         """
         now_s = self._node.loop.time()
-        news = self._read_until_s.get(broker_id, 0.0) < now_s
+        updates = self._read_until_s.get(broker_id, 0.0) < now_s
         self._read_until_s[broker_id] = now_s + _READ_FROM_S
-        if news:
+        if updates:
             for connection, session in self._sessions.items():
                 if session.broker_id == broker_id:
-                    self._tell_soon(connection, session)
+                    self._notify_soon(connection, session)
 
-    def _tell_soon(self, connection: Connection, session: _Session) -> None:
+    def _notify_soon(self, connection: Connection, session: _Session) -> None:
         """Send the high watermark to a follower that serves reads, unless records carry it first.
 
         A separate response costs both brokers an event loop iteration (as in KIP-392, fetch from
         followers). So it waits for a moment, in which a busy partition has records to send anyway.
         """
-        if session.telling or session.waiting is None or not session.stale:
+        if session.notifying or session.waiting is None or not session.stale:
             return
         until_s = self._read_until_s.get(session.broker_id)
         if until_s is None:
@@ -278,18 +278,18 @@ class FetchSessions:
         if until_s < self._node.loop.time():
             del self._read_until_s[session.broker_id]
             return
-        self._tell_now(connection, session)
+        self._notify_now(connection, session)
 
-    def _tell_now(self, connection: Connection, session: _Session) -> None:
-        session.telling = True
-        self._node.loop.call_later(_TELL_S, self._tell, connection, session)
+    def _notify_now(self, connection: Connection, session: _Session) -> None:
+        session.notifying = True
+        self._node.loop.call_later(_NOTIFY_DELAY_S, self._notify, connection, session)
 
-    def _tell(self, connection: Connection, session: _Session) -> None:
-        session.telling = False
+    def _notify(self, connection: Connection, session: _Session) -> None:
+        session.notifying = False
         if self._sessions.get(connection) is not session:
             return
         if session.waiting is not None and session.stale:
-            self._answer(session)
+            self._respond(session)
             self._node.server.flush_dirty()
 
     def ended(self, partition_id: int) -> None:
@@ -342,7 +342,7 @@ class FetchSessions:
         if session is None:
             return
         if session.waiting is not None:
-            self._answer(session)
+            self._respond(session)
         for partition_id in list(session.positions):
             self._forget(connection, session, partition_id)
             replica = self._node.replicas.get(partition_id)
@@ -367,17 +367,17 @@ class FetchSessions:
     def _expired(self, connection: Connection) -> None:
         session = self._sessions.get(connection)
         if session is not None and session.waiting is not None:
-            self._answer(session)
+            self._respond(session)
             self._node.server.flush_dirty()
 
-    def _look(self, connection: Connection, session: _Session) -> None:
+    def _try_complete(self, connection: Connection, session: _Session) -> None:
         """Complete a follower's long poll if there is anything to send."""
         session.looking = False
         if session.waiting is None:
             return
-        answers = self._gather(session)
-        if answers:
-            self._answer(session, answers)
+        responses = self._gather(session)
+        if responses:
+            self._respond(session, responses)
             self._node.server.flush_dirty()
         elif session.due and not session.polling:  # throttled: poll again later
             session.polling = True
@@ -385,21 +385,21 @@ class FetchSessions:
 
     def _poll(self, connection: Connection, session: _Session) -> None:
         session.polling = False
-        self._look(connection, session)
+        self._try_complete(connection, session)
 
-    def _answer(self, session: _Session, answers: list[ReplicaData] | None = None) -> None:
+    def _respond(self, session: _Session, responses: list[ReplicaData] | None = None) -> None:
         assert session.waiting is not None
         later, session.waiting = session.waiting, None
         if session.timer is not None:
             session.timer.cancel()
-        found = self._gather(session) if answers is None else answers
+        found = self._gather(session) if responses is None else responses
         found += self._watermarks(session)
-        later.answer(ReplicaFetchResponse(0, None, tuple(found)))
+        later.respond(ReplicaFetchResponse(0, None, tuple(found)))
 
     def _gather(self, session: _Session) -> list[ReplicaData]:
         """Read the due partitions, up to the follower's size limit."""
         node = self._node
-        answers: list[ReplicaData] = []
+        responses: list[ReplicaData] = []
         room_bytes = session.bytes_max
         throttled_bytes = self.throttle.room(node.loop.time())
         for partition_id in list(session.due):
@@ -412,14 +412,14 @@ class FetchSessions:
                 continue
             throttled = (
                 session.broker_id not in replica.leading.in_sync
-                and node.living_in_sync(replica) >= replica.leading.min_in_sync
+                and node.live_isr_count(replica) >= replica.leading.min_in_sync
             )
             if throttled and throttled_bytes == 0:
                 continue
             log = replica.stored.log
             if position.offset < log.log_start_offset:  # deleted since it was named
                 del session.due[partition_id]
-                answers.append(
+                responses.append(
                     _error(position, ErrorCode.OFFSET_OUT_OF_RANGE, log.log_start_offset)
                 )
                 continue
@@ -428,13 +428,13 @@ class FetchSessions:
                 limit_bytes = min(room_bytes, throttled_bytes)
             try:
                 batches = node.store.read(
-                    log, position.offset, limit_bytes, at_least_one=not answers,
+                    log, position.offset, limit_bytes, at_least_one=not responses,
                     stop_offset=log.next_offset,
                 )  # fmt: skip
             except StorageError as error:
                 node.storage.failed("read", error)
                 del session.due[partition_id]
-                answers.append(_error(position, ErrorCode.STORAGE_FAILED))
+                responses.append(_error(position, ErrorCode.STORAGE_FAILED))
                 continue
             if not batches:
                 if limit_bytes < room_bytes:
@@ -453,18 +453,18 @@ class FetchSessions:
             if throttled and throttled_bytes is not None:
                 self.throttle.took(len(batches))
                 throttled_bytes = max(0, throttled_bytes - len(batches))
-            answers.append(_data(partition_id, log, batches))
-        return answers
+            responses.append(_data(partition_id, log, batches))
+        return responses
 
     def _watermarks(self, session: _Session) -> list[ReplicaData]:
         """The high watermarks that the follower does not know yet."""
         stale, session.stale = session.stale, {}
-        answers = []
+        responses = []
         for partition_id in stale:
             replica = self._node.replicas.get(partition_id)
             if partition_id in session.positions and replica is not None:
-                answers.append(_data(partition_id, replica.stored.log, b""))
-        return answers
+                responses.append(_data(partition_id, replica.stored.log, b""))
+        return responses
 
 
 def _data(partition_id: int, log: Any, batches: bytes) -> ReplicaData:

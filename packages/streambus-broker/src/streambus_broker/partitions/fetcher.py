@@ -15,7 +15,7 @@ from streambus_broker.partitions.delete_records import shorten
 from streambus_broker.partitions.epochs import NO_EPOCH
 from streambus_broker.partitions.follower import Append, FollowerFetchSession, StartOver, Truncate
 from streambus_broker.partitions.node import readable
-from streambus_broker.partitions.replica import NOBODY
+from streambus_broker.partitions.replica import NO_BROKER
 from streambus_broker.partitions.rescue import Rescues
 from streambus_protocol import (
     ApiKey,
@@ -37,7 +37,9 @@ _WAIT_MS = 500
 _BYTES_MAX = 8 * 1024 * 1024
 _PAUSE_S_MIN, _PAUSE_S_MAX = 0.05, 0.4
 _TIMEOUT_S = 2.0
-_PATIENCE_S = _WAIT_MS / 1000 + _TIMEOUT_S  # disconnect from a leader that is silent for longer
+_SILENCE_TIMEOUT_S = (
+    _WAIT_MS / 1000 + _TIMEOUT_S
+)  # disconnect from a leader that is silent for longer
 _SILENCE_S = 3 * _WAIT_MS / 1000
 """After this much silence from the leader, consumers are redirected to it. A response may be one
 long poll late, and the next response takes another long poll.
@@ -57,10 +59,10 @@ class Fetcher:
         self._node = node
         self._woken = False  # there are local changes to report to the leader
         self._sleeper: asyncio.Future[None] | None = None
-        self._hears_news = False
+        self._receives_updates = False
         self._durable: dict[int, ReplicaDurable] = {}
         self._link: PeerConnection | None = None
-        self._telling = False
+        self._notifying = False
         self._wanted = asyncio.Event()
         self._problem = ""
 
@@ -88,10 +90,10 @@ class Fetcher:
     def _wake(self) -> None:
         """Report the local changes to the leader as soon as a request is allowed."""
         self._woken = True
-        if self._hears_news:
-            self._stir()
+        if self._receives_updates:
+            self._wake_up()
 
-    def _stir(self, _: object = None) -> None:
+    def _wake_up(self, _: object = None) -> None:
         sleeper = self._sleeper
         if sleeper is not None and not sleeper.done():
             sleeper.set_result(None)
@@ -123,7 +125,7 @@ class Fetcher:
             try:
                 await self._follow_once()
             except PeerError as error:
-                self._complain(str(error))
+                self._log_failure(str(error))
             except Exception as error:  # noqa: BLE001 - a bug in this broker
                 node.server.unexpected(ApiKey.REPLICA_FETCH, error)
             finally:
@@ -136,7 +138,7 @@ class Fetcher:
             await asyncio.sleep(pause_s)
             pause_s = min(2 * pause_s, _PAUSE_S_MAX)
 
-    def _complain(self, problem: str) -> None:
+    def _log_failure(self, problem: str) -> None:
         """Log why fetching fails, without repeating the same reason."""
         if problem != self._problem:
             self._problem = problem
@@ -160,49 +162,49 @@ class Fetcher:
         self.session.restart()
         self._durable.clear()
         self._problem = ""
-        asked: list[tuple[float, asyncio.Future[ReplicaFetchResponse]]] = []
+        requested: list[tuple[float, asyncio.Future[ReplicaFetchResponse]]] = []
         heard_s = followed_s = node.loop.time()
         self._wake()
         while True:
             if self.session.partitions:
                 followed_s = node.loop.time()
-            elif not asked and node.loop.time() - followed_s > _LINGER_S:
+            elif not requested and node.loop.time() - followed_s > _LINGER_S:
                 return
-            if not asked or (self._woken and len(asked) < _PIPELINED_MAX):
+            if not requested or (self._woken and len(requested) < _PIPELINED_MAX):
                 self._woken = False
-                answer = link.ask(self._request(), ReplicaFetchResponse)
-                asked.append((node.loop.time(), answer))
-            news = len(asked) < _PIPELINED_MAX
-            asked_s, answer = asked[0]
-            due_s, now_s = max(asked_s, heard_s) + _PATIENCE_S, node.loop.time()
+                response = link.ask(self._request(), ReplicaFetchResponse)
+                requested.append((node.loop.time(), response))
+            updates = len(requested) < _PIPELINED_MAX
+            requested_s, response = requested[0]
+            due_s, now_s = max(requested_s, heard_s) + _SILENCE_TIMEOUT_S, node.loop.time()
             wakes_s, retry_s = due_s, self.session.retry_at_s
-            if retry_s and news:  # otherwise retries wait for the next response
+            if retry_s and updates:  # otherwise retries wait for the next response
                 if retry_s <= now_s:
                     self._wake()
                 wakes_s = min(due_s, retry_s)
-            await self._sleep(answer, max(0.01, wakes_s - now_s), news=news)
-            if answer.done():
-                del asked[0]
+            await self._sleep(response, max(0.01, wakes_s - now_s), news=updates)
+            if response.done():
+                del requested[0]
                 heard_s = node.loop.time()
-                self._take(answer.result(), asked_s)
+                self._take(response.result(), requested_s)
             elif node.loop.time() >= due_s:
                 raise PeerError(f"broker {self.leader} does not respond")
 
     async def _sleep(
-        self, answer: asyncio.Future[ReplicaFetchResponse], timeout_s: float, *, news: bool
+        self, response: asyncio.Future[ReplicaFetchResponse], timeout_s: float, *, news: bool
     ) -> None:
         """Wait for the response, a timeout or, optionally, a local change."""
-        if not (answer.done() or (news and self._woken)):
+        if not (response.done() or (news and self._woken)):
             loop = self._node.loop
-            self._sleeper, self._hears_news = loop.create_future(), news
-            answer.add_done_callback(self._stir)
-            timer = loop.call_later(timeout_s, self._stir)
+            self._sleeper, self._receives_updates = loop.create_future(), news
+            response.add_done_callback(self._wake_up)
+            timer = loop.call_later(timeout_s, self._wake_up)
             try:
                 await self._sleeper
             finally:
                 timer.cancel()
-                answer.remove_done_callback(self._stir)
-                self._sleeper, self._hears_news = None, False
+                response.remove_done_callback(self._wake_up)
+                self._sleeper, self._receives_updates = None, False
 
     def _request(self) -> ReplicaFetchRequest:
         node = self._node
@@ -215,11 +217,11 @@ class Fetcher:
             node.state.index,
         )  # fmt: skip
 
-    def _take(self, response: ReplicaFetchResponse, asked_s: float) -> None:
+    def _take(self, response: ReplicaFetchResponse, requested_s: float) -> None:
         if response.error:
             raise PeerError(response.detail or "refused", response.error)
         now_s = self._node.loop.time()
-        for action in self.session.received(response.partitions, now_s, asked_s):
+        for action in self.session.received(response.partitions, now_s, requested_s):
             self._carry_out(action)
 
     # --- the logs ------------------------------------------------------------------------------
@@ -262,14 +264,14 @@ class Fetcher:
         except StorageError as error:
             node.storage.failed("follow", error)
             self._moved(replica)
-            self.session.rests(action.partition_id, node.loop.time())
+            self.session.back_off(action.partition_id, node.loop.time())
         except ProtocolError as error:
             node.cluster_logger.error(
                 "follow", "the leader sent an invalid batch", category="cluster",
                 topic=log.topic, partition=log.partition, error=str(error),
             )  # fmt: skip
             self._moved(replica)
-            self.session.rests(action.partition_id, node.loop.time())
+            self.session.back_off(action.partition_id, node.loop.time())
 
     def _append(self, replica: Replica, batches: bytes) -> None:
         self.fetched_bytes += len(batches)
@@ -296,7 +298,7 @@ class Fetcher:
 
         def synced(error: Exception | None) -> None:
             if error is None and self.session.partitions.get(replica.partition_id) is known:
-                self._tell(taken_over)
+                self._report(taken_over)
 
         node.durability.when_durable(node.store.tree.last_sequence, synced)
 
@@ -313,7 +315,7 @@ class Fetcher:
             if node.replicas.get(replica.partition_id) is not replica or not stored.synced(written):
                 return  # the replacement records get their own sync
             if self.session.synced(replica.partition_id, epoch, written.end):
-                self._tell(ReplicaDurable(replica.partition_id, epoch, written.end))
+                self._report(ReplicaDurable(replica.partition_id, epoch, written.end))
 
         node.durability.when_durable(node.store.tree.last_sequence, synced)
 
@@ -346,7 +348,7 @@ class Fetcher:
         if stored.durable < end:
             self._sync(replica)
 
-    def _tell(self, durable: ReplicaDurable) -> None:
+    def _report(self, durable: ReplicaDurable) -> None:
         """Report the synced offsets to the leader, in one message per round of syncs."""
         before = self._durable.get(durable.partition_id)
         if before is not None and before.leader_epoch == durable.leader_epoch:
@@ -355,15 +357,15 @@ class Fetcher:
                 log_start_offset=max(before.log_start_offset, durable.log_start_offset),
             )
         self._durable[durable.partition_id] = durable
-        if not self._telling:
-            self._telling = True
-            self._node.loop.call_soon(self._tell_now)
+        if not self._notifying:
+            self._notifying = True
+            self._node.loop.call_soon(self._notify_now)
 
-    def _tell_now(self) -> None:
-        self._telling = False
-        told, self._durable = self._durable, {}
-        if self._link is not None and told:
-            self._link.post(ReplicaProgressRequest(tuple(told.values())))
+    def _notify_now(self) -> None:
+        self._notifying = False
+        on_done, self._durable = self._durable, {}
+        if self._link is not None and on_done:
+            self._link.post(ReplicaProgressRequest(tuple(on_done.values())))
 
 
 class Fetchers:
@@ -396,10 +398,10 @@ class Fetchers:
     def follow(self, replica: Replica) -> None:
         """Follow the replica's current leader, if that is another broker."""
         leader = replica.follows
-        former = self._following.pop(replica.partition_id, NOBODY)
-        if former not in (NOBODY, leader):
+        former = self._following.pop(replica.partition_id, NO_BROKER)
+        if former not in (NO_BROKER, leader):
             self._fetchers[former].forget(replica.partition_id)
-        if leader == NOBODY or leader == self._node.config.node_id:
+        if leader == NO_BROKER or leader == self._node.config.node_id:
             return
         if (
             replica.partition_id in self._node.stamps.held

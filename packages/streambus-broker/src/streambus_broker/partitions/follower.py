@@ -87,9 +87,9 @@ class FollowerFetchSession:
         self.partitions: dict[int, FollowedPartition] = {}
         self._changed: dict[int, None] = {}
         self._forgotten: dict[int, None] = {}
-        self._heard_s = -math.inf
+        self._last_contact_s = -math.inf
         self._requests = 0  # on this connection
-        self._answers = 0
+        self._responses = 0
 
     def follow(
         self, partition_id: int, leader_epoch: int, log_end: int, last_epoch: int, durable: int
@@ -110,7 +110,7 @@ class FollowerFetchSession:
     def restart(self) -> None:
         """Reset the session for a new connection: the next request names every partition."""
         self._forgotten.clear()
-        self._requests = self._answers = 0
+        self._requests = self._responses = 0
         self.lost()
         for partition_id, known in self.partitions.items():
             known.retry_s = 0.0
@@ -120,12 +120,12 @@ class FollowerFetchSession:
 
     def lost(self) -> None:
         """Record a lost connection: no partition is in step until the leader responds again."""
-        self._heard_s = -math.inf
+        self._last_contact_s = -math.inf
 
     def in_step(self, partition_id: int, now_s: float, silence_s_max: float) -> bool:
         """Whether the leader has reported on a partition and has answered a recent request."""
         known = self.partitions.get(partition_id)
-        return known is not None and known.in_step and now_s - self._heard_s <= silence_s_max
+        return known is not None and known.in_step and now_s - self._last_contact_s <= silence_s_max
 
     def positioned(self, partition_id: int, log_end: int, last_epoch: int) -> None:
         """Set the end of the local log; the durable offset is capped to it."""
@@ -137,7 +137,7 @@ class FollowerFetchSession:
         known.retry_s = 0.0
         self._changed[partition_id] = None
 
-    def rests(self, partition_id: int, now_s: float) -> None:
+    def back_off(self, partition_id: int, now_s: float) -> None:
         """Back off after an error: retry the partition after `RETRY_S`."""
         known = self.partitions.get(partition_id)
         if known is not None:
@@ -188,43 +188,51 @@ class FollowerFetchSession:
         return min((self.partitions[i].retry_s for i in self._changed), default=None)
 
     def received(
-        self, answers: tuple[ReplicaData, ...], now_s: float, asked_s: float | None = None
+        self, responses: tuple[ReplicaData, ...], now_s: float, requested_s: float | None = None
     ) -> list[Action]:
         """Turn the response to the oldest pending request into actions on the logs.
 
         Args:
-            answers: The partitions of the leader's response.
+            responses: The partitions of the leader's response.
             now_s: The current time in seconds.
-            asked_s: When the request was sent; by default ``now_s``. The leader counts as heard
+            requested_s: When the request was sent; by default ``now_s``. The leader counts as heard
                 from at this time, because the response may have been delayed.
         """
-        self._heard_s = max(self._heard_s, now_s if asked_s is None else asked_s)
-        self._answers += 1
+        self._last_contact_s = max(
+            self._last_contact_s, now_s if requested_s is None else requested_s
+        )
+        self._responses += 1
         actions: list[Action] = []
-        for answer in answers:
-            known = self.partitions.get(answer.partition_id)
-            if known is None or known.leader_epoch != answer.leader_epoch:
+        for response in responses:
+            known = self.partitions.get(response.partition_id)
+            if known is None or known.leader_epoch != response.leader_epoch:
                 continue  # the response is from a stale leader epoch
-            if known.named_in > self._answers:
+            if known.named_in > self._responses:
                 continue  # the response predates the position that was sent last
-            if answer.error or answer.diverging_end >= 0:
+            if response.error or response.diverging_end >= 0:
                 known.in_step = False
-            if answer.partition_id in self._changed:
+            if response.partition_id in self._changed:
                 continue  # the log end changed, or a retry is pending: fetch again
-            action = self._judge(answer, known, now_s)
+            action = self._validate(response, known, now_s)
             if action is not None:
                 actions.append(action)
         return actions
 
-    def _judge(self, answer: ReplicaData, known: FollowedPartition, now_s: float) -> Action | None:
-        partition_id = answer.partition_id
-        if answer.error == ErrorCode.OFFSET_OUT_OF_RANGE:
-            return StartOver(partition_id, answer.log_start_offset)
-        if answer.error:
+    def _validate(
+        self, response: ReplicaData, known: FollowedPartition, now_s: float
+    ) -> Action | None:
+        partition_id = response.partition_id
+        if response.error == ErrorCode.OFFSET_OUT_OF_RANGE:
+            return StartOver(partition_id, response.log_start_offset)
+        if response.error:
             # Either side's metadata may be stale: retry a little later.
-            self.rests(partition_id, now_s)
+            self.back_off(partition_id, now_s)
             return None
-        if answer.diverging_end >= 0:
-            return Truncate(partition_id, EpochEnd(answer.diverging_epoch, answer.diverging_end))
+        if response.diverging_end >= 0:
+            return Truncate(
+                partition_id, EpochEnd(response.diverging_epoch, response.diverging_end)
+            )
         known.in_step = True
-        return Append(partition_id, answer.batches, answer.high_watermark, answer.log_start_offset)
+        return Append(
+            partition_id, response.batches, response.high_watermark, response.log_start_offset
+        )

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 from streambus_broker.errors import RefusedError
 from streambus_broker.log.compaction import check_mark, is_control
 from streambus_broker.log.transactions import is_marker
-from streambus_broker.partitions.append import check_living, leading_of
+from streambus_broker.partitions.append import check_min_isr, leading_of
 from streambus_broker.partitions.delete_records import shorten
 from streambus_broker.partitions.node import appended, call_when_committed
 from streambus_protocol import (
@@ -246,7 +246,7 @@ async def _append(
             )
         node.disk.admit(replica.topic, header.length)
         if leading.followers:
-            check_living(node, replica, leading)
+            check_min_isr(node, replica, leading)
         try:
             if verbatim:
                 sequence = stored.append_stamped(header, batch)

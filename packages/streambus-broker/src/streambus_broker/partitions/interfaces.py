@@ -107,7 +107,7 @@ class StampHost(Protocol):
     fetchers: FollowerSide
     clock_ms: Callable[[], int]
     propose: Callable[[Any], Awaitable[Any]]
-    stir: Callable[[], None]
+    wake_all: Callable[[], None]
 
     @property
     def me(self) -> BrokerRecord | None:

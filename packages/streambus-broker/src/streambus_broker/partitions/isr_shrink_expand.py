@@ -20,17 +20,17 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.replica import Replica
 
 CHECK_S = 0.1
-_REST_S = 1.0
+_IDLE_INTERVAL_S = 1.0
 """The check interval while every replica is in sync: then only growing lag can change a set."""
-_LOOKED_AT_ONCE = 2_000
+_CHECK_BATCH_MAX = 2_000
 """Led partitions checked in one pass. A pass blocks the event loop for a few milliseconds."""
-_ASKED_AT_ONCE = 1_000
+_REQUEST_BATCH_MAX = 1_000
 """In-sync sets in one command: some tens of kilobytes."""
 _NOT_CAUGHT_UP = -1
 """Stands for the broker epoch of a member that stays unproven."""
 
 
-class _Asked(NamedTuple):
+class _Requested(NamedTuple):
     """A request for an in-sync set that is in flight."""
 
     replica: Replica
@@ -47,12 +47,12 @@ class InSyncRequests:
 
     def __init__(self, node: Node) -> None:
         self._node = node
-        self._asking: set[int] = set()
-        self._looked = 0
+        self._requesting: set[int] = set()
+        self._checked = 0
         self._missing = False  # whether this round has found a replica out of sync
         self._tasks: set[asyncio.Task[None]] = set()
 
-    def look(self) -> float | None:
+    def check(self) -> float | None:
         """Request every change of an in-sync set that is due.
 
         Returns:
@@ -64,16 +64,16 @@ class InSyncRequests:
         if node.me is None:
             return None
         due = self._due(node.loop.time())
-        for first in range(0, len(due), _ASKED_AT_ONCE):
-            asked = due[first : first + _ASKED_AT_ONCE]
-            task = node.loop.create_task(self._ask_in_sync(asked))
+        for first in range(0, len(due), _REQUEST_BATCH_MAX):
+            requested = due[first : first + _REQUEST_BATCH_MAX]
+            task = node.loop.create_task(self._request_isr_change(requested))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
-        if self._asking or self._missing or self._looked:
+        if self._requesting or self._missing or self._checked:
             return None
-        return min(_REST_S, node.config.replica_lag_ms_max / 10_000)
+        return min(_IDLE_INTERVAL_S, node.config.replica_lag_ms_max / 10_000)
 
-    def _due(self, now_s: float) -> list[_Asked]:
+    def _due(self, now_s: float) -> list[_Requested]:
         """Find the in-sync sets that should change, and mark the changes as requested."""
         led = self._next_led()
         self._missing |= any(
@@ -82,16 +82,16 @@ class InSyncRequests:
         if not led:
             return []
         brokers = self._node.state.brokers
-        living = {each.broker_id for each in brokers.values() if each.keeps_up}
+        alive = {each.broker_id for each in brokers.values() if each.keeps_up}
         due = []
         for replica, leading in led:
-            if replica.partition_id in self._asking:
+            if replica.partition_id in self._requesting:
                 continue
-            wanted = _possible(leading, leading.wanted_in_sync(now_s, living), living)
+            wanted = _possible(leading, leading.wanted_in_sync(now_s, alive), alive)
             if wanted is None:
                 continue
             record = replica.record
-            unproven = _unproven(leading, living)
+            unproven = _unproven(leading, alive)
             members = tuple(
                 (each, _NOT_CAUGHT_UP if each in unproven else brokers[each].epoch)
                 for each in wanted
@@ -101,64 +101,64 @@ class InSyncRequests:
                 replica.topic, replica.partition, record.partition_id, record.leader_epoch,
                 record.partition_epoch, members,
             )  # fmt: skip
-            self._asking.add(replica.partition_id)
+            self._requesting.add(replica.partition_id)
             # The requested ISR counts before the command is sent. Otherwise the old set alone could
             # commit a record meanwhile, and the new member would lack it.
             leading.asked(wanted)
-            due.append(_Asked(replica, leading, row))
+            due.append(_Requested(replica, leading, row))
         return due
 
     def _next_led(self) -> list[tuple[Replica, LeaderReplication]]:
-        """The next `_LOOKED_AT_ONCE` partitions that this broker leads, in rotation."""
+        """The next `_CHECK_BATCH_MAX` partitions that this broker leads, in rotation."""
         replicas = list(self._node.replicas.values())
-        first, self._looked = self._looked, 0
+        first, self._checked = self._checked, 0
         if not first:
             self._missing = False
         led: list[tuple[Replica, LeaderReplication]] = []
         for place in range(first, len(replicas)):
             leading = replicas[place].leading
             if leading is not None:
-                if len(led) == _LOOKED_AT_ONCE:
-                    self._looked = place
+                if len(led) == _CHECK_BATCH_MAX:
+                    self._checked = place
                     break
                 led.append((replicas[place], leading))
         return led
 
-    async def _ask_in_sync(self, asked: list[_Asked]) -> None:
-        rows = tuple(each.row for each in asked)
+    async def _request_isr_change(self, requested: list[_Requested]) -> None:
+        rows = tuple(each.row for each in requested)
         command = c.AlterInSyncs(self._node.config.node_id, rows)
         try:
-            self._settle(asked, await self._node.propose(command))
+            self._settle(requested, await self._node.propose(command))
         except RefusedError:
-            self._settle(asked, None)
+            self._settle(requested, None)
         except UncertainError:
             # The request may still succeed: both sets count until its outcome is known.
-            await self._ask_again(command, asked)
+            await self._retry_request(command, requested)
         finally:
-            self._asking.difference_update(each.replica.partition_id for each in asked)
+            self._requesting.difference_update(each.replica.partition_id for each in requested)
 
-    async def _ask_again(self, command: c.AlterInSyncs, asked: list[_Asked]) -> None:
-        while any(each.replica.leading is each.leading for each in asked):
+    async def _retry_request(self, command: c.AlterInSyncs, requested: list[_Requested]) -> None:
+        while any(each.replica.leading is each.leading for each in requested):
             await asyncio.sleep(CHECK_S)
             try:
-                self._settle(asked, await self._node.propose(command))
+                self._settle(requested, await self._node.propose(command))
             except UncertainError:
                 continue
             except RefusedError as error:
                 if error.code != ErrorCode.NO_QUORUM:
-                    self._settle(asked, None)  # settled: granted already, or it never will be
+                    self._settle(requested, None)  # settled: granted already, or it never will be
                     return
             else:
                 return
 
-    def _settle(self, asked: list[_Asked], codes: list[int] | None) -> None:
+    def _settle(self, requested: list[_Requested], codes: list[int] | None) -> None:
         """Tell leaders which requests were refused. Granted changes arrive with the metadata.
 
         Args:
-            asked: The requests.
+            requested: The requests.
             codes: The error code of each request, 0 if granted; None if all were refused.
         """
-        for place, each in enumerate(asked):
+        for place, each in enumerate(requested):
             if codes is None or codes[place]:
                 each.leading.refused()
                 # The refused member may have been the only one blocking a commit, and no further
@@ -166,20 +166,20 @@ class InSyncRequests:
                 watermark_moved(self._node, each.replica)
 
 
-def _unproven(leading: LeaderReplication, living: set[int]) -> frozenset[int]:
+def _unproven(leading: LeaderReplication, alive: set[int]) -> frozenset[int]:
     """The members that a request leaves unproven."""
-    return leading.still_unproven() | (leading.unproven - living)
+    return leading.still_unproven() | (leading.unproven - alive)
 
 
 def _possible(
-    leading: LeaderReplication, wanted: tuple[int, ...] | None, living: set[int]
+    leading: LeaderReplication, wanted: tuple[int, ...] | None, alive: set[int]
 ) -> tuple[int, ...] | None:
     """Drop the changes that the controller would refuse; return None if no change is left."""
     if wanted is None:
         return None
     now = leading.in_sync
-    stay = {each for each in wanted if each in now or each in living}
-    unproven = _unproven(leading, living)
+    stay = {each for each in wanted if each in now or each in alive}
+    unproven = _unproven(leading, alive)
     spare = sorted(now - stay - unproven)
     missing = leading.min_in_sync - len(stay - unproven)
     if missing > 0:  # the set does not shrink below its minimum

@@ -226,12 +226,12 @@ class LeaderReplication:
             self.high_watermark = lowest
         return self.high_watermark
 
-    def wanted_in_sync(self, now_s: float, living: Collection[int]) -> tuple[int, ...] | None:
+    def wanted_in_sync(self, now_s: float, alive: Collection[int]) -> tuple[int, ...] | None:
         """The ISR to request; None if no change is needed, or a request is in flight.
 
         Args:
             now_s: The current time in seconds.
-            living: Registered brokers. A dead member that was kept for min_insync_replicas leaves
+            alive: Registered brokers. A dead member that was kept for min_insync_replicas leaves
                 as soon as another replica can replace it: it blocks every commit.
         """
         if self._requested is not None:
@@ -239,7 +239,7 @@ class LeaderReplication:
         wanted = {self.broker_id}
         for replica, known in self.followers.items():
             if replica in self.in_sync:
-                keep = replica in living and (
+                keep = replica in alive and (
                     now_s - known.caught_up_s <= self.lag_s_max or known.durable >= self.log_end
                 )
             else:

@@ -8,8 +8,8 @@ Rules:
 - A marker waits while a batch is being announced to its coordinator. It also waits `LINGER_S` for a
   batch, if a batch followed the previous marker within that time.
 - The total wait is at most `LINGER_S_MAX`. The coordinator sees it as network latency.
-- After two consecutive waits without a batch, the next `REST_MARKERS` do not wait. The producer may
-  need a reader's response before it goes on.
+- After two consecutive waits without a batch, the next `BACKOFF_MARKERS` do not wait. The producer
+  may need a reader's response before it goes on.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 LINGER_S = 0.005
 LINGER_S_MAX = 0.02
-REST_MARKERS = 30
+BACKOFF_MARKERS = 30
 
 
 class Lingering:
@@ -34,7 +34,7 @@ class Lingering:
         self._came_s = -math.inf  # when the last marker arrived
         self._followed = False  # whether a batch came soon after it
         self._rest = 0
-        self._was_in_vain = False  # whether the last wait ended without a batch
+        self._last_missed = False  # whether the last wait ended without a batch
         self._waiting: list[Callable[[], None]] = []
         self._ends_s = 0.0  # the latest end of the current wait
         self._timer: asyncio.TimerHandle | None = None
@@ -68,7 +68,7 @@ class Lingering:
         """Write the waiting markers: an announced batch is about to be appended."""
         if self._timer is not None:
             self._timer.cancel()
-            self._was_in_vain = False
+            self._last_missed = False
         waiting, self._waiting, self._timer = self._waiting, [], None
         for write in waiting:
             write()
@@ -76,9 +76,9 @@ class Lingering:
     def _wait_until(self, at_s: float) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = self._loop.call_at(at_s, self._in_vain)
+        self._timer = self._loop.call_at(at_s, self._record_miss)
 
-    def _in_vain(self) -> None:
-        again = self._was_in_vain
+    def _record_miss(self) -> None:
+        again = self._last_missed
         self.write()
-        self._was_in_vain, self._rest = True, REST_MARKERS if again else 0
+        self._last_missed, self._rest = True, BACKOFF_MARKERS if again else 0

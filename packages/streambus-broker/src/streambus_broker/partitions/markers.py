@@ -37,37 +37,37 @@ async def write_markers(
     for marker in markers:
         by_partition.setdefault(marker.partition_id, []).append(marker)
     promised = {key: _write_soon(node, several) for key, several in by_partition.items()}
-    answers = {key: await answer for key, answer in promised.items()}
-    return tuple(answers[marker.partition_id] for marker in markers)
+    responses = {key: await response for key, response in promised.items()}
+    return tuple(responses[marker.partition_id] for marker in markers)
 
 
 def _write_soon(
     node: Node, markers: Sequence[TransactionMarker]
 ) -> asyncio.Future[PartitionAnswer]:
     """Write one partition's markers, now or after a moment (`lingering`)."""
-    answer: asyncio.Future[PartitionAnswer] = node.loop.create_future()
+    response: asyncio.Future[PartitionAnswer] = node.loop.create_future()
     replica = node.replicas.get(markers[0].partition_id)
     leading = None if replica is None else replica.leading
-    write = partial(_write, node, markers, answer)
+    write = partial(_write, node, markers, response)
     # A producer that reuses its id waits for the marker before it sends again.
     if not (replica and leading and leading.followers) or any(each.reused for each in markers):
         write()
     else:
         replica.lingering = replica.lingering or Lingering(node.loop)
-        replica.lingering.marker_came(write, announcing=leading.announced.is_asking)
-    return answer
+        replica.lingering.marker_came(write, announcing=leading.announced.is_requesting)
+    return response
 
 
 def _write(
-    node: Node, markers: Sequence[TransactionMarker], answer: asyncio.Future[PartitionAnswer]
+    node: Node, markers: Sequence[TransactionMarker], response: asyncio.Future[PartitionAnswer]
 ) -> None:
     """Append one partition's markers, and respond once its log is committed."""
 
     def give(code: int, detail: str | None) -> None:
-        if not answer.done():
-            answer.set_result(PartitionAnswer(code, detail))
+        if not response.done():
+            response.set_result(PartitionAnswer(code, detail))
 
-    def told(problem: str | None) -> None:
+    def on_done(problem: str | None) -> None:
         if problem is None and not (replica.leading and replica.leading.all_have_truncated()):
             problem = "an in-sync replica has not followed this leader yet"
         give(0 if problem is None else ErrorCode.NOT_LEADER, problem)
@@ -80,7 +80,7 @@ def _write(
     except StorageError as error:
         give(*node.storage.failed("mark", error))
     else:
-        when_committed(node, replica, replica.stored.log.next_offset, told)
+        when_committed(node, replica, replica.stored.log.next_offset, on_done)
 
 
 def _append(node: Node, marker: TransactionMarker) -> Replica:

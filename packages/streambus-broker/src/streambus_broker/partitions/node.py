@@ -36,7 +36,7 @@ from streambus_broker.log.producers import ProducerLimits, ProducerStates
 from streambus_broker.log.retention import RetentionClock
 from streambus_broker.partitions.disk_guard import DiskGuard
 from streambus_broker.partitions.repaired import RepairedLogs
-from streambus_broker.partitions.replica import NOBODY, Replica
+from streambus_broker.partitions.replica import NO_BROKER, Replica
 from streambus_broker.partitions.replica_log import ReplicaLog, drop_marks, stored_partitions
 from streambus_broker.partitions.schema_check import SchemaCheck
 from streambus_broker.partitions.stamps import Stamps
@@ -82,7 +82,7 @@ class Node:
         state: The metadata; others change it.
         store: The partition logs.
         server: The data port.
-        doors: Clocks and randomness.
+        environment: Clocks and randomness.
         logger: Makes the logger of a component.
 
     Attributes:
@@ -112,13 +112,14 @@ class Node:
         fetchers: The tasks that replicate from other leaders.
         propose: Carries a command to the metadata quorum; set when that runs.
         voter_count: Returns the number of voters; set when the quorum runs.
-        enlist: Announces transactions to their coordinators; set when coordinators start.
+        add_to_transaction: Announces transactions to their coordinators; set when coordinators
+            start.
         restart: Shuts this process down cleanly and starts it again.
         release_offsets: Has a coordinator release the offsets that it holds for a transaction.
         grants_changed: Called when grants or quotas change.
         users_changed: Called when a user is removed or gets a new password.
         changed_count: How many partition changes this process has applied from the metadata log.
-        stir: Wakes all background jobs. Called when the metadata changes or storage fails.
+        wake_all: Wakes all background jobs. Called when the metadata changes or storage fails.
         unlearnt: Replicas that this broker leads, but whose producer state it cannot read. It
             refuses writes to them.
         rewind_failed: Whether a replica waits because it could not truncate its log for a link.
@@ -130,7 +131,7 @@ class Node:
     fetchers: FollowerSide
     propose: Callable[[Any], Awaitable[Any]]
     voter_count: Callable[[], int]
-    enlist: Callable[[Sequence[Enlistment]], Awaitable[Sequence[PartitionAnswer]]]
+    add_to_transaction: Callable[[Sequence[Enlistment]], Awaitable[Sequence[PartitionAnswer]]]
     release_offsets: Callable[[int, TransactionMarker], None]
 
     def __init__(
@@ -139,7 +140,7 @@ class Node:
         state: ClusterState,
         store: LogStore,
         server: DataServer,
-        doors: Environment,
+        environment: Environment,
         logger: Callable[[str], Logger],
         damaged: Callable[[StorageError], bool],
     ) -> None:
@@ -148,17 +149,17 @@ class Node:
         self.state = state
         self.store = store
         self.server = server
-        self.clock_ms = doors.clock_ms
-        self.steady_s = doors.steady_s or self.loop.time
-        self.random = doors.random
+        self.clock_ms = environment.clock_ms
+        self.steady_s = environment.steady_s or self.loop.time
+        self.random = environment.random
         self.topics_logger = logger("topics")
         self.cluster_logger = logger("cluster")
-        self.stir: Callable[[], None] = lambda: None
-        self.storage = StorageState(logger("storage"), damaged, lambda: self.stir())
-        self.disk = DiskGuard(config.data_dir, config.disk_free_bytes_min, doors.measure_disk)
-        self.aside = doors.aside
-        self.files = doors.file_system or RealFileSystem()
-        self.incarnation = doors.random.randbytes(16)
+        self.wake_all: Callable[[], None] = lambda: None
+        self.storage = StorageState(logger("storage"), damaged, lambda: self.wake_all())
+        self.disk = DiskGuard(config.data_dir, config.disk_free_bytes_min, environment.measure_disk)
+        self.aside = environment.aside
+        self.files = environment.file_system or RealFileSystem()
+        self.incarnation = environment.random.randbytes(16)
         self.replicas: dict[int, Replica] = {}
         self.logs: dict[tuple[str, int], PartitionLog] = {}
         self.unlearnt: dict[int, Replica] = {}
@@ -286,7 +287,7 @@ class Node:
         if changes.schemas is not None:
             return  # a change of the schemas changes nothing else, and no job waits for one
         mine = self.config.node_id
-        self.stir()
+        self.wake_all()
         self.fetch_sessions.brokers_changed(changes.brokers)
         for topic in deleted:
             self._adopted.pop(topic.name, None)
@@ -347,7 +348,7 @@ class Node:
 
     def adopt_all(self) -> None:
         """Apply the whole metadata: after a registration, a fencing or a snapshot."""
-        self.stir()
+        self.wake_all()
         self._use_defaults()
         self._use_settings()
         self.users_changed()
@@ -370,7 +371,7 @@ class Node:
         mine, count = self.config.node_id, 0
         for topic in topics:
             settings = self.topic_settings(topic)
-            for number, record in self._news(topic):
+            for number, record in self._updates(topic):
                 count += 1
                 replica = self.replicas.get(record.partition_id)
                 if mine not in record.replicas:
@@ -384,7 +385,7 @@ class Node:
                 self._take_place(replica, record, topic)
         return count
 
-    def _news(self, topic: TopicRecord) -> Iterable[tuple[int, PartitionRecord]]:
+    def _updates(self, topic: TopicRecord) -> Iterable[tuple[int, PartitionRecord]]:
         """The partitions of a topic that changed since it was adopted last.
 
         A topic has up to 10,000 partitions, and most changes affect only a few.
@@ -434,10 +435,10 @@ class Node:
                 replica.stop_leading(f"broker {record.leader} leads it now")
                 self.fetch_sessions.ended(replica.partition_id)
             replica.stored.log.leader_epoch = record.leader_epoch
-            leader = record.leader if me is not None else NOBODY
+            leader = record.leader if me is not None else NO_BROKER
             again = record.leader_epoch != before.leader_epoch
             self.server.due += self.waits.all_of(replica.partition_id)
-            if leader != replica.follows or (again and leader != NOBODY):
+            if leader != replica.follows or (again and leader != NO_BROKER):
                 replica.follows = leader
                 self.fetchers.follow(replica)
             return
@@ -445,8 +446,8 @@ class Node:
         leading = before_leading = replica.leading
         now_s = self.loop.time()
         if leading is None or replica.stored.log.leader_epoch != record.leader_epoch:
-            if replica.follows != NOBODY:
-                replica.follows = NOBODY
+            if replica.follows != NO_BROKER:
+                replica.follows = NO_BROKER
                 self.fetchers.follow(replica)
             if leading is not None:
                 replica.stop_leading("the leader epoch has changed")
@@ -503,7 +504,7 @@ class Node:
             return
         self.unlearnt.pop(partition_id, None)
         replica.stop_leading("this broker no longer holds the partition")
-        replica.follows = NOBODY
+        replica.follows = NO_BROKER
         self.fetchers.follow(replica)
         self.fetch_sessions.ended(partition_id)
         self.logs.pop((replica.topic, replica.partition), None)
@@ -555,13 +556,13 @@ class Node:
         me = self.me
         return (
             me is not None
-            and replica.follows != NOBODY
+            and replica.follows != NO_BROKER
             and me.broker_id in replica.record.proven
             and not self.lapsed()
             and self.fetchers.in_step(replica)
         )
 
-    def living_in_sync(self, replica: Replica) -> int:
+    def live_isr_count(self, replica: Replica) -> int:
         """How many of a partition's in-sync replicas may be counted on, the leader included."""
         brokers, mine = self.state.brokers, self.config.node_id
         count = 0
@@ -688,9 +689,9 @@ async def committed(node: Node, replica: Replica, end: int) -> str | None:
     """As `when_committed`, awaited."""
     future: asyncio.Future[str | None] = node.loop.create_future()
 
-    def told(problem: str | None) -> None:
+    def on_done(problem: str | None) -> None:
         if not future.done():
             future.set_result(problem)
 
-    when_committed(node, replica, end, told)
+    when_committed(node, replica, end, on_done)
     return await future

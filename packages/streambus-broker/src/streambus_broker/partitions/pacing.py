@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 
 _READ_BYTES_MAX = 256 * 1024
-_SLICE_BYTES, _HURRIED_SLICE_BYTES = 24 * 1024, 1024 * 1024
+_SLICE_BYTES, _URGENT_SLICE_BYTES = 24 * 1024, 1024 * 1024
 _READ_COST_BYTES = 2 * 1024
 """The fixed cost of a read, in bytes: many small reads also take time."""
 _SLEEP_S = 0.001
@@ -21,14 +21,14 @@ class Pace:
     """Spreads the reads of one request over time.
 
     Args:
-        is_hurried: Throughput matters more than the latency of others; slices are large then.
+        is_urgent: Throughput matters more than the latency of others; slices are large then.
 
     Attributes:
         read_bytes: How much to ask for in one read.
     """
 
-    def __init__(self, *, is_hurried: bool = False) -> None:
-        self._slice_bytes = _HURRIED_SLICE_BYTES if is_hurried else _SLICE_BYTES
+    def __init__(self, *, is_urgent: bool = False) -> None:
+        self._slice_bytes = _URGENT_SLICE_BYTES if is_urgent else _SLICE_BYTES
         self._spent_bytes = 0
         self.read_bytes = min(self._slice_bytes, _READ_BYTES_MAX)
 

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.lingering import Lingering
     from streambus_broker.partitions.replica_log import ReplicaLog
 
-NOBODY = -1
+NO_BROKER = -1
 
 
 class Waiting(NamedTuple):
@@ -68,7 +68,7 @@ class Replica:
         self.record = record
         self.changed_at = 0
         self.leading: LeaderReplication | None = None
-        self.follows = NOBODY
+        self.follows = NO_BROKER
         self.lingering: Lingering | None = None
         self.waiting: list[Waiting] = []
         self._count = 0
@@ -85,7 +85,7 @@ class Replica:
         log, record = self.stored.log, self.record
         log.leader_epoch = record.leader_epoch
         log.leads = True
-        self.follows = NOBODY
+        self.follows = NO_BROKER
         self.leading = LeaderReplication(
             broker_id,
             record.replicas,

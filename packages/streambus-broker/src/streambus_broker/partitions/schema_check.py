@@ -53,7 +53,7 @@ class SchemaCheck:
         self._check(topic, "value", values, columns.values)
         if columns.keys is not None and by_subject:
             subject = self._state.schemas.subjects.get(f"{topic}-key")
-            if subject is not None and subject.living:
+            if subject is not None and subject.live_versions:
                 self._check(topic, "key", f"{topic}-key", columns.keys)
 
     def _check(
@@ -63,16 +63,18 @@ class SchemaCheck:
             if len(head) < HEAD_BYTES or head[0]:
                 detail = f"topic {topic!r} takes only records whose {part} names a schema"
                 raise RefusedError(ErrorCode.UNKNOWN_SCHEMA, f"{detail}: use a serializer")
-            self._judge(topic, part, subject, int.from_bytes(head[1:], "big"))
+            self._validate(topic, part, subject, int.from_bytes(head[1:], "big"))
 
-    def _judge(self, topic: str, part: str, subject: str | None, schema_id: int) -> None:
+    def _validate(self, topic: str, part: str, subject: str | None, schema_id: int) -> None:
         schemas = self._state.schemas
         if subject is None:
             fits = schema_id in schemas.records and bool(schemas.records[schema_id].text)
             wanted = "is not in the registry"
         else:
             record = schemas.subjects.get(subject)
-            fits = record is not None and any(e.schema_id == schema_id for e in record.living)
+            fits = record is not None and any(
+                e.schema_id == schema_id for e in record.live_versions
+            )
             wanted = f"is not a version of {subject}"
         if fits:
             return

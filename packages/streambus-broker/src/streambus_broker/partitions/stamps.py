@@ -23,8 +23,8 @@ from streambus_storage import StorageError
 if TYPE_CHECKING:
     from streambus_broker.partitions.interfaces import StampHost
 
-LOOK_S = 0.1
-_REST_S = 10.0
+CHECK_INTERVAL_S = 0.1
+_IDLE_INTERVAL_S = 10.0
 
 
 class Stamps:
@@ -82,13 +82,13 @@ class Stamps:
         """Delay the partitions' fetching until a new stamp is recorded in the metadata."""
         self.held.update(partition_ids)
         self._truncations += 1
-        self._node.stir()
+        self._node.wake_all()
 
-    async def look(self) -> float | None:
+    async def check(self) -> float | None:
         """Record a stamp if partitions wait for one; return the seconds to wait, if any."""
         node, truncations = self._node, self._truncations
         if self.held and await self.note() and truncations == self._truncations:
             released, self.held = self.held, set()
             for partition_id in sorted(released & node.replicas.keys()):
                 node.fetchers.follow(node.replicas[partition_id])
-        return None if self.held else _REST_S
+        return None if self.held else _IDLE_INTERVAL_S

@@ -20,7 +20,7 @@ class StorageState:
     Args:
         logger: Logs the first failure of each kind.
         damaged: Called when corruption is found. Returns whether the scrubber will repair it.
-        stir: Wakes the background jobs after a failure.
+        wake_all: Wakes the background jobs after a failure.
 
     Attributes:
         error: The last error of a write; None once a trial has shown that writes work again.
@@ -31,12 +31,12 @@ class StorageState:
         self,
         logger: Logger,
         damaged: Callable[[StorageError], bool],
-        stir: Callable[[], None],
+        wake_all: Callable[[], None],
     ) -> None:
         self.error: StorageError | None = None
         self.error_count = 0
         self.damaged = damaged
-        self._stir = stir
+        self._wake_up = wake_all
         self._logger = logger
 
     @property
@@ -56,7 +56,7 @@ class StorageState:
             self._logger.error(operation, "storage failed", category="storage", error=str(error))
         if not self.is_final:  # keep a final error: it is the one the operator has to fix
             self.error = error
-        self._stir()
+        self._wake_up()
         return code, str(error)
 
     def works(self) -> None:

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     LinkTo = Callable[[int, float], Awaitable[PeerConnection | None]]
 
-_ANSWER_S = 3.0
+_RESPONSE_TIMEOUT_S = 3.0
 _CONNECT_S = 1.0
 """How long to wait for a connection: a broker that has just started may not be connected yet."""
 
@@ -48,12 +48,12 @@ async def fullest_replicas(
             retriable: a retry would find that broker fenced, and silently elect a shorter log.
     """
     chosen = None if partitions is None else set(partitions)
-    living = node.state.living
+    alive = node.state.live_brokers
     leaderless = [
         (
             topic.name,
             number,
-            [each for each in (*settled(record), *record.adding) if each in living],
+            [each for each in (*settled(record), *record.adding) if each in alive],
         )
         for topic in node.state.topics.values()
         for number, record in enumerate(topic.partitions)
@@ -79,7 +79,7 @@ async def _ask(
     if link is None:
         raise RefusedError(ErrorCode.INVALID_REQUEST, f"{problem} (it is not connected)")
     try:
-        return await link.request(request, ReplicaDigestResponse, _ANSWER_S)
+        return await link.request(request, ReplicaDigestResponse, _RESPONSE_TIMEOUT_S)
     except PeerError as error:
         raise RefusedError(ErrorCode.INVALID_REQUEST, f"{problem} ({error})") from error
 

@@ -97,9 +97,9 @@ async def find_origin(
     if identity.group:
         return Origin(identity.group, identity.founders, voters)
     if config.join:
-        return await _ask_members(config, credentials, logger)
+        return await _query_members(config, credentials, logger)
     if len(voters) > 1:
-        return await _found_or_return(config, voters, credentials, logger)
+        return await _bootstrap_or_rejoin(config, voters, credentials, logger)
     if not voters and config.node_id != _FIRST_NODE_ID:
         raise NoClusterError(config.node_id, config.data_dir)
     return Origin(f"metadata-{random.getrandbits(128):032x}", (config.node_id,), {})
@@ -111,7 +111,7 @@ def _name_of(voters: Mapping[int, tuple[str, int]]) -> str:
     return "metadata-" + hashlib.sha256(text.encode()).hexdigest()[:32]
 
 
-async def _found_or_return(
+async def _bootstrap_or_rejoin(
     config: BrokerConfig,
     voters: Mapping[int, tuple[str, int]],
     credentials: Credentials | None,
@@ -120,17 +120,17 @@ async def _found_or_return(
     """Bootstrap a quorum with the other voters, unless one of them already has a cluster."""
     name = _name_of(voters)
     others = [each for each in voters if each != config.node_id]
-    answers = await asyncio.gather(*(_cluster_of(n, voters[n], credentials) for n in others))
-    found = {voter: each for voter, each in zip(others, answers, strict=True) if each is not None}
+    responses = await asyncio.gather(*(_cluster_of(n, voters[n], credentials) for n in others))
+    found = {voter: each for voter, each in zip(others, responses, strict=True) if each is not None}
     if not found:
         return Origin(name, tuple(voters), voters)
-    for answer in found.values():
-        if succeeds(answer.raft_group, name):  # these voters' cluster, after a recovery
-            return Origin(answer.raft_group, (), voters)
-    for voter, answer in found.items():
-        own = next((each for each in answer.members if each.broker_id == config.node_id), None)
+    for response in found.values():
+        if succeeds(response.raft_group, name):  # these voters' cluster, after a recovery
+            return Origin(response.raft_group, (), voters)
+    for voter, response in found.items():
+        own = next((each for each in response.members if each.broker_id == config.node_id), None)
         if own is not None and (
-            answer.raft_group == name or (own.host, own.port) == voters[own.broker_id]
+            response.raft_group == name or (own.host, own.port) == voters[own.broker_id]
         ):
             logger.warning(
                 "join",
@@ -139,7 +139,7 @@ async def _found_or_return(
                 " broker and mount it; otherwise it is rebuilt once a majority of the voters runs",
                 category="cluster",
             )
-            return Origin(answer.raft_group, (), voters)
+            return Origin(response.raft_group, (), voters)
     # This is a late initial voter or a foreign broker. In the second case, its health check reports
     # that the voters belong to another cluster.
     return Origin(name, (), voters)
@@ -150,51 +150,51 @@ async def _cluster_of(
 ) -> DescribeClusterResponse | None:
     """A voter's description of its cluster; None if it has none, or does not respond."""
     try:
-        async with ask_member(address, credentials) as (link, answer):
-            has_cluster = link.broker_id == voter and (link.cluster_id or answer.cluster_id)
-            return answer if has_cluster else None
+        async with query_member(address, credentials) as (link, response):
+            has_cluster = link.broker_id == voter and (link.cluster_id or response.cluster_id)
+            return response if has_cluster else None
     except PeerError:
         return None
 
 
-async def _ask_members(
+async def _query_members(
     config: BrokerConfig, credentials: Credentials | None, logger: Logger
 ) -> Origin:
     """Ask the cluster to join for its members; wait for it if it is still starting."""
     address, loop = config.join, asyncio.get_running_loop()
-    ends_s, told = loop.time() + JOIN_RETRY_FOR_S, False
+    ends_s, reported = loop.time() + JOIN_RETRY_FOR_S, False
     while True:
         try:
-            async with ask_member(split_address(address), credentials) as (_, answer):
+            async with query_member(split_address(address), credentials) as (_, response):
                 pass
         except PeerError as exc:
             problem = str(exc)
         else:
-            if answer.members:
+            if response.members:
                 break
             problem = "it has no members yet"
         if loop.time() >= ends_s:
             raise JoinError(address, problem)
-        if not told:
+        if not reported:
             event = f"waiting for the cluster at {address}: {problem}"
             logger.warning("join", event, category="cluster")
-            told = True
+            reported = True
         await asyncio.sleep(_JOIN_PAUSE_S)
-    taken = {each.broker_id: each for each in answer.members}
+    taken = {each.broker_id: each for each in response.members}
     own = taken.get(config.node_id)
     if own is not None and own.state in ANSWERING:
         raise JoinError(
             address, f"it has a live broker {own.broker_id} already; choose another node id"
         )
-    members = {each.broker_id: (each.host, each.port) for each in answer.members}
+    members = {each.broker_id: (each.host, each.port) for each in response.members}
     members.pop(config.node_id, None)
     if not members:
         raise JoinError(address, "it has no members yet; try again when it has formed")
-    return Origin(answer.raft_group, (), members)
+    return Origin(response.raft_group, (), members)
 
 
 @contextlib.asynccontextmanager
-async def ask_member(
+async def query_member(
     address: tuple[str, int], credentials: Credentials | None
 ) -> AsyncIterator[tuple[PeerConnection, DescribeClusterResponse]]:
     """Connect to a broker of any cluster, and request that cluster's description.

@@ -56,10 +56,10 @@ def describe_cluster(state: ClusterState, quorum: MetadataQuorum) -> DescribeClu
                 broker.level_max,
             )
         )
-    trouble = []
+    failure = []
     for found in troubles(state):
-        trouble.append(found)
-        if len(trouble) == TROUBLE_MAX:
+        failure.append(found)
+        if len(failure) == TROUBLE_MAX:
             break
     controller = quorum.controller
     return DescribeClusterResponse(
@@ -72,6 +72,6 @@ def describe_cluster(state: ClusterState, quorum: MetadataQuorum) -> DescribeClu
         state.index,
         tuple(members),
         partitions,
-        tuple(trouble),
+        tuple(failure),
         state.cluster.level,
     )

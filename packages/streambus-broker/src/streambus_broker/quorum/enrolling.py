@@ -49,26 +49,26 @@ async def enrol(config: BrokerConfig, logger: Logger) -> None:
     loop = asyncio.get_running_loop()
     token = _read_token(config)
     request = await loop.run_in_executor(None, _make_request, folder)
-    asked = EnrolRequest(config.node_id, token.token_id, token.secret, request, _hosts(config))
-    ends_s, told = loop.time() + JOIN_RETRY_FOR_S, False
+    requested = EnrolRequest(config.node_id, token.token_id, token.secret, request, _hosts(config))
+    ends_s, reported = loop.time() + JOIN_RETRY_FOR_S, False
     while True:
         try:
-            answer = await _ask(config.join, token, asked)
-            problem = answer.detail or ""
-            if not answer.error:
+            response = await _ask(config.join, token, requested)
+            problem = response.detail or ""
+            if not response.error:
                 break
-            if answer.error not in _LATER:
+            if response.error not in _LATER:
                 raise JoinError(config.join, problem)
         except (PeerError, OSError, TimeoutError) as exc:
             problem = str(exc) or "it does not respond"
         if loop.time() >= ends_s:
             raise JoinError(config.join, problem)
-        if not told:
+        if not reported:
             event = f"waiting for a certificate from {config.join}: {problem}"
             logger.warning("enrol", event, category="cluster")
-            told = True
+            reported = True
         await asyncio.sleep(_PAUSE_S)
-    files = {"ca.crt": answer.authorities, "broker.crt": answer.certificate}
+    files = {"ca.crt": response.authorities, "broker.crt": response.certificate}
     await loop.run_in_executor(None, _write, folder, files)
     (folder / _REQUEST).unlink()
     logger.info("enrol", f"broker {config.node_id} has its certificate", folder=str(folder))
@@ -84,8 +84,8 @@ async def _ask(address: str, token: TokenText, request: EnrolRequest) -> EnrolRe
     anybody = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     anybody.check_hostname = False
     anybody.verify_mode = ssl.CERT_NONE  # CA certificates are public, and checked by hash
-    question = EnrolRequest(request.broker_id, "", b"", b"", ())
-    authorities = (await _exchange(address, anybody, question)).authorities
+    query = EnrolRequest(request.broker_id, "", b"", b"", ())
+    authorities = (await _exchange(address, anybody, query)).authorities
     if hash_of(authorities) != token.authorities:
         raise JoinError(address, "it is not the cluster that the token is for, or has changed its"
                         " CA since: create a new token")  # fmt: skip
@@ -106,7 +106,7 @@ async def _exchange(address: str, context: ssl.SSLContext, request: EnrolRequest
             owner = principal_of(link.certificate)
             if owner is None or owner.kind != BROKER:
                 raise JoinError(address, f"its certificate belongs to {owner}, not to a broker")
-        await link.greet(None, JOIN_TIMEOUT_S)
+        await link.handshake(None, JOIN_TIMEOUT_S)
         return await link.request(request, EnrolResponse, 4 * JOIN_TIMEOUT_S)
     finally:
         link.close()
@@ -141,6 +141,6 @@ def _write(folder: Path, files: dict[str, bytes]) -> None:
 
 def _hosts(config: BrokerConfig) -> tuple[str, ...]:
     """The host names and addresses at which clients reach this broker."""
-    told = [split_address(each)[0] for each in (config.advertise, config.listen) if each]
-    named = [host for host in told if not is_every_address(host)]
+    reported = [split_address(each)[0] for each in (config.advertise, config.listen) if each]
+    named = [host for host in reported if not is_every_address(host)]
     return tuple(dict.fromkeys([*_HERE, *named, socket.gethostname(), os.uname().nodename]))

@@ -144,8 +144,8 @@ def stored_format(meta: LSMTree, path: str, node_id: int) -> Format:
     if stored is None:
         return Format.NONE if meta.get(FORMAT_KEY) is None else Format.SINGLE_1
     _decode(stored, path, node_id)
-    has_founders = len(msgpack.unpackb(stored)) > len(Identity._fields)
-    return Format.CURRENT if has_founders or noted_cluster_id(meta) else Format.MEMBER_1
+    has_initial_voters = len(msgpack.unpackb(stored)) > len(Identity._fields)
+    return Format.CURRENT if has_initial_voters or noted_cluster_id(meta) else Format.MEMBER_1
 
 
 def _decode(stored: bytes, path: str, node_id: int | None) -> Identity:

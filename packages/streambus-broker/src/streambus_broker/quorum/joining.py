@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from streambus_broker.config.addresses import parse_voters, split_address
 from streambus_broker.network.lineage import is_recovered
 from streambus_broker.network.peers import PeerError
-from streambus_broker.quorum.bootstrap import JOIN_TIMEOUT_S, JoinError, ask_member
+from streambus_broker.quorum.bootstrap import JOIN_TIMEOUT_S, JoinError, query_member
 from streambus_protocol import (
     AlterMemberRequest,
     AlterMemberResponse,
@@ -68,14 +68,14 @@ async def be_taken_in(
         except PeerError as error:
             node.cluster_logger.warning("join", str(error), category="cluster", sparse=True)
             tries += 1
-            addresses = _where_to_ask(node, quorum)
+            addresses = _contact_addresses(node, quorum)
             address = addresses[tries % len(addresses)]
         if _is_member(node, quorum) and own_record() is not None:
             return
         await asyncio.sleep(_PAUSE_S)
 
 
-def _where_to_ask(node: Node, quorum: MetadataQuorum) -> list[tuple[str, int]]:
+def _contact_addresses(node: Node, quorum: MetadataQuorum) -> list[tuple[str, int]]:
     """The seeds, and the addresses of the brokers in the local metadata."""
     brokers = node.state.brokers.values()
     known = [(each.host, each.port) for each in brokers if each.broker_id != node.config.node_id]
@@ -104,7 +104,7 @@ async def _ask(
         JoinError: The data directory belongs to another cluster, and has no other members.
         PeerError: No broker of this cluster responds at the address.
     """
-    async with ask_member(address, node.server.credentials) as (link, found):
+    async with query_member(address, node.server.credentials) as (link, found):
         if found.raft_group != quorum.name:
             foreign = JoinError(
                 f"{address[0]}:{address[1]}",
@@ -112,19 +112,19 @@ async def _ask(
                 f" {node.config.data_dir} belongs to another one; join that one, or choose an"
                 " empty directory",
             )
-            has_fellows = _is_member(node, quorum) and len(quorum.membership.members()) > 1
-            if has_fellows or is_recovered(quorum.name):
+            has_peers = _is_member(node, quorum) and len(quorum.membership.members()) > 1
+            if has_peers or is_recovered(quorum.name):
                 raise PeerError(f"this broker stays in its own cluster: {foreign}")
             raise foreign
-        answer = AlterMemberResponse(0, None)
+        response = AlterMemberResponse(0, None)
         if not _is_member(node, quorum) or _is_forgotten(node, quorum, found):
-            answer = await link.request(request, AlterMemberResponse, JOIN_TIMEOUT_S)
+            response = await link.request(request, AlterMemberResponse, JOIN_TIMEOUT_S)
     for member in found.members:
         # A member that had not registered when this broker began may lead the quorum by now. This
         # broker needs its address to answer it.
         if member.host:
             quorum.transport.set_peer(member.broker_id, (member.host, member.port))
-        if answer.error == ErrorCode.NOT_CONTROLLER and member.broker_id == found.controller:
+        if response.error == ErrorCode.NOT_CONTROLLER and member.broker_id == found.controller:
             address = member.host, member.port
     return address
 

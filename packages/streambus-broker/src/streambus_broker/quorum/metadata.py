@@ -69,10 +69,10 @@ STALL_TICKS = 100
 SLOW_SYNC_S = 0.5
 SNAPSHOT_LOG_BYTES = 4 * 1024 * 1024
 _PROMOTE_TICKS = 100  # a broker that has just joined may not have answered the controller yet
-_GREET_S = 2.0
-_FOUNDING_BYTES = 1024 * 1024
+_HANDSHAKE_TIMEOUT_S = 2.0
+_BOOTSTRAP_BYTES = 1024 * 1024
 """The bootstrap command lies within this many bytes of the start of the log."""
-_ANSWER_S = 10.0
+_RESPONSE_TIMEOUT_S = 10.0
 """The proposal timeout: an isolated leader learns an outcome only after reconnecting, if ever."""
 _SHORT_LOG = (
     "this broker's metadata log has lost entries: it votes only for a broker that has them;"
@@ -123,7 +123,7 @@ class MetadataMachine:
         try:
             command = decode_command(format_1.convert(state, data))
             check_command(command)
-            changes = format_1.judge(state, index, command)
+            changes = format_1.evaluate(state, index, command)
             check_changes(changes)
         except RefusedError as error:
             # Warn the operators of the other brokers, too.
@@ -145,7 +145,7 @@ class MetadataMachine:
         if not isinstance(command, NoteStamp):
             state.changed_index = index
             self.changed(changes, deleted)
-        return [0, None, changes.answer, list(changes.warnings)]
+        return [0, None, changes.result, list(changes.warnings)]
 
     def query(self, query: Any) -> Any:
         """Serve as a read barrier only: callers read the state directly afterwards."""
@@ -222,12 +222,12 @@ class MetadataQuorum:
             origin.group,
             lambda: self.cluster_id,
             gone,
-            may_lead=self._has_founding_of,
-            greet=self._greet,
+            may_lead=self._has_bootstrap_of,
+            handshake=self._do_handshake,
             complain=lambda peer, problem: logger.info("connect", problem, broker=peer),
             credentials=credentials,
         )
-        self._patience = SharedTimeout(_ANSWER_S)
+        self._shared_timeout = SharedTimeout(_RESPONSE_TIMEOUT_S)
         self._named = origin.addresses
         for member, address in origin.addresses.items():
             self.transport.set_peer(member, address)
@@ -285,10 +285,10 @@ class MetadataQuorum:
                 note_cluster_id(self._tree, self.cluster_id)
                 self._noted_id = self.cluster_id
 
-    def _has_founding_of(self, cluster_id: str) -> bool:
+    def _has_bootstrap_of(self, cluster_id: str) -> bool:
         """Whether the log holds the command that formed a cluster, committed or not."""
         first, last = self._storage.first_index(), self._storage.last_index()
-        entries = self._storage.entries(first, last + 1, _FOUNDING_BYTES) if first <= last else ()
+        entries = self._storage.entries(first, last + 1, _BOOTSTRAP_BYTES) if first <= last else ()
         return any(cluster_id.encode() in each.data for each in entries)
 
     @property
@@ -316,7 +316,7 @@ class MetadataQuorum:
         """The group's term."""
         return self.server.leadership.term
 
-    def nobody_was_sure_between(self, former: int, term: int) -> bool:
+    def no_confirmed_leader_between(self, former: int, term: int) -> bool:
         """Whether no controller of a term between these two was ever confirmed by a majority.
 
         A confirmed controller has committed an entry of its term, which every later leader has in
@@ -359,7 +359,7 @@ class MetadataQuorum:
         reasons = "; ".join(f"broker {each}: {problem}" for each, problem in missing.items())
         return f"no majority of the voters can be reached: {reasons}"
 
-    async def _greet(self, link: PeerConnection) -> None:
+    async def _do_handshake(self, link: PeerConnection) -> None:
         """Check that the peer is in this group. Once known, the cluster id does that instead.
 
         Raises:
@@ -367,7 +367,9 @@ class MetadataQuorum:
         """
         if self.state.cluster.cluster_id:
             return
-        found = await link.request(DescribeClusterRequest(), DescribeClusterResponse, _GREET_S)
+        found = await link.request(
+            DescribeClusterRequest(), DescribeClusterResponse, _HANDSHAKE_TIMEOUT_S
+        )
         if found.raft_group != self.name:
             raise PeerError(
                 f"broker {link.broker_id} is of another cluster, {found.cluster_id!r}; to have this"
@@ -404,7 +406,7 @@ class MetadataQuorum:
             if is_away and all(address):
                 self.transport.set_peer(node_id, address)
         elif action in ("promote", "demote"):
-            await self._wish_vote(node_id, wanted=action == "promote")
+            await self._request_role(node_id, wanted=action == "promote")
         elif action == "transfer":
             await self._transfer(node_id)
         else:
@@ -421,15 +423,15 @@ class MetadataQuorum:
         except TransferError as exc:  # it may be behind, or busy: a retry may work
             raise RefusedError(ErrorCode.REQUEST_TIMED_OUT, str(exc)) from exc
 
-    async def _wish_vote(self, node_id: int, *, wanted: bool) -> None:
+    async def _request_role(self, node_id: int, *, wanted: bool) -> None:
         """Request a broker's promotion or demotion; the controller does it (`next_step`)."""
         self.state.broker(node_id)
         change = Change(ChangeKind.VOTER if wanted else ChangeKind.LEARNER, NodeId(node_id))
         for _ in range(_PROMOTE_TICKS if wanted else 0):
-            if votes.harm(self.server.metrics().status, [change]) is None:
+            if votes.quorum_risk(self.server.metrics().status, [change]) is None:
                 break
             await asyncio.sleep(TICK_S)
-        self._check_harm(change)
+        self._check_quorum_risk(change)
         if wanted and node_id not in self.membership.members():
             raise RefusedError(
                 ErrorCode.INVALID_REQUEST,
@@ -437,13 +439,13 @@ class MetadataQuorum:
             )
         await self.propose(SetVote(node_id, wanted))
 
-    def _check_harm(self, change: Change) -> None:
+    def _check_quorum_risk(self, change: Change) -> None:
         """Refuse a change that would leave the group without a reachable majority."""
         status = self.server.metrics().status
         is_voter = change.node in status.membership.voters
         if is_voter == (change.kind == ChangeKind.VOTER):
             return  # nothing would change
-        problem = votes.harm(status, [change])
+        problem = votes.quorum_risk(status, [change])
         if problem is not None:
             raise RefusedError(ErrorCode.INVALID_REQUEST, f"that would stop the cluster: {problem}")
 
@@ -457,7 +459,7 @@ class MetadataQuorum:
         if node_id in self.state.brokers:
             state_machine.plan(self.state, RemoveBroker(node_id))
         removal = Change(ChangeKind.REMOVE, NodeId(node_id))
-        self._check_harm(removal)
+        self._check_quorum_risk(removal)
         if node_id == self.node_id:
             raise RefusedError(
                 ErrorCode.INVALID_REQUEST,
@@ -496,7 +498,11 @@ class MetadataQuorum:
             elif not status.membership_pending:
                 for each in votes.strangers(self.state, status.membership):
                     removal = Change(ChangeKind.REMOVE, each)
-                    if each != self.node_id and each in gone and not votes.harm(status, [removal]):
+                    if (
+                        each != self.node_id
+                        and each in gone
+                        and not votes.quorum_risk(status, [removal])
+                    ):
                         await self.server.change_membership([removal])
                         self.transport.forget_peer(each)
                         break
@@ -542,8 +548,8 @@ class MetadataQuorum:
             RefusedError: The command was refused, or definitely not applied (NO_QUORUM).
             UncertainError: The command may still be applied.
         """
-        answer, _ = await self.propose_warned(command, term=term)
-        return answer
+        response, _ = await self.propose_warned(command, term=term)
+        return response
 
     async def propose_warned(
         self, command: Command, *, term: int | None = None
@@ -555,10 +561,10 @@ class MetadataQuorum:
             server.propose(encoded) if term is None else server.propose_in_term(encoded, term)
         )
         try:
-            with self._patience:
-                code, detail, answer, warnings = await proposed
+            with self._shared_timeout:
+                code, detail, response, warnings = await proposed
         except (ProposalUnknownError, TimeoutError) as exc:
-            problem = str(exc) or f"timed out after {_ANSWER_S:g} s"
+            problem = str(exc) or f"timed out after {_RESPONSE_TIMEOUT_S:g} s"
             raise UncertainError(f"the metadata quorum has not responded: {problem}") from exc
         except RaftError as exc:
             raise RefusedError(
@@ -566,7 +572,7 @@ class MetadataQuorum:
             ) from exc
         if code:
             raise RefusedError(ErrorCode(code), detail)
-        return answer, warnings
+        return response, warnings
 
     def _check_level(self, command: Command) -> None:
         """Refuse a command that an older release in this cluster could not apply.
@@ -595,7 +601,7 @@ class MetadataQuorum:
         registered address.
         """
         for broker in self.state.brokers.values():
-            if broker.epoch < self.transport.learnt_epoch(broker.broker_id):
+            if broker.epoch < self.transport.learned_epoch(broker.broker_id):
                 continue  # another broker has reported a later registration
             is_new = broker.epoch > self.machine.history_end
             named, registered = self._named.get(broker.broker_id), (broker.host, broker.port)

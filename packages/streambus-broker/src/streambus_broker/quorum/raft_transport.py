@@ -39,7 +39,7 @@ _PROBE_S, _PROBE_TIMEOUT_S = 1.0, 1.0
 """A connection can die without either end being told, for instance when a firewall forgets it.
 Messages are not answered on the connection that carries them, and TCP needs a quarter of an hour to
 notice. Without probes the leader could not reach the node for so long."""
-_ANSWERS = (HeartbeatReply, AppendReply)
+_RESPONSES = (HeartbeatReply, AppendReply)
 """Replies prove that the outgoing connection works, although they arrive on the incoming one."""
 _ORDERS = (AppendRequest, Heartbeat)
 """The messages with which a leader changes or commits another node's log."""
@@ -55,7 +55,7 @@ class RaftTransport:
         cluster_id: Tells the cluster's id once it is known.
         gone: Called with a node whose connection broke and whose address refuses new ones.
         may_lead: Tells whether this node's log is of a cluster, while its own id is unknown.
-        greet: Checks a new connection before it is used; raises `PeerError` to reject it.
+        handshake: Checks a new connection before it is used; raises `PeerError` to reject it.
         complain: Called once for each reason why a node cannot be reached.
         credentials: This broker's certificates; None connects without TLS.
 
@@ -79,7 +79,7 @@ class RaftTransport:
         gone: Callable[[int], None],
         *,
         may_lead: Callable[[str], bool],
-        greet: Callable[[PeerConnection], Awaitable[None]],
+        handshake: Callable[[PeerConnection], Awaitable[None]],
         complain: Callable[[int, str], None],
         credentials: Credentials | None,
     ) -> None:
@@ -94,10 +94,10 @@ class RaftTransport:
         self.acknowledging: Callable[[int], None] = lambda _index: None
         self._node_id = node_id
         self._cluster_id = cluster_id
-        self._told_gone = gone
+        self._reported_gone = gone
         self._may_lead = may_lead
-        self._greet = greet
-        self._complain = complain
+        self._do_handshake = handshake
+        self._log_failure = complain
         self._credentials = credentials
         self._gone: set[int] = set()
         self._codec = Codec(group)
@@ -117,11 +117,11 @@ class RaftTransport:
 
     def learn_peer(self, node_id: int, address: tuple[str, int], epoch: int) -> None:
         """Set a node's address from a registration that the local metadata lacks yet."""
-        if epoch >= self.learnt_epoch(node_id):
+        if epoch >= self.learned_epoch(node_id):
             self._epochs[node_id] = epoch
             self.set_peer(node_id, address)
 
-    def learnt_epoch(self, node_id: int) -> int:
+    def learned_epoch(self, node_id: int) -> int:
         """The registration whose address `learn_peer` has set; -1 for none."""
         return self._epochs.get(node_id, -1)
 
@@ -152,9 +152,9 @@ class RaftTransport:
         """The connection to a node, for small requests beside the messages."""
         return self._links.get(node_id)
 
-    async def link_within(self, node_id: int, patience_s: float) -> PeerConnection | None:
+    async def link_within(self, node_id: int, wait_limit_s: float) -> PeerConnection | None:
         """As `link`, but wait for a connection: either node may have started only now."""
-        for _ in range(round(patience_s / _PAUSE_S_MIN)):
+        for _ in range(round(wait_limit_s / _PAUSE_S_MIN)):
             if node_id in self._links:
                 break
             await asyncio.sleep(_PAUSE_S_MIN)
@@ -226,8 +226,8 @@ class RaftTransport:
             return
         self.metrics.messages_received += len(messages)
         link = self._links.get(request.sender)
-        if link is not None and any(isinstance(each, _ANSWERS) for each in messages):
-            link.heard()
+        if link is not None and any(isinstance(each, _RESPONSES) for each in messages):
+            link.observe()
         receiver.receive(list(filter(self.admits, messages)))
         self.awake()
 
@@ -273,7 +273,7 @@ class RaftTransport:
             except PeerError as error:
                 if self.problems.get(node_id) != str(error):
                     self.problems[node_id] = str(error)
-                    self._complain(node_id, str(error))
+                    self._log_failure(node_id, str(error))
                     if isinstance(error, SupersededError):
                         self.superseded(error)
                 self.is_other_cluster[node_id] = error.code == ErrorCode.WRONG_CLUSTER
@@ -281,7 +281,7 @@ class RaftTransport:
                 if broke and error.refused:
                     broke = False
                     self._gone.add(node_id)
-                    self._told_gone(node_id)
+                    self._reported_gone(node_id)
                 await asyncio.sleep(pause_s)
                 pause_s = min(2 * pause_s, _PAUSE_S_MAX)
                 continue
@@ -314,7 +314,7 @@ class RaftTransport:
             credentials=self._credentials,
         )
         try:
-            await self._greet(link)
+            await self._do_handshake(link)
         except BaseException:
             link.close()
             raise

@@ -11,7 +11,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller.backup import EPOCHS_AHEAD, PRODUCERS_AHEAD, SCHEMAS_AHEAD
-from streambus_broker.controller.brokers import NOBODY
+from streambus_broker.controller.brokers import NO_BROKER
 from streambus_broker.controller.commands import LEVEL_MAX, LEVEL_MIN
 from streambus_broker.controller.election import NO_LEADER
 from streambus_broker.controller.records import PartitionRecord
@@ -142,8 +142,8 @@ def _check_members(state: ClusterState, surveys: Mapping[int, Survey]) -> None:
     if state.cluster.level > LEVEL_MAX:
         problem = f"the cluster is at level {state.cluster.level}, beyond this release"
         raise RecoveryError(problem, "use the release that its brokers ran")
-    if strangers := surveys.keys() - state.brokers.keys():
-        problem = f"broker {min(strangers)} is not a member according to the most recent metadata"
+    if unknown := surveys.keys() - state.brokers.keys():
+        problem = f"broker {min(unknown)} is not a member according to the most recent metadata"
         raise RecoveryError(problem, "leave it out")
 
 
@@ -156,7 +156,7 @@ def _keep_survivors(state: ClusterState, surveys: Mapping[int, Survey]) -> None:
             storage_id=survey.identity.storage_id,
             fenced=True,
             maintenance=False,
-            replaced_by=NOBODY,
+            replaced_by=NO_BROKER,
             vote=None,
         )
     state.stamps = {each: survey.stamp for each, survey in surveys.items()}

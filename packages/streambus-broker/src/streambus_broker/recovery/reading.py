@@ -67,37 +67,39 @@ class Survivor(NamedTuple):
     interrupted: tuple[Survey, ...] = ()
 
 
-def read_survivor(path: str, doors: Environment) -> Survivor:
+def read_survivor(path: str, environment: Environment) -> Survivor:
     """Survey a directory.
 
     Raises:
         DataDirectoryError: It is in use, cannot be read, or does not belong to a cluster.
     """
-    directory = DataDirectory(BrokerConfig(data_dir=path), doors)
+    directory = DataDirectory(BrokerConfig(data_dir=path), environment)
     with translated(path, "cannot be read", _UNREADABLE):
-        if any(is_locked(f"{path}/{name}", doors.file_system) for name in ("meta", "data")):
+        if any(is_locked(f"{path}/{name}", environment.file_system) for name in ("meta", "data")):
             raise DataDirectoryError(path, "is in use", "stop its broker first")
         with directory.reading("meta") as meta, directory.reading("data") as data:
             if meta is None or data is None:
                 missing = "meta" if meta is None else "data"
                 remedy = "name the --data-dir of a surviving broker"
                 raise DataDirectoryError(path, f"has no tree `{missing}`", remedy)
-            return survey_trees(directory, doors, meta, data)
+            return survey_trees(directory, environment, meta, data)
 
 
 def survey_trees(
-    directory: DataDirectory, doors: Environment, meta: LSMTree, data: LSMTree
+    directory: DataDirectory, environment: Environment, meta: LSMTree, data: LSMTree
 ) -> Survivor:
     """Survey the open trees of a directory; call it within `translated`."""
     path, damaged = directory.path, directory.damaged_files()
     identity = read_identity(meta, data, path, repaired=bool(damaged))
     if identity is None:
         raise DataDirectoryError(path, "has no identity of a cluster member", "leave it out")
-    log = TreeLogStorage(meta, doors.random, salvage=True)
+    log = TreeLogStorage(meta, environment.random, salvage=True)
     if former := _unstarted_recovery(meta, data, log):
         [own] = (each for each in former if each.node_id == identity.node_id)
-        return Survivor(directory, doors, own, () if meta.get(RECOVERING_KEY) is None else former)
-    state, silent = ClusterState(), Logger("cluster", LogSink(None, doors.clock_ms), "error")
+        return Survivor(
+            directory, environment, own, () if meta.get(RECOVERING_KEY) is None else former
+        )
+    state, silent = ClusterState(), Logger("cluster", LogSink(None, environment.clock_ms), "error")
     term, index, membership = replay_log(log, MetadataMachine(state, silent, offline=True))
     cluster_id = state.cluster.cluster_id or noted_cluster_id(meta)
     if not cluster_id:
@@ -122,7 +124,7 @@ def survey_trees(
             for each in _coordination_ids(state)
         },
     )
-    return Survivor(directory, doors, survey)
+    return Survivor(directory, environment, survey)
 
 
 def open_log(store: LogStore, partition_id: int) -> ReplicaLog:

@@ -30,7 +30,7 @@ async def note_head(audit: AuditLog, node: Node, quorum: MetadataQuorum) -> None
         return
     try:
         if known := quorum.state.audited.get(quorum.node_id):
-            await audit.look_for(*known, is_new_directory=not quorum.machine.history_end)
+            await audit.check_present(*known, is_new_directory=not quorum.machine.history_end)
         if audit.synced[0] and known != audit.synced:
             await quorum.propose(NoteAudit(quorum.node_id, *audit.synced))
     except (RefusedError, UncertainError):  # no controller or no space; the next call retries

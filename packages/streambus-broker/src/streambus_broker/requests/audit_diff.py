@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
     from streambus_broker.controller.state import ClusterState
 
-    Tell = Callable[[Any, ClusterState], dict[str, Any] | None]
+    DescribeChanges = Callable[[Any, ClusterState], dict[str, Any] | None]
 
 _PARTITIONS_MAX = 100
 """The most partitions that an audit entry lists; further ones are only counted."""
@@ -40,12 +40,12 @@ def _moves_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
 
 def _leaders_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
     """Which brokers lead the partitions that a request names."""
-    told: dict[str, Any] = {"unclean": request.unclean}
+    details: dict[str, Any] = {"unclean": request.unclean}
     for each in (request.partitions or ())[:_PARTITIONS_MAX]:
         topic = state.topics.get(each.topic)
         if topic is not None and 0 <= each.partition < len(topic.partitions):
-            told[f"{each.topic}[{each.partition}]"] = topic.partitions[each.partition].leader
-    return told if request.partitions is not None else told | {"partitions": "all"}
+            details[f"{each.topic}[{each.partition}]"] = topic.partitions[each.partition].leader
+    return details if request.partitions is not None else details | {"partitions": "all"}
 
 
 def _balance_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
@@ -148,25 +148,25 @@ def _link_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
 
 
 def _topics(names: Iterable[str], state: ClusterState) -> dict[str, Any]:
-    told: dict[str, Any] = {}
+    details: dict[str, Any] = {}
     for name in names:
         topic = state.topics.get(name)
-        told[name] = topic and {
+        details[name] = topic and {
             "partitions": len(topic.partitions),
             "replicas": topic.replication_factor,
             **topic.overrides,
         }
-    return told
+    return details
 
 
 def _placed(places: Iterable[tuple[str, int]], state: ClusterState) -> dict[str, Any]:
-    told: dict[str, Any] = {}
+    details: dict[str, Any] = {}
     count = 0
     for count, (name, number) in enumerate(places, 1):
         topic = state.topics.get(name)
         if count <= _PARTITIONS_MAX and topic is not None and 0 <= number < len(topic.partitions):
-            told[f"{name}[{number}]"] = list(topic.partitions[number].replicas)
-    return told | {"partitions": count}
+            details[f"{name}[{number}]"] = list(topic.partitions[number].replicas)
+    return details | {"partitions": count}
 
 
 def _broker(broker_id: int, state: ClusterState) -> dict[str, Any]:
@@ -177,7 +177,7 @@ def _broker(broker_id: int, state: ClusterState) -> dict[str, Any]:
     }
 
 
-_TOLD: dict[ApiKey, Tell] = {
+_DESCRIBERS: dict[ApiKey, DescribeChanges] = {
     ApiKey.CREATE_TOPICS: _topics_changed,
     ApiKey.ALTER_TOPICS: _topics_changed,
     ApiKey.DELETE_TOPICS: _topics_changed,
@@ -202,7 +202,9 @@ _TOLD: dict[ApiKey, Tell] = {
 }
 
 
-def tell_changes(api: ApiKey, state: ClusterState) -> Callable[[Any], dict[str, Any] | None] | None:
+def change_describer(
+    api: ApiKey, state: ClusterState
+) -> Callable[[Any], dict[str, Any] | None] | None:
     """Make the function that describes an API's changes; None if it changes nothing."""
-    about = _TOLD.get(api)
+    about = _DESCRIBERS.get(api)
     return None if about is None else lambda request: about(request, state)

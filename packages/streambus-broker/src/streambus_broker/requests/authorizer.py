@@ -140,13 +140,13 @@ class GrantRules:
 
         Cost: one set lookup if the result is cached.
         """
-        asked = (operation, resource)
-        if asked in connection.allowed and self._allowed_by is self._state.grants:
+        requested = (operation, resource)
+        if requested in connection.allowed and self._allowed_by is self._state.grants:
             return
-        self._judge(connection, operation, resource)
+        self._authorize(connection, operation, resource)
         # An anonymous client may still log in.
         if connection.principal is not None and len(resource.name) <= _NAME_CHARACTERS_MAX:
-            self._remember(connection, connection.principal, asked)
+            self._remember(connection, connection.principal, requested)
 
     def _remember(
         self, connection: Connection, caller: Principal, allowed: tuple[Operation, Resource]
@@ -164,7 +164,7 @@ class GrantRules:
         known.add(allowed)
         self._allowed_count += 1
 
-    def _judge(self, connection: Connection, operation: Operation, resource: Resource) -> None:
+    def _authorize(self, connection: Connection, operation: Operation, resource: Resource) -> None:
         """Raise `RefusedError`, unless the caller may do this."""
         if self._optional and connection.principal is None:
             return

@@ -36,13 +36,16 @@ class BackupApi:
     Args:
         node: This broker.
         quorum: The metadata quorum.
-        conductor: The backup coordinator, which is active while this broker is the controller.
+        backup_coordinator: The backup coordinator, which is active while this broker is the
+            controller.
     """
 
-    def __init__(self, node: Node, quorum: MetadataQuorum, conductor: BackupCoordinator) -> None:
+    def __init__(
+        self, node: Node, quorum: MetadataQuorum, backup_coordinator: BackupCoordinator
+    ) -> None:
         self._node = node
         self._quorum = quorum
-        self._backup_coordinator = conductor
+        self._backup_coordinator = backup_coordinator
 
     async def backup(self, call: Call, request: BackupRequest) -> BackupResponse:
         """BACKUP."""
@@ -84,10 +87,10 @@ class BackupApi:
         self._backup_coordinator.started()
 
     def _status(self) -> BackupResponse:
-        state, conductor = self._node.state, self._backup_coordinator
+        state, backup_coordinator = self._node.state, self._backup_coordinator
         if state.backup is None:
             return BackupResponse(0, None, "", -1, -1, -1, -1, None, ())
-        ledger = conductor.ledger
+        ledger = backup_coordinator.ledger
         names = {
             record.partition_id: topic.name
             for topic in state.topics.values()
@@ -102,8 +105,8 @@ class BackupApi:
         exact_ms = -1 if ledger is None else ledger.exact_ms
         url, keep_ms, _ = state.backup
         return BackupResponse(
-            0, None, url, keep_ms, first_ms, last_ms, conductor.verified_ms, conductor.problem,
-            topics, conductor.restored_ms, exact_ms,
+            0, None, url, keep_ms, first_ms, last_ms, backup_coordinator.verified_ms,
+            backup_coordinator.problem, topics, backup_coordinator.restored_ms, exact_ms,
         )  # fmt: skip
 
     # --- restore -------------------------------------------------------------------------------
@@ -135,7 +138,7 @@ def _dry_run(state: ClusterState, command: Restore) -> None:
     trial = ClusterState()
     trial.load(state.encode())
     try:
-        trial.adopt(state_machine.judge(trial, state.index + 1, command))
+        trial.adopt(state_machine.evaluate(trial, state.index + 1, command))
         trial.load(trial.encode())
         _check_numbers(trial)
     except RefusedError:

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from streambus_broker.telemetry.logs import Logger
 
 RENEW_S = 590.0
-"""The renewal check interval: ten minutes, less the ten seconds between `Renewal.tend` calls."""
+"""The renewal check interval: ten minutes, less ten seconds between `Renewal.maintain` calls."""
 _SIGN_S = 10.0
 
 
@@ -106,13 +106,13 @@ class Renewal:
         self._logger = logger
         self._due_s = node.steady_s() + RENEW_S
 
-    async def tend(self) -> None:
-        """Call `look` every `RENEW_S`, or on every call during a CA rotation."""
+    async def maintain(self) -> None:
+        """Call `check` every `RENEW_S`, or on every call during a CA rotation."""
         if self._credentials.is_rotating or self._node.steady_s() >= self._due_s:
-            await self.look()
+            await self.check()
             self._due_s = self._node.steady_s() + RENEW_S
 
-    async def look(self) -> None:
+    async def check(self) -> None:
         """Renew the certificate if a third of its lifetime is left, or the CA has changed."""
         credentials = self._credentials
         is_due = credentials.is_due(self._node.clock_ms())
@@ -128,7 +128,7 @@ class Renewal:
             return
         files = {"ca.crt": response.authorities, "broker.crt": response.certificate}
         await _in_thread(_write, credentials.folder, files | {"broker.key": pair.key})
-        credentials.look(self._node.clock_ms(), self._logger)
+        credentials.check(self._node.clock_ms(), self._logger)
 
     async def _ask(self, request: bytes) -> RenewCertificateResponse | None:
         """Get a signature from any broker; None if no broker has the CA private key."""
@@ -137,7 +137,7 @@ class Renewal:
             own, hosts = credentials.own, credentials.hosts
             signed, trusted = await sign(credentials, request, own, hosts)
             return RenewCertificateResponse(0, None, signed, trusted)
-        for broker_id in self._node.state.living - {self._node.config.node_id}:
+        for broker_id in self._node.state.live_brokers - {self._node.config.node_id}:
             link = self._quorum.transport.link(broker_id)
             if link is None:
                 continue

@@ -54,12 +54,12 @@ class ProduceFastPath:
 
     __slots__ = (
         "acks",
-        "answer",
         "generation",
         "prefix",
         "replica",
         "size",
         "timeout_ms",
+        "to_response",
         "version",
     )
 
@@ -70,7 +70,7 @@ class ProduceFastPath:
         self.size = len(prefix)
         self.version = call.version
         self.generation = call.connection.server.fast_path_generation
-        self.answer = plain_produced(call.version).frame
+        self.to_response = plain_produced(call.version).frame
         self.replica = replica
         self.acks = request.acks
         self.timeout_ms = request.timeout_ms
@@ -131,7 +131,6 @@ class FetchFastPath:
     """
 
     __slots__ = (
-        "answer",
         "at",
         "bytes_max",
         "bytes_min",
@@ -142,6 +141,7 @@ class FetchFastPath:
         "rack",
         "size",
         "tail",
+        "to_response",
         "version",
     )
 
@@ -155,7 +155,7 @@ class FetchFastPath:
         self.size = len(head) + 8 + len(tail)
         self.version = call.version
         self.generation = call.connection.server.fast_path_generation
-        self.answer = plain_fetched(call.version)
+        self.to_response = plain_fetched(call.version)
         self.log = log
         self.leader_epoch = wanted.leader_epoch
         self.bytes_min = request.bytes_min

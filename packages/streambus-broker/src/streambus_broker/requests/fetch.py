@@ -129,7 +129,7 @@ class FetchApi:
                 continue
             results, size_bytes, _ = self._read(request, withheld=later.withholds_records)
             self.record_bytes += size_bytes
-            later.answer(results)
+            later.respond(results)
 
     def _serve_fast_path(
         self, fast_path: FetchFastPath, correlation_id: int, body: bytes
@@ -160,7 +160,7 @@ class FetchApi:
         if not log.leads:
             self.follower_reads += 1
             self.follower_read_bytes += size_bytes
-        return fast_path.answer.frame(correlation_id, watermark, log.log_start_offset, batches)
+        return fast_path.to_response.frame(correlation_id, watermark, log.log_start_offset, batches)
 
     def _wait(self, later: Later, request: FetchRequest, size_bytes: int) -> None:
         node = self._node

@@ -9,7 +9,7 @@ from streambus_broker.quorum.current import check_current
 from streambus_broker.requests.audit import NOTE_S, note_head
 from streambus_broker.requests.authorizer import GrantRules
 from streambus_broker.requests.certificates import Renewal
-from streambus_broker.security.audit import TEND_S
+from streambus_broker.security.audit import MAINTENANCE_INTERVAL_S
 from streambus_broker.security.loading import RELOAD_S
 from streambus_broker.security.principal import BROKER
 from streambus_protocol import AlterMemberRequest
@@ -48,15 +48,15 @@ def _check_change(node: Node, quorum: MetadataQuorum, call: Call, message: Any) 
         check_current(node, quorum)
 
 
-def begin_upkeep(jobs: Jobs, node: Node, quorum: MetadataQuorum, logger: Logger) -> None:
+def start_maintenance(jobs: Jobs, node: Node, quorum: MetadataQuorum, logger: Logger) -> None:
     """Start the jobs that maintain the certificates and the audit log."""
     credentials, audit = node.server.credentials, node.server.audit
     if credentials is not None:
-        jobs.every(RELOAD_S, "certificates", lambda: credentials.look(node.clock_ms(), logger))
+        jobs.every(RELOAD_S, "certificates", lambda: credentials.check(node.clock_ms(), logger))
         renewal = Renewal(node, quorum, credentials, logger)
-        jobs.every(RELOAD_S, "renew_certificate", renewal.tend)
+        jobs.every(RELOAD_S, "renew_certificate", renewal.maintain)
     if audit is not None:
-        jobs.every(TEND_S, "audit", audit.tend)
+        jobs.every(MAINTENANCE_INTERVAL_S, "audit", audit.maintain)
         jobs.every(NOTE_S, "audit_head", lambda: note_head(audit, node, quorum))
 
 

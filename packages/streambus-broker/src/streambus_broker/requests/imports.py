@@ -49,7 +49,7 @@ class ImportsApi:
             code, detail = error.code, error.detail
         except ProtocolError as error:
             code, detail = error.code, str(error)
-        return self._answer(replica, code, detail)
+        return self._build_response(replica, code, detail)
 
     def _replica(self, request: ImportRequest) -> Replica:
         """Find the leader replica for a request.
@@ -71,7 +71,7 @@ class ImportsApi:
             )
         return replica
 
-    def _answer(self, replica: Replica, code: int, detail: str | None) -> ImportResponse:
+    def _build_response(self, replica: Replica, code: int, detail: str | None) -> ImportResponse:
         node, log = self._node, replica.stored.log
         topic = node.state.topics.get(replica.topic)
         if topic is None or node.replicas.get(replica.partition_id) is not replica:

@@ -117,7 +117,7 @@ class JoiningApi:
         caller = call.connection.principal
         problem = "no running broker has the CA private key (ca.key)"
         if caller is None or caller.kind != BROKER:
-            for broker_id in self._node.state.living - {self._node.config.node_id}:
+            for broker_id in self._node.state.live_brokers - {self._node.config.node_id}:
                 link = self._quorum.transport.link(broker_id)
                 if link is None:
                     continue

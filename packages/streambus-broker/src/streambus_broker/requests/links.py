@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from streambus_broker.schemas.registry import Registry
     from streambus_protocol import DescribeLinksRequest
 
-_LOOK_S, _REST_S = 0.05, 3600.0
+_POLL_INTERVAL_S, _IDLE_INTERVAL_S = 0.05, 3600.0
 _FRESH_S = 0.5
 
 
@@ -31,7 +31,7 @@ class LinksApi:
         quorum: The metadata quorum.
         coordinators: This broker's coordinators.
         registry: The schema registry.
-        doors: The injected clock, disk and threads.
+        environment: The injected clock, disk and threads.
 
     Attributes:
         service: Does the work; None until it is needed.
@@ -43,14 +43,14 @@ class LinksApi:
         quorum: MetadataQuorum,
         coordinators: Coordinators,
         registry: Registry,
-        doors: Environment,
+        environment: Environment,
     ) -> None:
         self.service: LinkService | None = None
         self._node = node
         self._quorum = quorum
         self._coordinators = coordinators
         self._registry = registry
-        self._doors = doors
+        self._environment = environment
         self._jobs: Jobs | None = None
 
     @property
@@ -63,7 +63,7 @@ class LinksApi:
     def begin(self, jobs: Jobs) -> None:
         """Start the job that reconciles links after each metadata change."""
         self._jobs = jobs
-        jobs.every(_LOOK_S, "links", self._look)
+        jobs.every(_POLL_INTERVAL_S, "links", self._run_check)
 
     async def handle(self, call: Call, request: Any) -> Any:
         """Serve any request about links."""
@@ -76,15 +76,15 @@ class LinksApi:
             return DescribeLinksResponse(())
         return await self.handle(call, request)
 
-    async def _look(self) -> float:
+    async def _run_check(self) -> float:
         if self.service is not None or (self._node.state.links and self._node.knows_latest):
             (self.service or await self._load()).arrange()
-        return _REST_S
+        return _IDLE_INTERVAL_S
 
     async def _load(self) -> LinkService:
         if self._jobs is None:
             raise RefusedError(ErrorCode.NO_QUORUM, "the broker is starting")
-        module = await self._doors.aside(import_module, "streambus_broker.links.service")
+        module = await self._environment.aside(import_module, "streambus_broker.links.service")
         service: LinkService = self.service or module.LinkService(
             self._node, self._quorum, self._coordinators, self._registry, self._jobs
         )

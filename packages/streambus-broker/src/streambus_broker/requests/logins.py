@@ -95,19 +95,19 @@ class Logins:
         if server.credentials is None:
             detail = "this broker has no certificates, and accepts all clients without a login"
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
-        if connection.is_judged:
+        if connection.is_validated:
             raise RefusedError(ErrorCode.INVALID_REQUEST, "the previous login is still in progress")
         if not self.attempts.may_try(connection.address, server.loop.time()):
             detail = "too many failed logins from this address; try again in a moment"
             raise RefusedError(ErrorCode.TOO_BUSY, detail)
         under_way, connection.login = connection.login, None
-        connection.is_judged = True
+        connection.is_validated = True
         try:
             if under_way is None:
                 under_way = self._begin(connection, mechanism)
             found = under_way.login.step(message)
             if isinstance(found, Slow):
-                found = await self._judge(found)
+                found = await self._verify_login(found)
             if isinstance(found, bytes):
                 connection.login = under_way
                 return LoginResponse(found)
@@ -117,7 +117,7 @@ class Logins:
             await self.refuse(connection.address, str(error))
             raise RefusedError(ErrorCode.NOT_AUTHENTICATED, str(error)) from None
         finally:
-            connection.is_judged = False
+            connection.is_validated = False
 
     async def read_header(self, address: str, header: str) -> Principal | None:
         """Authenticate an HTTPS ``Authorization`` header; return None if that fails.
@@ -139,7 +139,7 @@ class Logins:
             checks = Checks(self._node.state.users, self._tokens)
             found = begin(mechanism, checks, Channel(True, None, False), "").step(message)
             assert isinstance(found, Slow), "both mechanisms have one message"
-            passed = await self._judge(found)
+            passed = await self._verify_login(found)
         except RefusedError:  # too many logins are being checked
             return None
         except (ValueError, SaslError) as error:
@@ -155,14 +155,14 @@ class Logins:
         login = begin(mechanism, Checks(users, self._tokens), channel, nonce)
         return _UnderWay(login, users, mechanism)
 
-    async def _judge(self, slow: Slow) -> Passed:
+    async def _verify_login(self, slow: Slow) -> Passed:
         """Run a slow login check in a thread."""
         if self._waiting >= _WAITING_MAX:
             raise RefusedError(ErrorCode.TOO_BUSY, ErrorCode.TOO_BUSY.advice)
         self._waiting += 1
         try:
             async with self._for_tokens if slow.asks_others else self._for_passwords:
-                return await self._server.loop.run_in_executor(None, slow.judge)
+                return await self._server.loop.run_in_executor(None, slow.evaluate)
         finally:
             self._waiting -= 1
 

@@ -88,7 +88,7 @@ class MetadataApi:
             if connection.exceeds and not connection.is_peer:
                 node.server.refuse_reserved(connection)
             else:
-                connection.greet()
+                connection.handshake()
         return HandshakeResponse(
             error,
             detail,
@@ -178,7 +178,7 @@ class MetadataApi:
         )
 
     def _topic(self, topic: TopicRecord) -> TopicInfo:
-        living = self._node.state.living
+        alive = self._node.state.live_brokers
         partitions = tuple(
             PartitionInfo(
                 0 if record.leader >= 0 else ErrorCode.LEADER_NOT_AVAILABLE,
@@ -186,7 +186,7 @@ class MetadataApi:
                 record.leader,
                 record.leader_epoch,
                 record.replicas,
-                tuple(each for each in record.proven if each in living),
+                tuple(each for each in record.proven if each in alive),
             )
             for number, record in enumerate(topic.partitions)
         )

@@ -67,8 +67,8 @@ class Meter:
 
     def wait_ms(self, now_s: float) -> int:
         """The time until the user is back within all quotas."""
-        owed_s = max(self._paid_s.values()) - now_s
-        return int(owed_s * 1000) + 1 if owed_s > 0 else 0
+        debt_s = max(self._paid_s.values()) - now_s
+        return int(debt_s * 1000) + 1 if debt_s > 0 else 0
 
 
 class Meters:

@@ -51,11 +51,11 @@ class OffsetsApi:
         turn = Turn(self._node.server, self._node.steady_s)
         for query in request.partitions:
             if found and turn.is_over:
-                return self._find_rest(call, request, found, turn)
+                return self._find_remaining(call, request, found, turn)
             found.append(self._find(query, committed=request.committed))
         return ListOffsetsResponse(tuple(found))
 
-    async def _find_rest(
+    async def _find_remaining(
         self, call: Call, request: ListOffsetsRequest, found: list[FoundOffset], turn: Turn
     ) -> ListOffsetsResponse:
         """Serve the remaining queries, yielding to other requests in between.

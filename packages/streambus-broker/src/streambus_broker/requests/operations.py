@@ -197,10 +197,10 @@ class OperationsApi:
     async def _proposed(self, command: c.Command) -> tuple[int, str | None]:
         """Propose a move of replicas; return the error code, 0 for none, and the detail."""
         try:
-            keepers = sorted(self._keepers(command))
-            responses = await asyncio.gather(*map(self._is_responsive, keepers))
+            remaining_isr = sorted(self._remaining_isr(command))
+            responses = await asyncio.gather(*map(self._is_responsive, remaining_isr))
             if not all(responses):
-                silent = keepers[responses.index(False)]
+                silent = remaining_isr[responses.index(False)]
                 detail = f"broker {silent} would keep a replica, but does not respond; try again"
                 raise RefusedError(ErrorCode.NOT_ENOUGH_REPLICAS, detail)
             await self._quorum.propose(command)
@@ -208,23 +208,23 @@ class OperationsApi:
             return error.code, error.detail
         return 0, None
 
-    def _keepers(self, command: c.Command) -> set[int]:
+    def _remaining_isr(self, command: c.Command) -> set[int]:
         """The other brokers that remain in the ISRs from which a command removes a replica.
 
         They are probed first, because a broker that has just died counts as live until it is
         fenced.
         """
-        state, keepers = self._node.state, set[int]()
+        state, remaining_isr = self._node.state, set[int]()
         try:
             topics = state_machine.plan(state, command).topics
         except RefusedError:
-            return keepers  # the metadata here may be old: the log decides
+            return remaining_isr  # the metadata here may be old: the log decides
         for topic in topics:
             pairs = zip(state.topics[topic.name].partitions, topic.partitions, strict=True)
             for before, after in pairs:
                 if not set(before.in_sync) <= set(after.replicas):
-                    keepers.update(after.in_sync)
-        return (keepers & state.living) - {self._node.config.node_id}
+                    remaining_isr.update(after.in_sync)
+        return (remaining_isr & state.live_brokers) - {self._node.config.node_id}
 
     async def _is_responsive(self, broker_id: int) -> bool:
         """Whether another broker responds to a probe."""
@@ -311,8 +311,8 @@ class OperationsApi:
         """REPLICA_DIGEST."""
         del call
         try:
-            is_hurried = request.bytes_max > PIECE_BYTES
-            return await digest_of(self._node, request, is_hurried=is_hurried)
+            is_urgent = request.bytes_max > PIECE_BYTES
+            return await digest_of(self._node, request, is_urgent=is_urgent)
         except StorageError as error:
             code, detail = self._node.storage.failed("compare", error)
             return ReplicaDigestResponse(code, detail, -1, -1, -1, (), -1, 0, 0, b"")

@@ -46,13 +46,13 @@ if TYPE_CHECKING:
     from streambus_broker.security.audit import AuditLog
 
     Serve = Callable[[Connection, int, int, bytes], bytes | None]
-    Tell = Callable[[], Mapping[str, Any] | None]
+    DescribeChanges = Callable[[], Mapping[str, Any] | None]
 
-WRITER_REST_MS_MAX = 10_000
+WRITER_PAUSE_MS_MAX = 10_000
 """The longest pause for a throttled client that writes or changes something."""
 _TASKS_MAX = 1_000
 """The limit on concurrent handler tasks; further requests get TOO_BUSY."""
-_PENDING_ASSURED = 16
+_PENDING_GUARANTEED = 16
 """A connection with fewer pending requests is never refused: other clients cannot lock it out."""
 
 
@@ -87,13 +87,13 @@ class Row(NamedTuple):
     narrow: Callable[[Any], Operation] | None = None
 
 
-def _result(answer: Any) -> str:
+def _result(response: Any) -> str:
     """The outcome of a change: ``ok``, or the first error in its response."""
-    parts = getattr(answer, "topics", None)
-    for each in parts if isinstance(parts, tuple) else (answer,):
+    parts = getattr(response, "topics", None)
+    for each in parts if isinstance(parts, tuple) else (response,):
         if getattr(each, "error", 0):
             return str(each.detail or ErrorCode(each.error).name)
-    code = getattr(answer, "error_code", 0)
+    code = getattr(response, "error_code", 0)
     return f"Kafka's error {code:d}" if code else "ok"
 
 
@@ -188,7 +188,7 @@ class Pipeline:
         """
         row, server = self._row_of[call.api], self._server
         if self._rules is not None:
-            self._judge(self._rules, row, call, message if named is None else named)
+            self._authorize(self._rules, row, call, message if named is None else named)
         if server.audit is not None and row.changes and row.changes(message) is not None:
             self.check_current(call, message)
             work = partial(self._handle, row, call, message)
@@ -217,7 +217,9 @@ class Pipeline:
         return response
 
     @staticmethod
-    async def _change(audit: AuditLog, call: Call, tell: Tell, work: Callable[[], Any]) -> Any:
+    async def _change(
+        audit: AuditLog, call: Call, describe: DescribeChanges, work: Callable[[], Any]
+    ) -> Any:
         """Apply a change, with audit log entries before and after it.
 
         Raises:
@@ -225,7 +227,7 @@ class Pipeline:
                 propagate.
         """
         caller, name = call.connection.principal, call.api.name.lower()
-        number = audit.begin_change(caller, call.connection.address, name, tell() or {})
+        number = audit.begin_change(caller, call.connection.address, name, describe() or {})
         await audit.sync()
         result = "it has failed"
         try:
@@ -237,18 +239,18 @@ class Pipeline:
             result = str(error)
             raise
         finally:
-            audit.end_change(number, result, tell() or {})
+            audit.end_change(number, result, describe() or {})
         return response
 
     @staticmethod
-    def _show(rules: Rules, shown: Callable[..., Any], call: Call, answer: Any) -> Any:
+    def _show(rules: Rules, shown: Callable[..., Any], call: Call, response: Any) -> Any:
         """Filter a ready or pending response down to the parts that the caller may see."""
         shows = partial(rules.shows, call.connection)
-        if type(answer) is not CoroutineType:
-            return shown(answer, shows)
+        if type(response) is not CoroutineType:
+            return shown(response, shows)
 
         async def find() -> Any:
-            return shown(await answer, shows)
+            return shown(await response, shows)
 
         return find()
 
@@ -261,10 +263,14 @@ class Pipeline:
             RefusedError: The caller is not authorized.
         """
         if self._rules is not None:
-            self._judge(self._rules, self._row_of[call.api], call, named)
+            self._authorize(self._rules, self._row_of[call.api], call, named)
 
     async def carry_out(
-        self, call: Call, message: Any, work: Callable[[], Awaitable[Any]], tell: Tell | None = None
+        self,
+        call: Call,
+        message: Any,
+        work: Callable[[], Awaitable[Any]],
+        tell: DescribeChanges | None = None,
     ) -> Any:
         """Authorise and audit one part of an admitted request; return the result of ``work``.
 
@@ -329,8 +335,8 @@ class Pipeline:
         except RefusedError:
             audit = self._server.audit
             if audit is not None:
-                asked = " ".join((row.api.name.lower(), *(resource or ()))).rstrip()
-                audit.note("refusal", connection.principal, connection.address, asked)
+                requested = " ".join((row.api.name.lower(), *(resource or ()))).rstrip()
+                audit.note("refusal", connection.principal, connection.address, requested)
             raise
 
     def meter_of(self, connection: Connection) -> Meter | None:
@@ -350,7 +356,7 @@ class Pipeline:
             found = self.stats[name] = ApiStats()
         return found
 
-    def _judge(self, rules: Rules, row: Row, call: Call, message: Any) -> None:
+    def _authorize(self, rules: Rules, row: Row, call: Call, message: Any) -> None:
         """Authenticate, authorise, and charge the request to the caller's quota.
 
         Raises:
@@ -365,7 +371,7 @@ class Pipeline:
             if row.changes is not None:
                 meter.spend(CHANGES, sum(1 for _ in row.resources(message)), now_s)
             if row.changes is not None or row.api is ApiKey.PRODUCE:
-                call.rest_ms_max = WRITER_REST_MS_MAX  # group members neither write nor alter
+                call.pause_ms_max = WRITER_PAUSE_MS_MAX  # group members neither write nor alter
 
     # --- asynchronous handlers -----------------------------------------------------------------
 
@@ -375,10 +381,10 @@ class Pipeline:
         Raises:
             RefusedError: Too many handler tasks are running.
         """
-        if len(self._tasks) >= _TASKS_MAX and call.connection.pending >= _PENDING_ASSURED:
+        if len(self._tasks) >= _TASKS_MAX and call.connection.pending >= _PENDING_GUARANTEED:
             finding.close()
             raise RefusedError(ErrorCode.TOO_BUSY, ErrorCode.TOO_BUSY.advice)
-        task = self._server.loop.create_task(self._answer(Later(call), call.api, finding))
+        task = self._server.loop.create_task(self._respond(Later(call), call.api, finding))
         self._tasks[task] = call.connection
         self._server.task_began(call.connection)
         task.add_done_callback(self._forget)
@@ -386,9 +392,9 @@ class Pipeline:
     def _forget(self, task: asyncio.Task[None]) -> None:
         self._server.task_ended(self._tasks.pop(task))
 
-    async def _answer(self, later: Later, api: ApiKey, finding: Coroutine[Any, Any, Any]) -> None:
+    async def _respond(self, later: Later, api: ApiKey, finding: Coroutine[Any, Any, Any]) -> None:
         try:
-            later.answer(await finding)
+            later.respond(await finding)
         except RefusedError as error:
             later.refuse(error.code, error.detail)
         except ProtocolError as error:

@@ -132,7 +132,7 @@ class _Commit:
         if problem is not None:
             self._results[place] = (ErrorCode.NOT_LEADER, problem, -1, -1, -1)
         if not self._missing:
-            self._answer()
+            self._respond()
 
     def _expire(self) -> None:
         """Time out a request; its written batches may still be committed."""
@@ -143,12 +143,12 @@ class _Commit:
         self._missing.clear()
         for replica, waiting in self._waits:
             replica.forget(waiting)
-        self._answer()
+        self._respond()
 
-    def _answer(self) -> None:
+    def _respond(self) -> None:
         self._timer.cancel()
         self._waits = []  # ends a reference cycle, which would keep the request's records in memory
-        self._later.answer(self._results)
+        self._later.respond(self._results)
 
 
 class ProduceApi:
@@ -229,7 +229,7 @@ class ProduceApi:
             if fast_path.acks == ACKS_LEADER or (
                 fast_path.acks == ACKS_ALL and _is_committed(replica, end)
             ):
-                return fast_path.answer(correlation_id, offset, log.log_start_offset)
+                return fast_path.to_response(correlation_id, offset, log.log_start_offset)
             if fast_path.acks == ACKS_ALL:
                 call = Call(connection, _PRODUCE, version, correlation_id, b"", encode_produced)
                 results: list[_Result] = [(0, None, offset, -1, log.log_start_offset)]
@@ -260,19 +260,19 @@ class ProduceApi:
     async def _announce(self, pending: _Pending, several: list[_Announcement]) -> None:
         """Add the partitions to their transactions, then append."""
         client, user = pending.call.connection.address, user_of(pending.call.connection.principal)
-        numbers, asked = [], []
+        numbers, requested = [], []
         for place, replica, leading, transaction_id, epoch in several:
             batch = pending.request.partitions[place].batch
             if replica.lingering is not None:
                 replica.lingering.batch_came()
             numbers.append(leading.announced.begin(transaction_id))
-            asked.append(
+            requested.append(
                 Enlistment(
                     transaction_id, epoch, replica.partition_id, replica.topic, replica.partition,
                     client, batch[_MAGIC_AT] == KAFKA_MAGIC, user, replica.record.leader_epoch,
                 )
             )  # fmt: skip
-        responses = await self._node.enlist(asked)
+        responses = await self._node.add_to_transaction(requested)
         for one, number, response in zip(several, numbers, responses, strict=True):
             if one.replica.lingering is not None:
                 one.replica.lingering.write()
@@ -365,7 +365,7 @@ class ProduceApi:
         response = self._acknowledge(pending)
         assert pending.later is not None
         if response is not None:
-            pending.later.answer(response)
+            pending.later.respond(response)
         elif pending.request.acks == ACKS_NONE:
             pending.later.drop()
         connection.release_requests()

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.requests.meters import CHANGES
-from streambus_broker.requests.pipeline import WRITER_REST_MS_MAX
+from streambus_broker.requests.pipeline import WRITER_PAUSE_MS_MAX
 from streambus_protocol import ErrorCode, SchemasResponse
 
 if TYPE_CHECKING:
@@ -36,12 +36,12 @@ class SchemasApi:
         """
         from urllib.parse import parse_qsl, unquote
 
-        from streambus_broker.schemas.rest import Ask, answer  # most brokers never need it
+        from streambus_broker.schemas.rest import Ask, handle_request  # most brokers never need it
 
         async def pay() -> None:
             if call.meter is not None:  # the wait comes with the response, as for every request
                 call.meter.spend(CHANGES, 1, call.connection.server.loop.time())
-                call.rest_ms_max = WRITER_REST_MS_MAX
+                call.pause_ms_max = WRITER_PAUSE_MS_MAX
 
         path, _, query = request.path.partition("?")
         connection = call.connection
@@ -55,7 +55,7 @@ class SchemasApi:
             pay,
         )
         doubt = self._registry.doubt()
-        status, body = await answer(self._registry, ask)
+        status, body = await handle_request(self._registry, ask)
         if status == _FORBIDDEN:
             raise RefusedError(ErrorCode.NOT_ALLOWED, body["message"])
         if status == _UNAVAILABLE and doubt:

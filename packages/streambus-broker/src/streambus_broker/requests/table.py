@@ -6,10 +6,10 @@ from functools import cache, partial
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller.settings import LEVEL
-from streambus_broker.liveness.log_comparison import tell_ends
+from streambus_broker.liveness.log_comparison import report_log_ends
 from streambus_broker.partitions.marker_counts import count_markers
 from streambus_broker.requests.audit import AuditApi
-from streambus_broker.requests.audit_diff import tell_changes
+from streambus_broker.requests.audit_diff import change_describer
 from streambus_broker.requests.authorizer import (
     ACLS,
     AUDIT,
@@ -87,7 +87,7 @@ def make_table(
     add_partitions: AddPartitionsManager,
     logins: Logins,
     schemas: Registry,
-    conductor: BackupCoordinator,
+    backup_coordinator: BackupCoordinator,
     status: StatusReporter,
 ) -> Iterable[Row]:
     """Return the row of each API.
@@ -101,7 +101,7 @@ def make_table(
         add_partitions: Adds partitions to transactions.
         logins: Authenticates clients.
         schemas: The schema registry.
-        conductor: The broker's role in backups.
+        backup_coordinator: The broker's role in backups.
         status: Reports this broker's health.
     """
     produce, fetch = handlers
@@ -116,7 +116,7 @@ def make_table(
     transactions = TransactionsApi(node, coordinators, add_partitions)
     users = UsersApi(node, quorum, logins)
     joining = JoiningApi(node, quorum, logins)
-    backup, saving = BackupApi(node, quorum, conductor), conductor.saving
+    backup, saving = BackupApi(node, quorum, backup_coordinator), backup_coordinator.saving
     anybody, client, broker = Callers.ANYBODY, Callers.CLIENT, Callers.BROKER
     describe, read, write = Operation.DESCRIBE, Operation.READ, Operation.WRITE
     manage, operate = Operation.MANAGE, Operation.OPERATE
@@ -182,7 +182,7 @@ def make_table(
         Row(key.DESCRIBE_REPLICAS, operations.replicas, client, describe, _cluster),
         Row(key.REPLICA_DIGEST, operations.digest, client, describe, _cluster),
         *_cluster_rows(node, quorum, control),
-        Row(key.ENLIST, transactions.enlist, broker, operate, _broker),
+        Row(key.ENLIST, transactions.add_to_transaction, broker, operate, _broker),
         Row(key.WRITE_MARKERS, transactions.markers, broker, operate, _broker),
         Row(key.CHECK_TRANSACTIONS, transactions.check, broker, operate, _broker),
         Row(key.BACKUP_ENDS, _as_handler(saving.ends), broker, operate, _broker),
@@ -191,7 +191,7 @@ def make_table(
         Row(key.BACKUP_CHECK, _as_handler(saving.check), broker, operate, _broker),
     )
     return tuple(
-        row._replace(changes=tell_changes(row.api, node.state), narrow=_NARROW.get(row.api))
+        row._replace(changes=change_describer(row.api, node.state), narrow=_NARROW.get(row.api))
         for row in rows
     )
 
@@ -199,7 +199,7 @@ def make_table(
 def _cluster_rows(node: Node, quorum: MetadataQuorum, control: Control) -> Iterable[Row]:
     """Return the rows by which brokers replicate records and metadata."""
     broker, operate, key = Callers.BROKER, Operation.OPERATE, ApiKey
-    ends = _as_handler(partial(tell_ends, node, quorum))
+    ends = _as_handler(partial(report_log_ends, node, quorum))
     return (
         Row(key.REPLICA_FETCH, node.fetch_sessions.fetch, broker, operate, _broker),
         Row(key.REPLICA_PROGRESS, node.fetch_sessions.progress, broker, operate, _cluster),
@@ -213,7 +213,7 @@ def link_rows(links: LinksApi, node: Node) -> Iterable[Row]:
     """Return the rows of the link APIs. The source lists only readable resources."""
     client, broker, key = Callers.CLIENT, Callers.BROKER, ApiKey
     describe, read, operate = Operation.DESCRIBE, Operation.READ, Operation.OPERATE
-    changes = tell_changes(key.ALTER_LINK, node.state)
+    changes = change_describer(key.ALTER_LINK, node.state)
     return (
         Row(key.ALTER_LINK, links.handle, client, operate, _link_action, changes=changes),
         Row(key.DESCRIBE_LINKS, links.describe, client, describe, _cluster),
@@ -292,9 +292,11 @@ def _user(request: Any) -> Iterable[Resource]:
     return (Resource("user", "*" if request.action == "list" else request.user),)
 
 
-def _users_shown(answer: Any, shows: Callable[[Resource], bool]) -> Any:
+def _users_shown(response: Any, shows: Callable[[Resource], bool]) -> Any:
     """Filter a response to the users that the caller may manage."""
-    return answer._replace(users=tuple(e for e in answer.users if shows(Resource("user", e.name))))
+    return response._replace(
+        users=tuple(e for e in response.users if shows(Resource("user", e.name)))
+    )
 
 
 def _subscription(request: Any) -> Iterator[Resource]:
@@ -304,21 +306,23 @@ def _subscription(request: Any) -> Iterator[Resource]:
         yield Resource("topic", name)
 
 
-def _topics_shown(answer: Any, shows: Callable[[Resource], bool]) -> Any:
+def _topics_shown(response: Any, shows: Callable[[Resource], bool]) -> Any:
     """The metadata of those topics that the caller may see."""
-    seen = tuple(topic for topic in answer.topics if shows(Resource("topic", topic.name)))
-    return answer._replace(topics=seen)
+    seen = tuple(topic for topic in response.topics if shows(Resource("topic", topic.name)))
+    return response._replace(topics=seen)
 
 
-def _health_shown(answer: Any, shows: Callable[[Resource], bool]) -> Any:
+def _health_shown(response: Any, shows: Callable[[Resource], bool]) -> Any:
     """A broker's health; only callers who may see the cluster get the reasons."""
     if shows(CLUSTER):
-        return answer
-    return answer._replace(components=tuple(one._replace(reason=None) for one in answer.components))
+        return response
+    return response._replace(
+        components=tuple(one._replace(reason=None) for one in response.components)
+    )
 
 
-def _status_shown(answer: Any, shows: Callable[[Resource], bool]) -> Any:
-    return redact_topics(answer, lambda topic: shows(Resource("topic", topic)))
+def _status_shown(response: Any, shows: Callable[[Resource], bool]) -> Any:
+    return redact_topics(response, lambda topic: shows(Resource("topic", topic)))
 
 
 def _cluster(_: Any) -> Iterable[Resource]:
@@ -370,8 +374,8 @@ def _groups(request: Any) -> Iterator[Resource]:
     return (Resource("group", name) for name in request.groups or ())
 
 
-def _groups_shown(answer: Any, shows: Callable[[Resource], bool]) -> Any:
+def _groups_shown(response: Any, shows: Callable[[Resource], bool]) -> Any:
     """Filter a response to the groups and topics that the caller may see."""
     is_shown = cache(lambda topic: shows(Resource("topic", topic)))
-    seen = (each for each in answer.groups if shows(Resource("group", each.group)))
-    return answer._replace(groups=tuple(without_hidden_topics(each, is_shown) for each in seen))
+    seen = (each for each in response.groups if shows(Resource("group", each.group)))
+    return response._replace(groups=tuple(without_hidden_topics(each, is_shown) for each in seen))

@@ -98,7 +98,7 @@ class TransactionsApi:
         found.sort(key=lambda each: each.transaction_id)
         return DescribeTransactionsResponse(0, None, tuple(found))
 
-    async def enlist(self, call: Call, request: EnlistRequest) -> EnlistResponse:
+    async def add_to_transaction(self, call: Call, request: EnlistRequest) -> EnlistResponse:
         """Add another broker's partitions to their transactions."""
         del call
         if not request.partitions:

@@ -63,7 +63,7 @@ def earlier(schemas: Schemas, subject: str) -> tuple[VersionRecord, ...]:
     record, rule = schemas.subjects.get(subject), rule_of(schemas, subject)
     if record is None or rule == "NONE":
         return ()
-    newest = record.living[::-1]
+    newest = record.live_versions[::-1]
     return newest if rule.endswith("_TRANSITIVE") else newest[:1]
 
 
@@ -180,12 +180,12 @@ def delete_subject(
     subject = find_subject(schemas, name, deleted=True)
     check_writable(schemas, name)
     if permanent:
-        if subject.living:
+        if subject.live_versions:
             detail = f"Subject '{name}' was not deleted first before being permanently deleted"
             raise SchemaError(40405, detail)
         chosen = subject.versions
     else:
-        chosen = subject.living
+        chosen = subject.live_versions
         if not chosen:
             detail = f"Subject '{name}' was soft deleted.Set permanent=true to delete permanently"
             raise SchemaError(40404, detail)
@@ -292,7 +292,7 @@ def set_mode(schemas: Schemas, subject: str | None, mode: str, *, force: bool) -
         raise SchemaError(42204, f"Invalid mode {mode!r:.60}. Valid values are {', '.join(MODES)}")
     before = schemas.subjects.get(subject) if subject is not None else None
     has_some = any(e.versions for e in schemas.subjects.values()) if subject is None else (
-        before is not None and bool(before.living)
+        before is not None and bool(before.live_versions)
     )  # fmt: skip
     if mode == IMPORT and has_some and not force:
         detail = "Cannot import since found existing subjects; with force=true ids are compared"

@@ -129,7 +129,7 @@ def find_subject(schemas: Schemas, name: str, *, deleted: bool = False) -> Subje
         SchemaError: The subject does not exist.
     """
     subject = schemas.subjects.get(name)
-    if subject is None or not (subject.versions if deleted else subject.living):
+    if subject is None or not (subject.versions if deleted else subject.live_versions):
         raise SchemaError(NO_SUBJECT, f"Subject '{name:.300}' not found.")
     return subject
 
@@ -143,9 +143,9 @@ def find_version(
         SchemaError: The subject or version does not exist.
     """
     subject = find_subject(schemas, name, deleted=deleted)
-    versions = subject.versions if deleted else subject.living
+    versions = subject.versions if deleted else subject.live_versions
     if number == LATEST:
-        return (subject.living or versions)[-1]
+        return (subject.live_versions or versions)[-1]
     found = next((each for each in versions if each.number == number), None)
     if found is None:
         raise SchemaError(NO_VERSION, f"Version {number} not found.")
@@ -161,7 +161,7 @@ def find_by_metadata(
         SchemaError: No version matches.
     """
     subject = find_subject(schemas, name, deleted=deleted)
-    for version in reversed(subject.versions if deleted else subject.living):
+    for version in reversed(subject.versions if deleted else subject.live_versions):
         match json.loads(schemas.records[version.schema_id].more or "{}"):
             case {"metadata": {"properties": dict(has)}} if wanted.items() <= has.items():
                 return version

@@ -32,10 +32,10 @@ def inherit(schemas: Schemas, subject: str, sent: Sent, number: int = 0) -> Sent
         SchemaError: Its own and the inherited fields together are too large.
     """
     record = schemas.subjects.get(subject)
-    living = record.living if record else ()
-    if record is None or not living or sent.schema_id:
+    alive = record.live_versions if record else ()
+    if record is None or not alive or sent.schema_id:
         return sent
-    latest = json.loads(schemas.records[living[-1].schema_id].more or "{}")
+    latest = json.loads(schemas.records[alive[-1].schema_id].more or "{}")
     inherited = {key: latest[key] for key in sent.omitted if key in latest}
     if not inherited:
         return sent

@@ -115,7 +115,7 @@ class Registry:
     def __init__(self, node: Node, quorum: MetadataQuorum) -> None:
         self.node = node
         self._quorum = quorum
-        self._judge = WorkerClient()
+        self._worker_client = WorkerClient()
         self._known: dict[tuple[object, ...], tuple[bytes, str, str]] = {}
         self._known_bytes = 0
         self._changing = asyncio.Lock()
@@ -127,7 +127,7 @@ class Registry:
 
     def close(self) -> None:
         """Stop the worker process that parses schemas."""
-        self._judge.close()
+        self._worker_client.close()
 
     def doubt(self) -> str:
         """Why the callers' permissions may be out of date on this broker; empty if they are not."""
@@ -164,7 +164,7 @@ class Registry:
         key = (sent.kind, source)
         known = self._known.get(key)
         if known is None:
-            known = await self._judge.ask([sent.kind], "read", sent.kind, source)
+            known = await self._worker_client.ask([sent.kind], "read", sent.kind, source)
             if len(self._known) >= _KNOWN_MAX or self._known_bytes > _KNOWN_BYTES_MAX:
                 self._known, self._known_bytes = {}, 0
             self._known[key] = known
@@ -193,8 +193,10 @@ class Registry:
         """A Protobuf schema as its descriptor in base64; the text of any other kind."""
         if record.kind != "PROTOBUF":
             return record.text
-        answer: str = await self._judge.ask([record.kind], "serialize", self.source(record))
-        return answer
+        response: str = await self._worker_client.ask(
+            [record.kind], "serialize", self.source(record)
+        )
+        return response
 
     async def differences(
         self, sent: Sent, earlier: Sequence[tuple[int, int]], rule: str
@@ -219,7 +221,7 @@ class Registry:
                 f"version {others[0]} has another schemaType, and the compatibility level is {rule}"
             ]
         source = contents.source_of(schemas, sent.text, sent.references)
-        found = await self._judge.ask(
+        found = await self._worker_client.ask(
             [sent.kind],
             "compare",
             sent.kind,
@@ -229,8 +231,8 @@ class Registry:
         )
         return [
             f"{why} (version {number}, rule {rule})"
-            for (number, _), told in zip(records, found, strict=True)
-            for why in told
+            for (number, _), reported in zip(records, found, strict=True)
+            for why in reported
         ]
 
     async def decode(
@@ -271,10 +273,12 @@ class Registry:
             return found
         try:
             kinds = {kind for kind, _ in sources.values()}
-            answers = await self._judge.ask(kinds, "decode", sources, list(chosen.values()))
+            responses = await self._worker_client.ask(
+                kinds, "decode", sources, list(chosen.values())
+            )
         except SchemaError as error:
-            answers = [("", error.detail)] * len(chosen)
-        for (place, (schema_id, _)), (text, problem) in zip(chosen.items(), answers, strict=True):
+            responses = [("", error.detail)] * len(chosen)
+        for (place, (schema_id, _)), (text, problem) in zip(chosen.items(), responses, strict=True):
             found[place] = Decoded(schema_id, sources[schema_id][0], text, problem)
         return found
 
@@ -297,9 +301,9 @@ class Registry:
                 raise SchemaError(50301, f"the schemas cannot change now: {author.doubt}")
             await author.pay()  # before the lock: other callers do not wait for this one's quota
         async with self._changing:
-            change, answer = decide(self.schemas)
+            change, response = decide(self.schemas)
             if change is None:
-                return answer
+                return response
             audit = self.node.server.audit
             if audit is None:
                 return await self._make(decide)
@@ -326,12 +330,12 @@ class Registry:
         loop, problem = self.node.server.loop, "the registry is busy"
         ends_s = loop.time() + CHANGE_S
         while loop.time() < ends_s:
-            change, answer = decide(self.schemas)
+            change, response = decide(self.schemas)
             if change is None:
-                return answer
+                return response
             try:
                 if await self._quorum.propose(change):
-                    return answer
+                    return response
             except (RefusedError, UncertainError) as error:
                 problem = str(error)
                 if isinstance(error, RefusedError) and error.code != ErrorCode.NO_QUORUM:
@@ -339,7 +343,7 @@ class Registry:
                 await asyncio.sleep(_RETRY_S)
             await self._quorum.catch_up(CATCH_UP_S)
             if self._is_made(change):  # by a proposal whose response was lost
-                return answer
+                return response
         raise SchemaError(50301, f"the schemas cannot change now: {problem}")
 
     def _is_made(self, change: ChangeSchemas) -> bool:
@@ -374,14 +378,14 @@ class Registry:
                     await self._check_fits(subject, new.sent)
 
             def decide(
-                now: Schemas, new: ParsedSchema = new, judged: object = (before, *rules)
+                now: Schemas, new: ParsedSchema = new, assessed: object = (before, *rules)
             ) -> tuple[ChangeSchemas | None, int]:
                 read, digest, text, _ = new
                 there = _id_if_same(read, changes.known(now, subject, digest))
                 if there is not None:
                     return None, there
                 rules = changes.rule_of(now, subject), changes.mode_of(now, subject)
-                if (now.subjects.get(subject), *rules) != judged:
+                if (now.subjects.get(subject), *rules) != assessed:
                     return None, 0  # compatibility must be checked again
                 contents.fixed(now, read.references)
                 return changes.register(now, subject, read, digest, text)

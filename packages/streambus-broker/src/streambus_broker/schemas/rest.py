@@ -70,7 +70,7 @@ class Answer(NamedTuple):
     body: Any
 
 
-async def answer(registry: Registry, ask: Ask) -> Answer:
+async def handle_request(registry: Registry, ask: Ask) -> Answer:
     """Handle a request, converting errors to error responses."""
     try:
         body = await _Call(registry, ask).run()
@@ -176,7 +176,7 @@ class _Call:
             for name, each in self._registry.schemas.subjects.items()
             if each.versions
             and name.startswith(prefix)
-            and (not each.living if only else hidden or each.living)
+            and (not each.live_versions if only else hidden or each.live_versions)
             and self._permissions.may("describe", name)
         )
 
@@ -184,7 +184,7 @@ class _Call:
         schemas, found = self._registry.schemas, []
         for name in self._subjects():
             subject = schemas.subjects[name]
-            versions = subject.versions if self._flag("deleted") else subject.living
+            versions = subject.versions if self._flag("deleted") else subject.live_versions
             chosen = versions[-1:] if self._flag("latestOnly") else versions
             found += [self._shown(name, each) for each in chosen]
         return self._page(found)
@@ -289,8 +289,8 @@ class _Call:
             earlier = list(changes.earlier(schemas, subject))
         pairs = [(each.number, each.schema_id) for each in earlier]
         found = await registry.differences(new.sent, pairs, rule)
-        told: dict[str, Any] = {"is_compatible": not found}
-        return told | ({"messages": found} if self._flag("verbose") else {})
+        body: dict[str, Any] = {"is_compatible": not found}
+        return body | ({"messages": found} if self._flag("verbose") else {})
 
     async def _decode(self) -> list[Any]:
         """Decode ``{"records": [base64, …]}``; a StreamBus extension of the API."""
@@ -335,12 +335,12 @@ class _Call:
                 self._permissions.check("describe", subject)
                 if not self._own(kind, subject) and not self._flag("defaultToGlobal"):
                     raise _no_rule(kind, subject)
-            return self._told(kind, subject)
+            return self._effective(kind, subject)
         if subject is None:
             self._permissions.check_all("operate")
         else:
             self._permissions.check("manage", subject)
-        before, wanted, force = self._told(kind, subject), "", self._flag("force")
+        before, wanted, force = self._effective(kind, subject), "", self._flag("force")
         key = "compatibility" if kind == "config" else "mode"
         if method == "PUT":
             wanted = self._said(key)
@@ -377,7 +377,7 @@ class _Call:
             return ""
         return record.compatibility if kind == "config" else record.mode
 
-    def _told(self, kind: str, subject: str | None) -> dict[str, str]:
+    def _effective(self, kind: str, subject: str | None) -> dict[str, str]:
         """The rule or mode in force."""
         schemas = self._registry.schemas
         own = "" if subject is None else self._own(kind, subject)

@@ -48,13 +48,13 @@ def main(limit_s: float) -> None:
             return
         task, *arguments = request
         signal.setitimer(signal.ITIMER_REAL, limit_s)  # the signal ends even a parser in C
-        response = _answer(_TASKS[task], arguments)
+        response = _run_task(_TASKS[task], arguments)
         responses.write(pack(response))
         responses.flush()
         signal.setitimer(signal.ITIMER_REAL, 0)
 
 
-def _answer(task: Callable[..., Any], arguments: Sequence[Any]) -> list[Any]:
+def _run_task(task: Callable[..., Any], arguments: Sequence[Any]) -> list[Any]:
     try:
         return [DONE, task(*arguments)]
     except (InvalidSchemaError, RecursionError) as error:
@@ -139,10 +139,10 @@ def _compare(kind: str, source: Any, earlier: Any, directions: str) -> list[list
     found = []
     for each in earlier:
         old = _parse(kind, Source(*each))
-        told = form.differences(new, old) if "B" in directions else []
+        differences = form.differences(new, old) if "B" in directions else []
         if "F" in directions:
-            told += form.differences(old, new)
-        found.append(told)
+            differences += form.differences(old, new)
+        found.append(differences)
     return found
 
 

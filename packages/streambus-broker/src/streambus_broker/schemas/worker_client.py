@@ -1,7 +1,7 @@
 """The client of the schema worker process, which is started on first use.
 
-The worker is killed if a task exceeds `ANSWER_S`, or after an idle period. Requests that arrive
-meanwhile wait for the next worker.
+The worker is killed if a task exceeds `RESPONSE_TIMEOUT_S`, or after an idle period. Requests that
+arrive meanwhile wait for the next worker.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from streambus_broker.schemas.worker_process import LOAD_S, WorkerProcess
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
 
-ANSWER_S = 10.0
+RESPONSE_TIMEOUT_S = 10.0
 _WAITING_MAX = 100
 """The most requests that may wait for the worker; further requests are rejected."""
 _INSTALL = (
@@ -79,7 +79,7 @@ class WorkerClient:
         self._check_open()
         if unloaded := sorted(set(kinds) - worker.loaded):
             return [MISSING, f"loading it for {unloaded[0]} failed"]
-        return [INVALID, f"the parser crashed, or took more than {ANSWER_S:g} s"]
+        return [INVALID, f"the parser crashed, or took more than {RESPONSE_TIMEOUT_S:g} s"]
 
     def _check_open(self) -> None:
         if self._is_closed:
@@ -100,4 +100,4 @@ async def _ask(worker: WorkerProcess, kinds: Collection[str], request: Sequence[
             if response is None or response[0] != DONE:
                 return response
             worker.loaded.add(kind)
-    return await worker.exchange(request, ANSWER_S)
+    return await worker.exchange(request, RESPONSE_TIMEOUT_S)

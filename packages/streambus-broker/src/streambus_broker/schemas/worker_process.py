@@ -44,7 +44,7 @@ class WorkerProcess(asyncio.Protocol):
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._received = bytearray()
-        self._answer: asyncio.Future[Any] | None = None
+        self._run_task: asyncio.Future[Any] | None = None
         self._deadline_s = self._loop.time() + IDLE_S
         self._timer = self._loop.call_later(_CHECK_S, self._check_deadline)
 
@@ -73,9 +73,9 @@ class WorkerProcess(asyncio.Protocol):
             return None
         self._transport.write(pack(request))
         self._deadline_s = self._loop.time() + limit_s
-        self._answer = self._loop.create_future()
+        self._run_task = self._loop.create_future()
         try:
-            return await self._answer
+            return await self._run_task
         except asyncio.CancelledError:
             self.close()  # its response would be matched to the next request
             raise
@@ -112,7 +112,7 @@ class WorkerProcess(asyncio.Protocol):
         self.close()
 
     def _give(self, response: Any) -> None:
-        waiting, self._answer = self._answer, None
+        waiting, self._run_task = self._run_task, None
         if waiting is not None and not waiting.done():
             waiting.set_result(response)
 

@@ -56,7 +56,7 @@ if TYPE_CHECKING:
     from streambus_storage import Damage
 
 PIECE_BYTES = 1 << 20
-_ANSWER_S = 10.0
+_RESPONSE_TIMEOUT_S = 10.0
 
 
 class Span(NamedTuple):
@@ -300,13 +300,13 @@ class Repairer:
             raise NotRepairedError("is not connected")
         topic, partition = replica.topic, replica.partition
         ends = ReplicaDigestRequest(topic, partition, offset, offset, 1)
-        known = await link.request(ends, ReplicaDigestResponse, _ANSWER_S)
+        known = await link.request(ends, ReplicaDigestResponse, _RESPONSE_TIMEOUT_S)
         if known.error:
             raise NotRepairedError(known.detail or "cannot describe its log")
         rack = self._node.state.brokers[broker_id].rack or ""  # a follower serves its own rack
         wanted = FetchPartition(topic, partition, offset, -1, PIECE_BYTES)
         request = FetchRequest(0, 0, PIECE_BYTES, (wanted,), rack)
-        (found,) = (await link.request(request, FetchResponse, _ANSWER_S)).partitions
+        (found,) = (await link.request(request, FetchResponse, _RESPONSE_TIMEOUT_S)).partitions
         if found.error or not found.batches:  # an empty response must not erase records
             raise NotRepairedError(found.detail or "has no records at that offset yet")
         log = replica.stored.log

@@ -40,10 +40,10 @@ if TYPE_CHECKING:
     from streambus_broker.telemetry.logs import Logger
     from streambus_storage import LSMTree, Scrubbed
 
-LOOK_S = 1.0
+CHECK_INTERVAL_S = 1.0
 NEVER = -1
 _SLICE_BYTES = 256 * 1024
-_ANSWER_S = 30.0
+_RESPONSE_TIMEOUT_S = 30.0
 _AGAIN_S = 10.0
 """The pause after a failed repair: other replicas may be offline, or still compacting."""
 _NO_MAJORITY = (
@@ -101,7 +101,7 @@ class Scrubber:
         self.read_bytes = self.found = self.mended = 0
         self._node = node
         self._meta = meta
-        self._rested_s = 0.0
+        self._paused_s = 0.0
         self._quorum = quorum
         self._link = link = quorum.transport.link
         self._aside = aside
@@ -142,11 +142,11 @@ class Scrubber:
 
     # --- repair --------------------------------------------------------------------------------
 
-    async def tend(self) -> None:
+    async def maintain(self) -> None:
         """Repair damage as it is found, forever."""
         while True:
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(LOOK_S):
+                async with asyncio.timeout(CHECK_INTERVAL_S):
                     await self._due.wait()
             self._due.clear()
             met, self._met = self._met, {}
@@ -263,7 +263,7 @@ class Scrubber:
 
     # --- rounds --------------------------------------------------------------------------------
 
-    async def look(self) -> None:
+    async def check(self) -> None:
         """Run a complete scrub if one is due.
 
         A round waits while records cannot be written. Its flush would fail, and health would report
@@ -302,9 +302,9 @@ class Scrubber:
         """Sleep long enough to keep reads within the rate limit."""
         node = self._node
         self.read_bytes += size_bytes
-        due_s = self._rested_s + size_bytes / node.config.scrub_bytes_per_s
+        due_s = self._paused_s + size_bytes / node.config.scrub_bytes_per_s
         await asyncio.sleep(max(0, due_s - node.loop.time()))
-        self._rested_s = node.loop.time()
+        self._paused_s = node.loop.time()
 
     async def _read_through(self, replica: Replica) -> None:
         """Check each batch of a log, and compare it with another replica: the leader, if any."""
@@ -357,7 +357,7 @@ class Scrubber:
         link = self._link(broker_id)
         if link is not None:
             with contextlib.suppress(PeerError):
-                found = await link.request(request, ReplicaDigestResponse, _ANSWER_S)
+                found = await link.request(request, ReplicaDigestResponse, _RESPONSE_TIMEOUT_S)
                 start = request.start_offset
                 if not found.error and found.log_start_offset <= start < found.next_offset:
                     return found
@@ -441,6 +441,6 @@ def scrub(
 ) -> Scrubber:
     """Run the scrubbing rounds and repairs in the background; see `Scrubber`."""
     scrubber = Scrubber(node, quorum, meta, aside, logger("storage"))
-    jobs.every(LOOK_S, "scrub", scrubber.look)
-    jobs.keep("mend", scrubber.tend)
+    jobs.every(CHECK_INTERVAL_S, "scrub", scrubber.check)
+    jobs.keep("mend", scrubber.maintain)
     return scrubber

@@ -15,7 +15,7 @@ import ipaddress
 
 PLACES = 16
 DELAY_S_MIN, DELAY_S_MAX = 0.1, 5.0
-FORGIVEN_S = 60.0
+FAILURE_EXPIRY_S = 60.0
 _ADDRESSES_MAX = 10_000
 
 
@@ -47,7 +47,7 @@ class Attempts:
         if len(self._addresses) >= _ADDRESSES_MAX:
             self._forget(now_s)
         known = self._addresses.setdefault(network_of(address), _Address())
-        if now_s - known.last_s > FORGIVEN_S:
+        if now_s - known.last_s > FAILURE_EXPIRY_S:
             known.failures = 0
         delay_s = min(DELAY_S_MIN * 2.0 ** min(known.failures, 10), DELAY_S_MAX)
         known.failures += 1
@@ -59,7 +59,7 @@ class Attempts:
         self._addresses = {
             address: known
             for address, known in self._addresses.items()
-            if now_s - known.last_s <= FORGIVEN_S
+            if now_s - known.last_s <= FAILURE_EXPIRY_S
         }
 
 

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from streambus_broker.telemetry.logs import Logger
     from streambus_storage import AppendFile, FileSystem
 
-TEND_S = 1.0
+MAINTENANCE_INTERVAL_S = 1.0
 _FILES = 16
 _SUFFIX = ".jsonl"
 _RESERVE = "RESERVE"
@@ -111,9 +111,9 @@ class AuditLog:
             what: The authentication method, or the denied operation.
         """
         happening = Event(event, "" if who is None else str(who), address, _short(what))
-        told = self._tally.is_new(happening, self._loop.time())
-        if told is not None:
-            self._try(event, _facts(told))
+        reported = self._tally.is_new(happening, self._loop.time())
+        if reported is not None:
+            self._try(event, _facts(reported))
 
     def begin_change(
         self, who: Principal | None, address: str, what: str, before: Mapping[str, Any]
@@ -150,7 +150,7 @@ class AuditLog:
         """
         self._try("outcome", {"of": number, "result": _short(result), "after": _short(after)})
 
-    async def look_for(self, number: int, seal: str, *, is_new_directory: bool) -> None:
+    async def check_present(self, number: int, seal: str, *, is_new_directory: bool) -> None:
         """Log a finding if an entry known to the cluster is missing; runs once per start.
 
         Args:
@@ -189,7 +189,7 @@ class AuditLog:
                 raise RefusedError(ErrorCode.STORAGE_FAILED, detail) from error
             self.synced = newest
 
-    async def tend(self) -> None:
+    async def maintain(self) -> None:
         """Log the counts of repeated events, sync, and remove old files; call it each second."""
         for happening, times in self._tally.ended(self._loop.time()):
             self._try(happening.event, _facts(happening) | {"times": times})
@@ -285,8 +285,8 @@ class AuditLog:
     def _fail(self, error: OSError) -> None:
         self.lost += 1
         if not self.problem:
-            told = "the audit log cannot be written; changes are rejected until it is writable"
-            self._logger.error("audit", told, category="storage", error=error)
+            reported = "the audit log cannot be written; changes are rejected until it is writable"
+            self._logger.error("audit", reported, category="storage", error=error)
         self.problem = error.strerror or str(error)
 
     def _take_reserve(self) -> None:
@@ -370,11 +370,11 @@ def _facts(happening: Event) -> dict[str, Any]:
     return {name: value for name, value in names.items() if value}
 
 
-def _short(told: Any) -> Any:
+def _short(reported: Any) -> Any:
     """Truncate long strings recursively, and limit the number of nonexistent resources."""
-    if isinstance(told, str):
-        return told if len(told) <= _CHARACTERS_MAX else f"{told[:_CHARACTERS_MAX]}..."
-    if not isinstance(told, dict):
-        return told
-    left_out = set([name for name, value in told.items() if value is None][_ABSENT_MAX:])
-    return {_short(name): _short(value) for name, value in told.items() if name not in left_out}
+    if isinstance(reported, str):
+        return reported if len(reported) <= _CHARACTERS_MAX else f"{reported[:_CHARACTERS_MAX]}..."
+    if not isinstance(reported, dict):
+        return reported
+    left_out = set([name for name, value in reported.items() if value is None][_ABSENT_MAX:])
+    return {_short(name): _short(value) for name, value in reported.items() if name not in left_out}

@@ -92,7 +92,7 @@ class Authority:
         self.domain = _domain(certificate)
 
     @classmethod
-    def found(cls, clock: Callable[[], dt.datetime] | None = None) -> Authority:
+    def create(cls, clock: Callable[[], dt.datetime] | None = None) -> Authority:
         """Create a CA with a unique name; ``clock`` is as in the constructor."""
         key = ec.generate_private_key(ec.SECP256R1())
         name = _name(_OURS + secrets.token_hex(8))
@@ -189,9 +189,9 @@ class Authority:
             AuthorityError: The request is malformed, or not signed by its own key. Or as `issue`.
         """
         try:
-            asked = x509.load_pem_x509_csr(request)
-            key = asked.public_key()
-            good = asked.is_signature_valid and isinstance(key, ec.EllipticCurvePublicKey)
+            requested = x509.load_pem_x509_csr(request)
+            key = requested.public_key()
+            good = requested.is_signature_valid and isinstance(key, ec.EllipticCurvePublicKey)
         except (ValueError, TypeError, UnsupportedAlgorithm) as exc:
             raise AuthorityError(f"invalid signing request: {exc}") from exc
         if not good:

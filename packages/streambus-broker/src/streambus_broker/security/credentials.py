@@ -127,7 +127,7 @@ class Credentials:
         """Whether all CAs of a connection's TLS context are still trusted."""
         return context in self._trusted
 
-    def look(self, now_ms: int, logger: Logger) -> None:
+    def check(self, now_ms: int, logger: Logger) -> None:
         """Reload changed files, and warn if a certificate expires soon.
 
         Args:
@@ -212,7 +212,7 @@ class Credentials:
         peer = self._context(ssl.PROTOCOL_TLS_CLIENT)
         peer.check_hostname = False  # `network.peers` verifies the node id instead
         try:
-            certificate, in_der = _greet(data, peer)
+            certificate, in_der = _do_handshake(data, peer)
         except ssl.SSLError as exc:
             code = getattr(exc, "verify_code", 0)
             if code == _NOT_YET_VALID:
@@ -294,7 +294,9 @@ def made_s(certificate: Mapping[str, Any]) -> float:
     return begins_s + (3600 if str(issuer.get("commonName", "")).startswith("StreamBus ") else 0)
 
 
-def _greet(server: ssl.SSLContext, client: ssl.SSLContext) -> tuple[dict[str, object], bytes]:
+def _do_handshake(
+    server: ssl.SSLContext, client: ssl.SSLContext
+) -> tuple[dict[str, object], bytes]:
     """Run a handshake in memory; return the server's certificate, parsed and as DER.
 
     Raises:

@@ -33,7 +33,7 @@ def load_tokens(
         from streambus_broker.security.tokens import Tokens
     except ImportError as exc:
         raise BrokerError("oauth_issuer needs `pip install 'PyJWT[crypto]>=2.15.1,<3'`") from exc
-    return Tokens(config, clock_ms).judge
+    return Tokens(config, clock_ms).evaluate
 
 
 def load_credentials(config: BrokerConfig) -> Credentials | None:

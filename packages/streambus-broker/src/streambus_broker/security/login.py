@@ -61,11 +61,11 @@ class Slow(NamedTuple):
     """A step that would block the event loop, with computation or a network call.
 
     Attributes:
-        judge: Runs the step; call it on a thread. Raises `SaslError`.
+        evaluate: Runs the step; call it on a thread. Raises `SaslError`.
         asks_others: Whether it may wait for an external server.
     """
 
-    judge: Callable[[], Passed]
+    evaluate: Callable[[], Passed]
     asks_others: bool = False
 
 
@@ -130,12 +130,12 @@ class _Plain:
         mechanism = self._keys.mechanism_of(user)
         kept = self._keys.keys(mechanism, user)
 
-        def judge() -> Passed:
+        def evaluate() -> Passed:
             if not check_password(mechanism, password, kept):
                 raise SaslError("the name or the password is wrong")
             return Passed(user)
 
-        return Slow(judge)
+        return Slow(evaluate)
 
 
 class _Bearer:
@@ -144,19 +144,19 @@ class _Bearer:
             raise SaslError("OAUTHBEARER sends the token in cleartext: use it with TLS")
         if checks.tokens is None:
             raise SaslError("this broker does not accept tokens: see the oauth_* settings")
-        self._judge = checks.tokens
+        self._verify_login = checks.tokens
 
     def step(self, message: bytes) -> bytes | Passed | Slow:
         """See `Login`."""
         name, token = read_bearer(message)
 
-        def judge() -> Passed:
-            passed = self._judge(token)
+        def evaluate() -> Passed:
+            passed = self._verify_login(token)
             if name not in ("", passed.user):
                 raise SaslError("the authorization ID must match the token's user")
             return passed
 
-        return Slow(judge, asks_others=True)
+        return Slow(evaluate, asks_others=True)
 
 
 _MECHANISMS: dict[str, Callable[[str, Checks, Channel, str], Login]] = {

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from streambus_broker.security.authority import Authority
 
-_ANSWER_S = 10.0
+_RESPONSE_TIMEOUT_S = 10.0
 
 
 def is_accepted(authority: Authority, host: str, port: int) -> bool:
@@ -20,7 +20,7 @@ def is_accepted(authority: Authority, host: str, port: int) -> bool:
     """
     context = ssl.create_default_context(cadata=authority.trusted.decode())
     context.check_hostname = False  # only the issuer matters here, not the name
-    with socket.create_connection((host, port), _ANSWER_S) as plain:
+    with socket.create_connection((host, port), _RESPONSE_TIMEOUT_S) as plain:
         try:
             context.wrap_socket(plain).close()
         except ssl.SSLCertVerificationError:

@@ -133,7 +133,7 @@ class Tokens:
         self._clock_ms = clock_ms
         self._keys = IssuerKeys(config.oauth_keys)
 
-    def judge(self, token: str) -> Passed:
+    def evaluate(self, token: str) -> Passed:
         """Verify a token; return its user and expiry. May block for some seconds.
 
         Raises:

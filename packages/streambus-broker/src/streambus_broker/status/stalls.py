@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
     from streambus_broker.partitions.replica import Replica
 
-LOOK_S = 2.0
+CHECK_INTERVAL_S = 2.0
 STALL_S = 5.0
 """The stall threshold; commits, failovers and coordinator loading normally take much less."""
 LONG_TRANSACTION_S = 15.0
@@ -35,14 +35,14 @@ class Stalls:
         self._coordinators = coordinators
         self._since_s: dict[tuple[Replica, str, int], float] = {}
 
-    def look(self) -> None:
+    def check(self) -> None:
         """Start tracking new waits, and drop finished waits."""
         now_s, before = self._node.loop.time(), self._since_s
         self._since_s = {wait: before.get(wait, now_s) for wait in self._waits()}
 
     def conditions(self) -> list[BrokerCondition]:
         """The waits that have lasted too long."""
-        self.look()
+        self.check()
         now_s = self._node.loop.time()
         found: dict[str, list[PartitionName]] = {}
         for (replica, kind, _), since_s in self._since_s.items():
@@ -56,7 +56,7 @@ class Stalls:
                 return "stable_offset_stuck"
             return kind if waited_s >= LONG_TRANSACTION_S else None
         assert replica.leading is not None
-        if self._node.living_in_sync(replica) < replica.leading.min_in_sync:
+        if self._node.live_isr_count(replica) < replica.leading.min_in_sync:
             # Waiting cannot help, and the metadata already explains the other stalls.
             return kind if kind == "records_hidden" else None
         return kind if waited_s >= STALL_S else None

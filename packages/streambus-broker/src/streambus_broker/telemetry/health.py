@@ -78,7 +78,7 @@ class Health(NamedTuple):
     components: tuple[Component, ...]
 
 
-def judge(facts: Facts) -> Health:
+def evaluate(facts: Facts) -> Health:
     """Derive a broker's health from its facts."""
     components = (
         _network(facts),

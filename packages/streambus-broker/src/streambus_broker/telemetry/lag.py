@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-_BUSY_S, _CALM_S = 0.1, 1.0
-_CALM_BYTES_PER_S = 16 * 1024
+_BUSY_S, _STEADY_S = 0.1, 1.0
+_STEADY_BYTES_PER_S = 16 * 1024
 """The request rate below which a broker is idle; three idle brokers exchange less than this."""
 _RECENT_S = 10.0
 
@@ -64,8 +64,8 @@ class LoopLag:
                 window_s = now_s
                 self.recent_max_s, self._coming_max_s = self._coming_max_s, 0.0
             received = received_bytes()
-            is_calm = received - before < _CALM_BYTES_PER_S * interval_s
-            interval_s, before = _CALM_S if is_calm else _BUSY_S, received
+            is_steady = received - before < _STEADY_BYTES_PER_S * interval_s
+            interval_s, before = _STEADY_S if is_steady else _BUSY_S, received
             if now_s - second_s >= 0.95:
                 second_s = now_s
                 each_second()

@@ -28,8 +28,8 @@ _BROKER_TIMEOUT_MS = 1000
 _SYNC_S_MAX = 0.002
 _RETRY_S = 0.2
 _READY_S = 30.0
-_LOOK_S = 0.02
-_TROUBLE_S_MAX = 2.0
+_POLL_INTERVAL_S = 0.02
+_FAULT_S_MAX = 2.0
 
 
 class SimulatedCluster:
@@ -196,7 +196,7 @@ class SimulatedCluster:
                 self.pause(node_id)
             else:
                 self.isolate(node_id)
-            await asyncio.sleep(_TROUBLE_S_MAX * random.random())
+            await asyncio.sleep(_FAULT_S_MAX * random.random())
             self.heal()
             self.resume(node_id)
             if not self.machines[node_id].alive:
@@ -213,7 +213,7 @@ class SimulatedCluster:
         while not all(map(_serves, self.machines.values())):
             if self.now_s > ends_s:
                 raise SimulationError(f"seed {self.seed}: not every broker is ready")
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_INTERVAL_S)
 
     # --- broker lifecycle ------------------------------------------------------------------------
 

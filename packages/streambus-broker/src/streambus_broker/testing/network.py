@@ -174,7 +174,7 @@ class SimulatedTransport(asyncio.Transport):
             return
         piece = bytes(data)
         network = self._network
-        if network.random.random() < network.trouble_probability and self._suffer(piece):
+        if network.random.random() < network.trouble_probability and self._inject_fault(piece):
             return
         self._unread_bytes += len(piece)
         self._send(piece)
@@ -198,7 +198,7 @@ class SimulatedTransport(asyncio.Transport):
 
     # --- the network's side --------------------------------------------------------------------
 
-    def _suffer(self, piece: bytes) -> bool:
+    def _inject_fault(self, piece: bytes) -> bool:
         """Inject a fault into a write; return whether the fault consumed the write."""
         network = self._network
         random, size = network.random, len(piece)
@@ -380,17 +380,17 @@ class SimulatedNetwork:
         self.faults = faults
         self._latency_min_s = faults.latency_min_s
         self._latency_range_s = faults.latency_max_s - faults.latency_min_s
-        self._troubles = {
+        self._failures = {
             "split": faults.split_probability,
             "reset": faults.reset_probability,
             "stall": faults.stall_probability,
             "silence": faults.silence_probability,
         }
-        self.trouble_probability = sum(self._troubles.values())
+        self.trouble_probability = sum(self._failures.values())
 
     def draw_trouble(self) -> str:
         """Draw the kind of fault for a faulty write."""
-        return self.random.choices(list(self._troubles), list(self._troubles.values()))[0]
+        return self.random.choices(list(self._failures), list(self._failures.values()))[0]
 
     def latency_s(self) -> float:
         """Draw a one-way latency."""

@@ -147,7 +147,7 @@ class Simulation:
         finally:
             asyncio.set_event_loop(None)
             self.loop.close()
-            self._forget_buried()
+            self._forget_killed_tasks()
         if self.errors:
             self._raise_first()
         return result
@@ -176,7 +176,7 @@ class Simulation:
             self.loop.run_until_complete(asyncio.gather(*tasks, return_exceptions=True))
         # Generators that are still open were left behind by killed processes: nobody closes them.
 
-    def _forget_buried(self) -> None:
+    def _forget_killed_tasks(self) -> None:
         """Release tasks that never end; anyio's state for each task keeps it alive.
 
         Otherwise the tasks would keep the whole simulation in memory. They are unwound here,

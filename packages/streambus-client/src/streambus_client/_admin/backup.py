@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from streambus_client._network.operations import Operation, Session
 
 _UNLIMITED = -1
-_UNTOLD = -2
+_NOT_REPORTED = -2
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +66,7 @@ def alter_backup(
         _limit("throttle_bytes_per_s", throttle_bytes_per_s),
     )
     response = yield from at_controller(session, request, "the backup", _code, deadline)
-    is_told = response.last_ms >= 0 and response.exact_ms != _UNTOLD
+    is_reported = response.last_ms >= 0 and response.exact_ms != _NOT_REPORTED
     return BackupStatus(
         response.url,
         _known(response.keep_ms),
@@ -77,7 +77,7 @@ def alter_backup(
         {each.topic: _known(each.behind_records) for each in response.topics},
         _known(response.restored_ms),
         _known(response.exact_ms),
-        response.exact_ms == response.last_ms if is_told else None,
+        response.exact_ms == response.last_ms if is_reported else None,
     )
 
 

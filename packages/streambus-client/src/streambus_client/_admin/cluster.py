@@ -147,7 +147,7 @@ def describe_cluster(session: Session, deadline: float) -> Operation[ClusterDesc
         response.applied,
         tuple(ClusterMember(*member) for member in response.members),
         response.partitions,
-        tuple(PartitionTrouble(*trouble) for trouble in response.trouble),
+        tuple(PartitionTrouble(*failure) for failure in response.trouble),
         response.level,
     )
 

@@ -21,10 +21,10 @@ from streambus_client._network.operations import (
     Operation,
     Pause,
     Session,
-    ask_one,
     at_leader,
     leader,
     refresh,
+    request_one,
 )
 from streambus_client._types import TopicPartition
 from streambus_client.errors import (
@@ -182,7 +182,7 @@ def list_groups(session: Session, deadline: float) -> Operation[list[GroupListin
         ClientError: a coordinator could not be reached before the deadline.
     """
     request = DescribeGroupsRequest(None, details=False)
-    responses = yield from ask_coordinators(session, request, deadline)
+    responses = yield from query_coordinators(session, request, deadline)
     found = {
         group.group: GroupListing(
             group.group, group.kind, _state(group), group.member_count, group.partition_count
@@ -193,7 +193,7 @@ def list_groups(session: Session, deadline: float) -> Operation[list[GroupListin
     return [found[name] for name in sorted(found)]
 
 
-def ask_coordinators(
+def query_coordinators(
     session: Session, request: tuple[Any, ...], deadline: float
 ) -> Operation[list[Any]]:
     """Send a request to every coordinator; return the responses.
@@ -203,13 +203,13 @@ def ask_coordinators(
     """
     responses = []
     yield from refresh(session, None, deadline)  # naming the topic would create it
-    asked: set[Address] = set()
+    requested: set[Address] = set()
     for number in range(session.cluster.partition_count(COORDINATION_TOPIC) or 0):
         where = TopicPartition(COORDINATION_TOPIC, number)
         address = yield from leader(session, where, deadline)
-        if address in asked:
+        if address in requested:
             continue
-        asked.add(address)
+        requested.add(address)
         backoff = session.backoff()
         while True:
             try:
@@ -367,7 +367,7 @@ def _count_markers(
         with suppress(ClientError):  # the lag is then an upper bound
             request = CountMarkersRequest(tuple(queries.values()))
             left_s = max(deadline - session.clock(), 0.001)
-            response = yield from ask_one(session, address, request, left_s)
+            response = yield from request_one(session, address, request, left_s)
             counts.update(zip(queries, response.counts, strict=False))
     return counts
 

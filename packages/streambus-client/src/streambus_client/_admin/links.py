@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from streambus_client._addresses import parse_addresses
 from streambus_client._admin.topics import at_controller
 from streambus_client._arguments import flag_of, text_of, texts_of, timeout_of
-from streambus_client._network.operations import Pause, ask_any
+from streambus_client._network.operations import Pause, request_any
 from streambus_client.errors import RequestTimedOutError, error_for
 from streambus_protocol import AlterLinkRequest, DescribeLinksRequest, ErrorCode
 
@@ -87,7 +87,7 @@ class LinkStatus:
 
 def list_links(session: Session, deadline: float) -> Operation[list[LinkStatus]]:
     """All links, sorted by name."""
-    response, _ = yield from ask_any(session, DescribeLinksRequest(), deadline)
+    response, _ = yield from request_any(session, DescribeLinksRequest(), deadline)
     return [_status(each) for each in response.links]
 
 
@@ -167,9 +167,11 @@ def _wait(
     what, began = f"{subject} of link {name!r}", session.clock()
     try:
         while True:
-            asked = session.clock()
-            link = yield from link_status(session, name, asked + session.options.request_timeout_s)
-            if holds(link, asked - began):
+            requested = session.clock()
+            link = yield from link_status(
+                session, name, requested + session.options.request_timeout_s
+            )
+            if holds(link, requested - began):
                 return link
             behind = sum(each.lag_records or 0 for each in link.topics)
             why = next(iter(link.problems), f"it is {link.state}, and {behind} record(s) behind")

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from streambus_client._admin.settings import alteration_text
 from streambus_client._admin.topics import at_controller, cluster_info
 from streambus_client._arguments import flag_of, node_of, partitions_of
-from streambus_client._network.operations import ask_one
+from streambus_client._network.operations import request_one
 from streambus_client._types import TopicPartition
 from streambus_client.errors import BrokerUnreachableError, ConnectionLostError, error_for
 from streambus_protocol import (
@@ -124,7 +124,9 @@ def copy_progress(
             continue
         left_s = max(0.001, min(session.options.request_timeout_s, deadline - session.clock()))
         try:
-            response = yield from ask_one(session, address, DescribeReplicasRequest(named), left_s)
+            response = yield from request_one(
+                session, address, DescribeReplicasRequest(named), left_s
+            )
         except (BrokerUnreachableError, ConnectionLostError):
             continue  # the broker is stopping or down, and will lose its leaderships
         if response.error:

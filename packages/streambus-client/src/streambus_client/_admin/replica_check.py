@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from streambus_client._arguments import nodes_of, partitions_of
-from streambus_client._network.operations import ask_one
+from streambus_client._network.operations import request_one
 from streambus_client.errors import ClientError
 from streambus_protocol import ReplicaDigestRequest
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 RANGE_BYTES = 8 * 1024 * 1024
 """The bytes that one request reads, which takes a broker a few milliseconds."""
-ANSWER_S = 30.0
+RESPONSE_TIMEOUT_S = 30.0
 """The time limit for one range; a broker that exceeds it is reported."""
 DIFFERENCES_MAX = 10
 """The most differences reported for one partition; further ones seldom add anything."""
@@ -64,9 +64,9 @@ def compare_replicas(
             request = ReplicaDigestRequest(
                 partition.topic, partition.partition, start, stop, bytes_max
             )
-            left_s = max(0.001, min(ANSWER_S, deadline - session.clock()))
+            left_s = max(0.001, min(RESPONSE_TIMEOUT_S, deadline - session.clock()))
             try:
-                response = yield from ask_one(session, address, request, left_s)
+                response = yield from request_one(session, address, request, left_s)
             except ClientError as error:
                 problem = str(error)
             else:

@@ -6,7 +6,7 @@ import json
 from typing import TYPE_CHECKING, Any
 
 from streambus_client._arguments import text_of
-from streambus_client._network.operations import ask_any
+from streambus_client._network.operations import request_any
 from streambus_client.errors import (
     IncompatibleSchemaError,
     InvalidArgumentError,
@@ -23,7 +23,7 @@ METHODS = ("GET", "POST", "PUT", "DELETE")
 _OK, _NOT_FOUND, _CONFLICT = 200, 404, 409
 
 
-def ask_schemas(
+def request_schemas(
     session: Session, method: str, path: str, body: Any, deadline: float
 ) -> Operation[Any]:
     """Send a registry REST call to any broker; return the JSON response."""
@@ -34,12 +34,12 @@ def ask_schemas(
     except (TypeError, ValueError) as error:
         raise InvalidArgumentError("body", f"cannot be written as JSON: {error}") from error
     request = SchemasRequest(method, text_of("path", path), sent)
-    response, _ = yield from ask_any(session, request, deadline)
+    response, _ = yield from request_any(session, request, deadline)
     if response.error:
         raise error_for(response.error, "schemas", response.detail or "")
-    told = json.loads(response.body)
+    document = json.loads(response.body)
     if response.status == _OK:
-        return told
-    code, detail = told["error_code"], told["message"]
+        return document
+    code, detail = document["error_code"], document["message"]
     kinds = {_NOT_FOUND: SchemaNotFoundError, _CONFLICT: IncompatibleSchemaError}
     raise kinds.get(response.status, SchemaRegistryError)(code, detail)

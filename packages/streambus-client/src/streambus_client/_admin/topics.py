@@ -15,9 +15,9 @@ from streambus_client._network.operations import (
     Operation,
     RetryDeadline,
     Session,
-    ask_any,
-    ask_one,
     refresh,
+    request_any,
+    request_one,
     response_timeout_s,
 )
 from streambus_client._types import (
@@ -169,7 +169,7 @@ def list_topics(session: Session, deadline: float) -> Operation[list[TopicListin
 def describe_topic(session: Session, name: str, deadline: float) -> Operation[TopicDescription]:
     """Describe a topic; unavailable offsets are -1."""
     topic = yield from _topic(session, name, deadline)
-    settings, _ = yield from ask_any(session, DescribeTopicsRequest((name,)), deadline)
+    settings, _ = yield from request_any(session, DescribeTopicsRequest((name,)), deadline)
     described = _only(settings.topics, "the settings")
     if described.error:
         raise error_for(described.error, f"topic {name!r}", described.detail or "")
@@ -268,7 +268,7 @@ def broker_health(session: Session, deadline: float) -> Operation[list[BrokerHea
         address = Address(broker.host, broker.port)
         circuit = session.circuits.state(address, session.clock())
         try:
-            response = yield from ask_one(session, address, HealthRequest(), left_s)
+            response = yield from request_one(session, address, HealthRequest(), left_s)
         except ClientError as error:
             lost = ComponentStatus("connection", "failed", str(error))
             healths.append(BrokerHealth(broker.node_id, False, False, 0, (lost,), circuit))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from streambus_client._admin.groups import ask_coordinators
+from streambus_client._admin.groups import query_coordinators
 from streambus_client._network.operations import Operation, Session, at_leader
 from streambus_client._types import TopicPartition
 from streambus_client.errors import TransactionNotFoundError
@@ -49,7 +49,7 @@ def list_transactions(session: Session, deadline: float) -> Operation[list[Trans
     Raises:
         ClientError: a coordinator could not be reached before the deadline.
     """
-    responses = yield from ask_coordinators(session, DescribeTransactionsRequest(None), deadline)
+    responses = yield from query_coordinators(session, DescribeTransactionsRequest(None), deadline)
     found = [_info(each) for response in responses for each in response.transactions]
     return sorted(found, key=lambda each: each.began_ms)
 

@@ -34,7 +34,7 @@ from streambus_client._admin.reassignments import (
     replace_broker,
 )
 from streambus_client._admin.replica_check import compare_replicas
-from streambus_client._admin.schemas import ask_schemas
+from streambus_client._admin.schemas import request_schemas
 from streambus_client._admin.settings import alteration_text, config_text
 from streambus_client._admin.topics import (
     alter_topic,
@@ -701,7 +701,7 @@ class AsyncAdmin(AsyncClient):
             NotAllowedError: the caller may not do this with the subject.
             BrokerUnreachableError: no broker responded in time.
         """
-        return await self._run(ask_schemas(self._session, method, path, body, self._deadline()))
+        return await self._run(request_schemas(self._session, method, path, body, self._deadline()))
 
     # --- Backup and restore -----------------------------------------------------------------------
 

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     from streambus_client._aio._pool import AsyncConnectionPool
     from streambus_client._aio._tasks import Tasks
-    from streambus_client._network.operations import Look
+    from streambus_client._network.operations import LeaderCheck
     from streambus_client._producer.core import ProducerCore
     from streambus_client._producer.sender import Callbacks, CallResult, ProduceCall
     from streambus_protocol import ProduceResponse
@@ -56,9 +56,9 @@ class AsyncBackground:
         self.room = Signal()
         self.done = Signal()
 
-    def rouse(self) -> None:
+    def start_or_wake(self) -> None:
         """Start the tasks, or wake them, so that due batches are sent."""
-        self._tasks.keep(self._look_around, self._repeat, self._look_around)
+        self._tasks.keep(self._refresh_leaders, self._repeat, self._refresh_leaders)
         self.work.notify()
 
     async def _repeat(self, step: Callable[..., Awaitable[None]], *arguments: object) -> None:
@@ -75,10 +75,10 @@ class AsyncBackground:
         except Exception:
             raise  # raised by a signal handler; the task is restarted
         except BaseException:
-            self._tell_losses()
+            self._log_losses()
             raise
 
-    def _tell_losses(self) -> None:
+    def _log_losses(self) -> None:
         """Log unacknowledged records when the client or its event loop shuts down."""
         left = sum(batch.count for batch in self._core.accumulator.pending())
         if left and not self._tasks.ending:
@@ -89,7 +89,7 @@ class AsyncBackground:
             )
             self._core.accumulator.drain()  # report only once
 
-    async def _look_around(self) -> None:
+    async def _refresh_leaders(self) -> None:
         """Expire overdue batches, find leaders, and start a task for each leader."""
         sender = self._core.sender
         now = self._core.session.clock()
@@ -111,7 +111,9 @@ class AsyncBackground:
         session, sender = self._core.session, self._core.sender
         callbacks: Callbacks = []
         try:
-            await self._carry_out(self._core.get_sequencer(*sender.time_to_look(session.clock())))
+            await self._carry_out(
+                self._core.get_sequencer(*sender.lookup_timeouts(session.clock()))
+            )
         except ClientError as error:
             callbacks = sender.sequencer_failed(error, session.clock())
         self.work.notify()
@@ -121,10 +123,12 @@ class AsyncBackground:
         session, sender = self._core.session, self._core.sender
         failure: ClientError | None = None
         try:
-            await self._carry_out(refresh(session, topics, *sender.time_to_look(session.clock())))
+            await self._carry_out(
+                refresh(session, topics, *sender.lookup_timeouts(session.clock()))
+            )
         except ClientError as error:
             failure = error
-        callbacks = sender.leaders_asked(topics, failure, session.clock())
+        callbacks = sender.leaders_requested(topics, failure, session.clock())
         self.work.notify()
         self._finish(callbacks)
 
@@ -167,18 +171,18 @@ class AsyncBackground:
         address = session.cluster.brokers.get(call.node_id)
         if address is None:
             raise ConnectionLostError(f"broker {call.node_id}", "the broker left the cluster")
-        timeout_s = core.sender.patience_s(call, session.clock())
-        connect_s = min(timeout_s, core.sender.connect_patience_s(call))
-        look = core.sender.look(call)
+        timeout_s = core.sender.wait_limit_s(call, session.clock())
+        connect_s = min(timeout_s, core.sender.connect_timeout_s(call))
+        leader_check = core.sender.leader_check(call)
         request = call.request(core.options.acks, core.ack_timeout_ms)
         response: ProduceResponse | None = await self._pool.call(
             Call(address, request, timeout_s, core.options.acks != 0, connect_s),
-            None if look is None else partial(self._give_up, look),
+            None if leader_check is None else partial(self._give_up, leader_check),
         )
         return response
 
-    async def _give_up(self, look: Look) -> bool:
-        gives_up: bool = await self._carry_out(look())
+    async def _give_up(self, leader_check: LeaderCheck) -> bool:
+        gives_up: bool = await self._carry_out(leader_check())
         return gives_up
 
     def _finish(self, callbacks: Callbacks) -> None:

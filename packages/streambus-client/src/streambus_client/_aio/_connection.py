@@ -25,7 +25,7 @@ from streambus_client._network.connection import (
     ConnectionCore,
     Response,
 )
-from streambus_client._network.operations import OVERDUE_S, Looks
+from streambus_client._network.operations import OVERDUE_S, LeaderCheckSchedule
 from streambus_client._network.sockets import NO_TLS, prepare, refusal_in
 from streambus_client._network.sockets import reason_of as reason_of_socket
 from streambus_client.errors import (
@@ -51,10 +51,10 @@ _LOST = (OSError, anyio.EndOfStream, anyio.BrokenResourceError, anyio.ClosedReso
 class Reply:
     """The response to one request: pending, received or failed."""
 
-    __slots__ = ("_event", "answer", "error", "on_done")
+    __slots__ = ("_event", "error", "on_done", "response")
 
     def __init__(self, on_done: Callable[[], None] | None) -> None:
-        self.answer: Response | None = None
+        self.response: Response | None = None
         self.error: ClientError | None = None
         self.on_done = on_done
         self._event: anyio.Event | None = None
@@ -62,11 +62,11 @@ class Reply:
     @property
     def done(self) -> bool:
         """Whether the request has completed."""
-        return self.answer is not None or self.error is not None
+        return self.response is not None or self.error is not None
 
     def end(self, response: Response | None, error: ClientError | None) -> None:
         """Complete the request with a response or an error."""
-        self.answer, self.error = response, error
+        self.response, self.error = response, error
         if self._event is not None:
             self._event.set()
         if self.on_done is not None:
@@ -82,10 +82,10 @@ class Reply:
         """Return the response message or raise the error. Call only after completion."""
         if self.error is not None:
             raise self.error
-        assert self.answer is not None
-        if self.answer.error is not None:
-            raise self.answer.error
-        return self.answer.message
+        assert self.response is not None
+        if self.response.error is not None:
+            raise self.response.error
+        return self.response.message
 
 
 class AsyncConnection:
@@ -129,7 +129,7 @@ class AsyncConnection:
                     self.core.receive(await self._stream.receive(RECEIVE_BYTES))
                 if self._session.options.login is not None:
                     limit.deadline = max(limit.deadline, anyio.current_time() + LOGIN_S)
-                    await self._log_in(self._session.options.login, self._ask_first)
+                    await self._log_in(self._session.options.login, self._request_first)
                 endpoints.answered(endpoint)
                 return
         except TimeoutError:
@@ -168,7 +168,7 @@ class AsyncConnection:
             message = await anyio.to_thread.run_sync(steps.answered, response)
         self.session_s = steps.lasts_s
 
-    async def _ask_first(self, message: tuple[Any, ...]) -> Response:
+    async def _request_first(self, message: tuple[Any, ...]) -> Response:
         """Send a request and read its response, before `read` has started."""
         assert self._stream is not None
         _, frame = self.core.request(message)
@@ -178,13 +178,13 @@ class AsyncConnection:
             responses = self.core.receive(await self._stream.receive(RECEIVE_BYTES))
         return responses[0]
 
-    async def _ask_meanwhile(self, message: tuple[Any, ...]) -> Response:
+    async def _request_meanwhile(self, message: tuple[Any, ...]) -> Response:
         """Send a request while `read` is running."""
         reply = await self.begin(message)
         await reply.wait()
-        if reply.answer is None:
+        if reply.response is None:
             raise reply.error or ConnectionLostError(self.name, "it was closed")
-        return reply.answer
+        return reply.response
 
     async def keep_session(self) -> None:
         """Reauthenticate periodically, before the session expires."""
@@ -193,7 +193,7 @@ class AsyncConnection:
             await anyio.sleep(self.session_s)
             if not self.closed:
                 try:
-                    await self._log_in(login, self._ask_meanwhile)
+                    await self._log_in(login, self._request_meanwhile)
                 except ClientError as error:  # the next connection reports the error
                     await self.close(str(error))
 
@@ -283,7 +283,7 @@ class AsyncConnection:
     ) -> None:
         """Wait for a response; close the connection if the request is abandoned."""
         waits, what = self._session.waits, f"a response from {self.name}"
-        looks = Looks(anyio.current_time() + overdue_s)
+        looks = LeaderCheckSchedule(anyio.current_time() + overdue_s)
         try:
             while not reply.done:
                 with anyio.CancelScope(deadline=looks.at):

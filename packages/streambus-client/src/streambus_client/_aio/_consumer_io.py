@@ -13,7 +13,7 @@ from streambus_client._aio._signal import Signal
 from streambus_client._arguments import partitions_of
 from streambus_client._consumer.core import ConsumerCore, all_offsets
 from streambus_client._network.connection import Arrival
-from streambus_client._network.operations import Looks
+from streambus_client._network.operations import LeaderCheckSchedule
 from streambus_client._types import TopicPartition
 from streambus_client.errors import (
     BrokerUnreachableError,
@@ -49,7 +49,7 @@ class Flight:
         self.call = call
         self.connection = connection
         self.reply = reply
-        self.looks = Looks(overdue_at)
+        self.looks = LeaderCheckSchedule(overdue_at)
         self.arrival = arrival
 
 
@@ -116,7 +116,7 @@ class AsyncFetchingClient(AsyncClient):
         self._check_open()
         fetcher = self._core.fetcher
         if fetcher.has_records() or await self._wait(timeout):
-            await self._ask_ahead()
+            await self._send_prefetch()
             fetcher.undo.clear()
             try:
                 return fetcher.take_records(records_max)  # no later await: it may be cancelled
@@ -159,19 +159,19 @@ class AsyncFetchingClient(AsyncClient):
             if record is not None:
                 return record
             await self._wait(self._session.options.request_timeout_s)
-            await self._ask_ahead()
+            await self._send_prefetch()
 
     async def _next_columns(self, timeout: float | None) -> RecordColumns | None:
         """Return the next batch, or None if no record arrives within ``timeout`` seconds."""
         fetcher = self._core.fetcher
-        patience_s = self._session.options.request_timeout_s if timeout is None else timeout
+        wait_limit_s = self._session.options.request_timeout_s if timeout is None else timeout
         while True:
             self._check_open()
-            if not fetcher.has_records() and not await self._wait(patience_s):
+            if not fetcher.has_records() and not await self._wait(wait_limit_s):
                 if timeout is None:
                     continue
                 return None
-            await self._ask_ahead()
+            await self._send_prefetch()
             fetcher.undo.clear()
             try:
                 columns = fetcher.take_columns()
@@ -183,7 +183,7 @@ class AsyncFetchingClient(AsyncClient):
 
     # --- Waiting ----------------------------------------------------------------------------------
 
-    async def _ask_ahead(self) -> None:
+    async def _send_prefetch(self) -> None:
         """Prefetch the next records while the caller processes these."""
         if self._options.prefetch_bytes_max:
             await self._send_due()
@@ -198,13 +198,13 @@ class AsyncFetchingClient(AsyncClient):
             await self._settle(deadline)
             fetcher.raise_failure()
             # A completed or abandoned fetch frees its broker for the next fetch.
-            await self._look_after_overdue()
+            await self._handle_overdue()
             self._collect()
             await self._send_due()
             left_s = deadline - self._session.clock()
             if not fetcher.has_records() and left_s > 0:
                 if not any(flight.reply.done for flight in self._flights.values()):
-                    await self._arrived.wait(self._patience_s(left_s))
+                    await self._arrived.wait(self._wait_limit_s(left_s))
                 self._collect()
             elif left_s <= 0:
                 await anyio.lowlevel.checkpoint()
@@ -221,7 +221,7 @@ class AsyncFetchingClient(AsyncClient):
         if self._unreachable is not None:
             raise self._unreachable
 
-    def _patience_s(self, left_s: float) -> float:
+    def _wait_limit_s(self, left_s: float) -> float:
         """The limit for one wait, shortened if other work becomes due earlier."""
         now = self._session.clock()
         due = self._core.fetcher.next_due(now)
@@ -307,12 +307,12 @@ class AsyncFetchingClient(AsyncClient):
             fetcher.failed(call, error, session.clock())
             return
         now = session.clock()
-        arrival = Arrival(connection.core, now, fetcher.patience_s(call.node_id))
+        arrival = Arrival(connection.core, now, fetcher.wait_limit_s(call.node_id))
         self._flights[call.node_id] = Flight(
             call, connection, reply, now + fetcher.overdue_s, arrival
         )
 
-    async def _look_after_overdue(self) -> None:
+    async def _handle_overdue(self) -> None:
         """Abandon overdue fetches whose partitions have moved to another broker."""
         now = self._session.clock()
         overdue = [
@@ -320,10 +320,10 @@ class AsyncFetchingClient(AsyncClient):
             if not each.reply.done and each.looks.at <= now
         ]  # fmt: skip
         if overdue:
-            await self._share("who leads", partial(self._look_around, overdue))
+            await self._share("who leads", partial(self._refresh_leaders, overdue))
 
-    async def _look_around(self, overdue: list[Flight]) -> None:
-        await self._run(self._core.look_around([flight.call for flight in overdue]))
+    async def _refresh_leaders(self, overdue: list[Flight]) -> None:
+        await self._run(self._core.refresh_leaders([flight.call for flight in overdue]))
         now, fetcher = self._session.clock(), self._core.fetcher
         for flight in overdue:
             flight.looks.done(now)

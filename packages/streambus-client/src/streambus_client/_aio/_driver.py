@@ -13,7 +13,7 @@ import anyio
 
 from streambus_client._aio._pool import AsyncConnectionPool
 from streambus_client._aio._tasks import Tasks, current_loop, start_in
-from streambus_client._network.operations import Call, Look, Operation, Parallel, Session
+from streambus_client._network.operations import Call, LeaderCheck, Operation, Parallel, Session
 from streambus_client.errors import ClientClosedError, ClientError, OtherProcessError, unpicklable
 
 if TYPE_CHECKING:
@@ -90,10 +90,13 @@ class AsyncRunner:
                 raise ClientClosedError("the client was closed while this call waited")
             reply, failure = None, None
             if isinstance(effect, Call):
-                look = effect.look
+                leader_check = effect.leader_check
                 try:
                     reply = await pool.call(
-                        effect, None if look is None else partial(self._carry_out, look, pool)
+                        effect,
+                        None
+                        if leader_check is None
+                        else partial(self._carry_out, leader_check, pool),
                     )
                 except ClientError as error:
                     failure = error
@@ -118,8 +121,8 @@ class AsyncRunner:
                 group.start_soon(run, index)
         return [results[index] for index in range(len(operations))]
 
-    async def _carry_out(self, look: Look, pool: AsyncConnectionPool) -> bool:
-        return await self.run(look(), pool)
+    async def _carry_out(self, leader_check: LeaderCheck, pool: AsyncConnectionPool) -> bool:
+        return await self.run(leader_check(), pool)
 
 
 class AsyncClient:

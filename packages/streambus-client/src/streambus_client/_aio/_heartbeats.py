@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 import anyio
 
 from streambus_client._aio._signal import Signal
-from streambus_client._callbacks import told_again_if_interrupted
+from streambus_client._callbacks import renotify_if_interrupted
 from streambus_client._group.core import HANDLING, GroupCore
 from streambus_client._group.workers import Workers, busy_running, check_start
 from streambus_client.errors import ClientClosedError, ClientError
@@ -128,7 +128,7 @@ class AsyncHeartbeats:
         group.asks(clock())
         self.start()
         await self._give_turn()
-        looked = False  # send and receive once, even with a zero timeout
+        polled = False  # send and receive once, even with a zero timeout
         while True:
             client._check_open()
             await self._follow()
@@ -142,20 +142,20 @@ class AsyncHeartbeats:
                 group.delivers = False
                 return taken
             left_s = min(max(deadline - clock(), 0.0), CHECK_S)
-            if looked and not left_s:
+            if polled and not left_s:
                 client._core.fetcher.raise_failure()
                 await anyio.lowlevel.checkpoint()
                 return None
-            looked = True
+            polled = True
             if client._core.fetcher.readers and group.membership.may_read(clock()):
                 await client._wait(left_s)
-            elif not group.has_news():
+            elif not group.has_updates():
                 await self._changed.wait(left_s)
 
     async def each(self) -> Record:
         """The next record."""
         group, now = self.group, self._session.clock()
-        if now < self._turn_at and not group.has_news():  # the usual case: nothing is awaited
+        if now < self._turn_at and not group.has_updates():  # the usual case: nothing is awaited
             group.asks(now)
             record = group.take_one(now)
             group.delivers = False
@@ -176,14 +176,14 @@ class AsyncHeartbeats:
     async def _follow(self) -> None:
         """Apply assignments and revocations, and run the callbacks."""
         group = self.group
-        if group.has_news():
+        if group.has_updates():
             group.raise_failure()
             group.follow()
-            await _tell(group.options.on_revoked, group.revoked)
+            await _run_callback(group.options.on_revoked, group.revoked)
             await self._run(group.give_back())
             while group.unchecked:  # in the client's task: the caller may be cancelled each time
                 await self._client._share("the offsets", lambda: self._run(group.check_begun()))
-            await _tell(group.options.on_assigned, group.assigned)
+            await _run_callback(group.options.on_assigned, group.assigned)
 
     # --- Workers ----------------------------------------------------------------------------------
 
@@ -327,8 +327,8 @@ class _WorkerTasks:
         if self._dead_letter is not None:
             try:
                 await self._dead_letter(task, error)
-            except ClientError as unburied:
-                error = unburied
+            except ClientError as pending_dead_letters:
+                error = pending_dead_letters
             else:
                 return True
         self.failure = self.failure or error
@@ -346,11 +346,11 @@ async def _uncancelled(handling: Awaitable[object]) -> None:
         raise RuntimeError("the handler awaited something that was cancelled") from error
 
 
-async def _tell(call: OnPartitions | None, untold: list[TopicPartition]) -> None:
-    partitions = list(untold)
-    del untold[:]
+async def _run_callback(call: OnPartitions | None, unreported: list[TopicPartition]) -> None:
+    partitions = list(unreported)
+    del unreported[:]
     if call is not None and partitions:
-        with told_again_if_interrupted(untold, partitions):
+        with renotify_if_interrupted(unreported, partitions):
             result = call(partitions)
             if inspect.isawaitable(result):
                 await result

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from streambus_client._addresses import parse_addresses
 from streambus_client._aio._driver import AsyncClient
-from streambus_client._network.operations import Call, ask_any
+from streambus_client._network.operations import Call, request_any
 from streambus_client._options import ClientOptions
 from streambus_client._waits import Waits
 
@@ -72,17 +72,15 @@ class AsyncLinkClient(AsyncClient):
         self._check_open()
         try:
             if address is None:
-                answer, _ = await self._run(
-                    ask_any(self._session, request, self._deadline(timeout_s))
+                reply, _ = await self._run(
+                    request_any(self._session, request, self._deadline(timeout_s))
                 )
             else:
-                answer = await self._pool.call(
-                    Call(parse_addresses(address)[0], request, timeout_s)
-                )
+                reply = await self._pool.call(Call(parse_addresses(address)[0], request, timeout_s))
         finally:
             # An anyio timeout swallows a ``Task.cancel`` in the same event loop iteration.
             task = asyncio.current_task()
             if task is not None and task.cancelling():
                 raise asyncio.CancelledError
-        assert isinstance(answer, response)
-        return answer
+        assert isinstance(reply, response)
+        return reply

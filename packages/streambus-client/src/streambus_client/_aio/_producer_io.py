@@ -238,9 +238,9 @@ class AsyncSendingClient(AsyncClient):
                 where, key, value, headers, timestamp_ms, size_bytes, pinned=pinned
             )
             if index == 0 or batch.closed:
-                background.rouse()
+                background.start_or_wake()
         except BaseException:  # from a signal handler: accepted records are still sent
-            background.rouse()
+            background.start_or_wake()
             raise
         future = AsyncSendFuture._at(index, (batch.outcome, where, timestamp_ms, background.done))
         if until:
@@ -267,9 +267,9 @@ class AsyncSendingClient(AsyncClient):
             try:
                 batch, index = self._core.extend(part, timestamp_ms)
                 if index == 0 or batch.closed:
-                    self._background.rouse()
+                    self._background.start_or_wake()
             except BaseException:  # as above
-                self._background.rouse()
+                self._background.start_or_wake()
                 raise
             parts.append((batch.outcome, index, part.where, len(part.values)))
         return AsyncSendManyFuture(parts, self._background.done)
@@ -280,7 +280,7 @@ class AsyncSendingClient(AsyncClient):
             await anyio.lowlevel.checkpoint()
             self._pause_at = self._session.clock() + _ALONE_S_MAX
         while not (self._closing or self._core.accumulator.has_room(size_bytes)):
-            self._background.rouse()
+            self._background.start_or_wake()
             await self._background.room.wait()
         if self._closing:
             raise ClientClosedError(f"this {type(self).__name__} is closed")
@@ -289,7 +289,7 @@ class AsyncSendingClient(AsyncClient):
         self._core.accumulator.close_all()
         outcomes = [batch.outcome for batch in self._core.accumulator.pending()]
         if outcomes:
-            self._background.rouse()
+            self._background.start_or_wake()
         with anyio.fail_after(timeout):
             for outcome in outcomes:
                 await wait_for(outcome, self._background.done)

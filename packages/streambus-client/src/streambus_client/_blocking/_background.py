@@ -60,18 +60,18 @@ class Background:
 
     # --- What the producer asks for ---------------------------------------------------------------
 
-    def rouse(self) -> None:
+    def start_or_wake(self) -> None:
         """Start the threads, or wake them, so that due batches are sent."""
         with self._lock:
             looking = self._threads.get(None)
             if looking is None or not looking.is_alive():
                 _finalizers.finish_at_exit(self)
-                self._spawn(None, "streambus-producer", self._look_around)
+                self._spawn(None, "streambus-producer", self._refresh_leaders)
         self.work.notify()
 
     def batch_changed(self) -> None:
         """Wake the threads to reschedule after a batch was opened or closed."""
-        self.rouse()
+        self.start_or_wake()
 
     def give_way(self, where: TopicPartition) -> None:
         """Yield briefly to the background threads, until they catch up with a partition."""
@@ -84,7 +84,7 @@ class Background:
             self._core.accumulator.close_all()
             outcomes = [batch.outcome for batch in self._core.accumulator.pending()]
         if outcomes:
-            self.rouse()
+            self.start_or_wake()
         return self.ended.wait_for(lambda: all(each.done for each in outcomes), timeout_s)
 
     def stop(self) -> None:
@@ -160,7 +160,7 @@ class Background:
                     return
                 time.sleep(_AFTER_BUG_S)
 
-    def _rest(self, waiter: threading.Lock, pause_s: float | None) -> bool:
+    def _wait_idle(self, waiter: threading.Lock, pause_s: float | None) -> bool:
         """Wait for work on a registered waiter; False if no more work will come."""
         if self._stopping:
             return False
@@ -171,7 +171,7 @@ class Background:
         waiter.acquire(timeout=-1 if pause_s is None else pause_s)
         return True
 
-    def _look_around(self, waiter: threading.Lock) -> bool:
+    def _refresh_leaders(self, waiter: threading.Lock) -> bool:
         """Expire overdue batches, find leaders, and start a thread for each leader."""
         sender, clock = self._core.sender, self._core.session.clock
         with self._lock:
@@ -186,22 +186,22 @@ class Background:
             pause_s = sender.pause_s(now)
         self._finish(callbacks or [])
         if self._stopping or not (callbacks is not None or topics or needs_sequencer):
-            return self._rest(waiter, pause_s)
+            return self._wait_idle(waiter, pause_s)
         if needs_sequencer:
             self._take_sequencer()
         if topics:
             self._find_leaders(topics)
         return True
 
-    def _time_to_look(self) -> tuple[float, float]:
+    def _lookup_timeouts(self) -> tuple[float, float]:
         with self._lock:
-            return self._core.sender.time_to_look(self._core.session.clock())
+            return self._core.sender.lookup_timeouts(self._core.session.clock())
 
     def _take_sequencer(self) -> None:
         session, sender = self._core.session, self._core.sender
         callbacks: Callbacks = []
         try:
-            self._runner.run(self._core.get_sequencer(*self._time_to_look()))
+            self._runner.run(self._core.get_sequencer(*self._lookup_timeouts()))
         except ClientError as error:
             with self._lock:
                 callbacks = sender.sequencer_failed(error, session.clock())
@@ -213,11 +213,11 @@ class Background:
         session, sender = self._core.session, self._core.sender
         failure: ClientError | None = None
         try:
-            self._runner.run(refresh(session, topics, *self._time_to_look()))
+            self._runner.run(refresh(session, topics, *self._lookup_timeouts()))
         except ClientError as error:
             failure = error
         with self._lock:
-            callbacks = sender.leaders_asked(topics, failure, session.clock())
+            callbacks = sender.leaders_requested(topics, failure, session.clock())
         self.work.notify()
         self._finish(callbacks)
 
@@ -230,7 +230,7 @@ class Background:
             self.work.enrol(waiter)
             pause_s = sender.pause_s(now)
         if call is None:
-            return self._rest(waiter, pause_s)
+            return self._wait_idle(waiter, pause_s)
         try:
             result = self._deliver(call)
         except Exception as error:  # noqa: BLE001 - a bug fails only these batches
@@ -265,16 +265,16 @@ class Background:
 
     def _exchange(self, call: ProduceCall) -> ProduceResponse | None:
         """Send a request, and encode the next batch while awaiting the response."""
-        core, answered = self._core, self._core.options.acks != 0
-        pool = self._runner.pool.for_requests(answered=answered)
+        core, responded = self._core, self._core.options.acks != 0
+        pool = self._runner.pool.for_requests(answered=responded)
         address = core.session.cluster.brokers.get(call.node_id)
         if address is None:
             raise ConnectionLostError(f"broker {call.node_id}", "the broker left the cluster")
-        timeout_s = core.sender.patience_s(call, core.session.clock())
-        connection = pool.take(address, min(timeout_s, core.sender.connect_patience_s(call)))
+        timeout_s = core.sender.wait_limit_s(call, core.session.clock())
+        connection = pool.take(address, min(timeout_s, core.sender.connect_timeout_s(call)))
         request = call.request(core.options.acks, core.ack_timeout_ms)
-        correlation_id = connection.begin(request, answered=answered)
-        if not answered:
+        correlation_id = connection.begin(request, answered=responded)
+        if not responded:
             pool.give_back(connection)
             return None
         with self._lock:
@@ -282,12 +282,14 @@ class Background:
         if follower is not None:
             with contextlib.suppress(ClientError):  # reported when that batch is sent
                 encode_pending(follower, core.options.codec)
-        look = core.sender.look(call)
-        gives_up = None if look is None else partial(self._runner.look, look)
-        answer = pool.finish(connection, correlation_id, timeout_s, gives_up)
-        if answer.error is not None:
-            raise answer.error
-        response: ProduceResponse = answer.message
+        leader_check = core.sender.leader_check(call)
+        gives_up = (
+            None if leader_check is None else partial(self._runner.leader_check, leader_check)
+        )
+        reply = pool.finish(connection, correlation_id, timeout_s, gives_up)
+        if reply.error is not None:
+            raise reply.error
+        response: ProduceResponse = reply.message
         return response
 
     def _finish(self, callbacks: Callbacks) -> None:

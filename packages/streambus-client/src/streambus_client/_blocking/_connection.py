@@ -26,7 +26,7 @@ from streambus_client._network.connection import (
     ConnectionCore,
     Response,
 )
-from streambus_client._network.operations import OVERDUE_S, Looks
+from streambus_client._network.operations import OVERDUE_S, LeaderCheckSchedule
 from streambus_client._network.sockets import SelfClosingSocket, prepare, reason_of, refusal_in
 from streambus_client.errors import (
     ConnectionLostError,
@@ -148,7 +148,7 @@ class BlockingConnection:
         from streambus_client._blocking._tls import TlsSocket  # ssl is slow to import
 
         self.socket = secured = TlsSocket(self.socket, context, self.address.host)
-        secured.shake_hands(deadline)
+        secured.tls_handshake(deadline)
 
     def _log_in(self, login: Security, deadline: float) -> None:
         """Authenticate the client."""
@@ -211,7 +211,7 @@ class BlockingConnection:
             RequestTimedOutError: no response in time; the connection is closed.
         """
         now = time.monotonic()
-        watch = None if gives_up is None else (Looks(now + overdue_s), gives_up)
+        watch = None if gives_up is None else (LeaderCheckSchedule(now + overdue_s), gives_up)
         try:
             return self._receive_until(correlation_id, now + timeout_s, watch)
         except BaseException:
@@ -360,7 +360,7 @@ class BlockingConnection:
         self,
         correlation_id: int,
         deadline: float,
-        watch: tuple[Looks, Callable[[], bool]] | None = None,
+        watch: tuple[LeaderCheckSchedule, Callable[[], bool]] | None = None,
     ) -> Response:
         """Receive until a response is complete, times out or is abandoned."""
         until = deadline if watch is None else min(watch[0].at, deadline)

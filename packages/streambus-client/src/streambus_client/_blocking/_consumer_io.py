@@ -121,14 +121,14 @@ class FetchingClient(Client):
                 if self._may_fast_fetch(quick, began):
                     record = self._fast_fetch(quick, began, timeout, fetcher.took_one)
                     if record is not None:
-                        self._ask_ahead()
+                        self._send_prefetch()
                         self._inside = False
                         return [record]
                     timeout -= time.monotonic() - began
             records: list[Record] = []
             if fetcher.has_records() or self._wait(timeout):
                 records = fetcher.take_records(records_max)
-                self._ask_ahead()
+                self._send_prefetch()
         except ClientError:  # our own errors leave a consistent state
             self._inside = False
             raise
@@ -136,9 +136,9 @@ class FetchingClient(Client):
         return records
 
     def _batches(self, timeout: float | None) -> Iterator[RecordColumns]:
-        patience_s = self._session.options.request_timeout_s if timeout is None else timeout
+        wait_limit_s = self._session.options.request_timeout_s if timeout is None else timeout
         while True:
-            if not self._whole(partial(self._have_records, patience_s)):
+            if not self._whole(partial(self._have_records, wait_limit_s)):
                 if timeout is None:
                     continue
                 return
@@ -152,9 +152,9 @@ class FetchingClient(Client):
 
     def __iter__(self) -> Iterator[Record]:
         """Iterate over records indefinitely. No record is lost by ``break``."""
-        patience_s = self._session.options.request_timeout_s
+        wait_limit_s = self._session.options.request_timeout_s
         while True:
-            if not self._whole(partial(self._have_records, patience_s)):
+            if not self._whole(partial(self._have_records, wait_limit_s)):
                 continue
             fetcher = self._core.fetcher
             while True:
@@ -165,10 +165,10 @@ class FetchingClient(Client):
                     break
                 yield from run
 
-    def _have_records(self, patience_s: float) -> bool:
+    def _have_records(self, wait_limit_s: float) -> bool:
         """Wait until records are available, and prefetch the following records."""
-        if self._core.fetcher.has_records() or self._wait(patience_s):
-            self._ask_ahead()
+        if self._core.fetcher.has_records() or self._wait(wait_limit_s):
+            self._send_prefetch()
             return True
         return False
 
@@ -202,7 +202,7 @@ class FetchingClient(Client):
         fetcher.undo.clear()
         self._inside = True
 
-    def _ask_ahead(self) -> None:
+    def _send_prefetch(self) -> None:
         """Prefetch the next records while the caller processes these.
 
         At the end of a single partition there is nothing to prefetch. Asking would only delay the
@@ -231,8 +231,8 @@ class FetchingClient(Client):
             fetcher.raise_failure()
             self._send_due()
             if self._flights:
-                self._receive(self._patience_s(left_s))
-                self._look_after_overdue()
+                self._receive(self._wait_limit_s(left_s))
+                self._handle_overdue()
             else:
                 self._idle(left_s)
             if fetcher.has_records():
@@ -271,7 +271,7 @@ class FetchingClient(Client):
             data = connection.exchange(frame, timeout_s)
         except ConnectionLostError:
             return None
-        fetched = None if data is None else quick.answer.read(data, correlation_id)
+        fetched = None if data is None else quick.response.read(data, correlation_id)
         if fetched is not None:
             high_watermark, batches = fetched
             return take(reader, high_watermark, batches)
@@ -309,7 +309,7 @@ class FetchingClient(Client):
         if self._unreachable is not None:
             raise self._unreachable
 
-    def _patience_s(self, left_s: float) -> float:
+    def _wait_limit_s(self, left_s: float) -> float:
         """How long one receive may wait: something else may become due earlier."""
         now = time.monotonic()
         due = self._core.fetcher.next_due(now)
@@ -319,13 +319,13 @@ class FetchingClient(Client):
             left_s = min(left_s, flight.looks.at - now)
         return max(left_s, 0.0)
 
-    def _look_after_overdue(self) -> None:
+    def _handle_overdue(self) -> None:
         """Abandon overdue fetches whose partitions have moved to another broker."""
         now, fetcher = time.monotonic(), self._core.fetcher
         overdue = [flight for flight in self._flights.values() if flight.looks.at <= now]
         if not overdue:
             return
-        self._run(self._core.look_around([flight.call for flight in overdue]))
+        self._run(self._core.refresh_leaders([flight.call for flight in overdue]))
         now = time.monotonic()
         for flight in overdue:
             flight.looks.done(now)
@@ -374,7 +374,7 @@ class FetchingClient(Client):
     def _flight(self, call: FetchCall, connection: BlockingConnection, began: float) -> Flight:
         """Record an in-flight request and its send time."""
         fetcher = self._core.fetcher
-        arrival = Arrival(connection.core, began, fetcher.patience_s(call.node_id))
+        arrival = Arrival(connection.core, began, fetcher.wait_limit_s(call.node_id))
         flight = Flight(call, connection, began + fetcher.overdue_s, arrival)
         self._flights[call.node_id] = flight
         return flight

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, Self, TypeVar
 
 from streambus_client._blocking import _finalizers
 from streambus_client._blocking._pool import ConnectionPool
-from streambus_client._network.operations import Call, Look, Operation, Parallel, Session
+from streambus_client._network.operations import Call, LeaderCheck, Operation, Parallel, Session
 from streambus_client.errors import ClientClosedError, ClientError, unpicklable
 
 if TYPE_CHECKING:
@@ -65,10 +65,11 @@ class Runner:
                 raise ClientClosedError("the client was closed while this call waited")
             reply, failure = None, None
             if isinstance(effect, Call):
-                look = effect.look
+                leader_check = effect.leader_check
                 try:
                     reply = self.pool.for_requests(answered=effect.answered).call(
-                        effect, None if look is None else partial(self.look, look)
+                        effect,
+                        None if leader_check is None else partial(self.leader_check, leader_check),
                     )
                 except ClientError as error:
                     failure = error
@@ -89,9 +90,9 @@ class Runner:
         with ThreadPoolExecutor(max(1, len(operations)), "streambus-request") as threads:
             return list(threads.map(run, operations))
 
-    def look(self, look: Look) -> bool:
+    def leader_check(self, leader_check: LeaderCheck) -> bool:
         """Run a leader check; return whether to abandon the overdue request."""
-        return self.run(look())
+        return self.run(leader_check())
 
     def deadline(self, timeout_s: float | None = None) -> float:
         """The deadline for a timeout in seconds; the request timeout by default."""
@@ -131,7 +132,7 @@ class Client:
         """After a fork: leave sockets and threads to the parent, and create new ones."""
         if not self._closed:
             self._finalizer.detach()
-            self._pool.forsake()
+            self._pool.close_after_fork()
             self._live()
 
     def __reduce__(self) -> NoReturn:

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING
 
 from streambus_client._network.operations import (
     OVERDUE_S,
-    connect_patience_s,
+    connect_timeout_s,
     leader,
-    look_for,
+    leader_check_for,
     refresh,
 )
 from streambus_client._producer.core import count_for
@@ -114,10 +114,10 @@ class FastPaths:
         except IndexError:  # other threads use them
             pass
         try:
-            return self.pool.take(fast_path.address, connect_patience_s(0))
+            return self.pool.take(fast_path.address, connect_timeout_s(0))
         except (ConnectionLostError, RequestTimedOutError):
             if self._core.options.retries_max == 0:
-                self._doubt(fast_path.where, fast_path.address)
+                self._mark_unreachable(fast_path.where, fast_path.address)
                 raise
             return None
 
@@ -145,10 +145,13 @@ class FastPaths:
         options = self._core.options
         if options.retries_max != 0:
             repeatable = options.repeatable
-            look = look_for(
+            leader_check = leader_check_for(
                 self._session, fast_path.address, (fast_path.where,), 0, repeatable=repeatable
             )
-            gives_up, left_s = partial(self._runner.look, look), timeout_s - OVERDUE_S
+            gives_up, left_s = (
+                partial(self._runner.leader_check, leader_check),
+                timeout_s - OVERDUE_S,
+            )
         return self.pool.finish(connection, correlation_id, left_s, gives_up, overdue_s=0.0)
 
     def _prepare(self, where: TopicPartition) -> FastPath:
@@ -159,14 +162,14 @@ class FastPaths:
         # Leadership may have moved by the time an unresponsive leader times out.
         failures = 0
         while True:
-            hurry_s = math.inf if options.retries_max == 0 else connect_patience_s(failures)
+            hurry_s = math.inf if options.retries_max == 0 else connect_timeout_s(failures)
             try:
                 connection = pool.take(
                     address, min(hurry_s, max(deadline - time.monotonic(), 0.05))
                 )
                 break
             except (ConnectionLostError, RequestTimedOutError):
-                self._doubt(where, address)
+                self._mark_unreachable(where, address)
                 if time.monotonic() >= deadline or options.retries_max == 0:
                     raise
                 failures += 1
@@ -187,7 +190,7 @@ class FastPaths:
         topic_id = self._session.cluster.topic_id(where.topic)
         return FastPath(where, address, pool.idle(address), template, topic_id)
 
-    def _doubt(self, where: TopicPartition, address: Address) -> None:
+    def _mark_unreachable(self, where: TopicPartition, address: Address) -> None:
         """Mark a leader as unreachable, so that the next attempt refreshes metadata first."""
         with self._runner.lock:
             self.clear()

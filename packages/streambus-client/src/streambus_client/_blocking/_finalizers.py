@@ -44,7 +44,7 @@ class Threads(Protocol):
 
 _clients: weakref.WeakSet[_Client] = weakref.WeakSet()
 _unfinished: weakref.WeakSet[Threads] = weakref.WeakSet()
-_told_multiprocessing = False
+_registered_with_multiprocessing = False
 
 
 def watch(client: _Client) -> None:
@@ -63,11 +63,13 @@ def end_when_dropped(
 
 def finish_at_exit(threads: Threads) -> None:
     """Let these threads finish their work before the program ends."""
-    global _told_multiprocessing
+    global _registered_with_multiprocessing
     _unfinished.add(threads)
     multiprocessing = sys.modules.get("multiprocessing.util")
-    if multiprocessing is not None and not _told_multiprocessing:
-        _told_multiprocessing = True  # its children end without atexit before Python 3.13
+    if multiprocessing is not None and not _registered_with_multiprocessing:
+        _registered_with_multiprocessing = (
+            True  # its children end without atexit before Python 3.13
+        )
         multiprocessing.Finalize(None, _at_exit, exitpriority=1)
 
 
@@ -89,8 +91,8 @@ def _at_exit() -> None:
 
 
 def _after_in_child() -> None:  # pragma: no cover - runs in a forked child, which is not measured
-    global _told_multiprocessing
-    _told_multiprocessing = False
+    global _registered_with_multiprocessing
+    _registered_with_multiprocessing = False
     _unfinished.clear()
     for client in list(_clients):
         client._begin_in_child()

@@ -92,7 +92,7 @@ class Heartbeats:
     def wait(self, seconds: float) -> None:
         """Wait until this member's state changes or the timeout expires."""
         group = self.group
-        self._changed.wait_for(group.has_news, seconds)
+        self._changed.wait_for(group.has_updates, seconds)
 
     def _repeat(self, name: str, step: Callable[[], None]) -> None:
         me = threading.current_thread()

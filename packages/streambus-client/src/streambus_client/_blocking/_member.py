@@ -18,7 +18,7 @@ from streambus_client._arguments import check_function
 from streambus_client._blocking._consumer_io import FetchingClient
 from streambus_client._blocking._heartbeats import Heartbeats
 from streambus_client._blocking._worker_pool import WorkerThreads
-from streambus_client._callbacks import told_again_if_interrupted
+from streambus_client._callbacks import renotify_if_interrupted
 from streambus_client._consumer.core import names_of
 from streambus_client._group.health import lone_health, member_health
 from streambus_client._group.workers import Workers, busy_running, check_start
@@ -195,7 +195,7 @@ class MemberClient(FetchingClient):
                 now = clock()
                 with lock:
                     group.asks(now)
-                    record = None if group.has_news() else group.take_one(now)
+                    record = None if group.has_updates() else group.take_one(now)
                 self._inside = False
                 group.delivers = False
 
@@ -209,7 +209,7 @@ class MemberClient(FetchingClient):
             group.asks(clock())
         if group.membership.topics:
             member.start()
-        looked = False  # send and receive once, even with a zero timeout
+        polled = False  # send and receive once, even with a zero timeout
         while True:
             self._check_open()
             self._follow(member)
@@ -223,10 +223,10 @@ class MemberClient(FetchingClient):
                     self._send_due()
                 return taken
             left_s = min(max(deadline - now, 0.0), CHECK_S)
-            if looked and not left_s:
+            if polled and not left_s:
                 self._core.fetcher.raise_failure()
                 return None
-            looked = True
+            polled = True
             if self._core.fetcher.readers and group.membership.may_read(now):
                 self._wait(left_s)
             else:
@@ -235,26 +235,26 @@ class MemberClient(FetchingClient):
     def _follow(self, member: Heartbeats) -> None:
         """Apply assignments and revocations, and run the callbacks."""
         group = member.group
-        if not group.has_news():
+        if not group.has_updates():
             return
         with self._lock:
             group.raise_failure()
             group.follow()
-        self._tell(group.options.on_revoked, group.revoked)
+        self._run_callback(group.options.on_revoked, group.revoked)
         self._run(group.give_back())
         self._run(group.check_begun())
-        self._tell(group.options.on_assigned, group.assigned)
+        self._run_callback(group.options.on_assigned, group.assigned)
 
-    def _tell(self, call: OnPartitions | None, untold: list[TopicPartition]) -> None:
+    def _run_callback(self, call: OnPartitions | None, unreported: list[TopicPartition]) -> None:
         """Run a callback outside the current call's guard, so that it may use the consumer."""
-        partitions = list(untold)
+        partitions = list(unreported)
         if call is not None and partitions:
             self._inside = False
-            with told_again_if_interrupted(untold, partitions):
-                del untold[:]
+            with renotify_if_interrupted(unreported, partitions):
+                del unreported[:]
                 call(partitions)
             self._inside = True
-        del untold[:]
+        del unreported[:]
 
     def _whole(self, call: Callable[[], T]) -> T:
         member = self._member
@@ -281,7 +281,7 @@ class MemberClient(FetchingClient):
 
     def _commit(self, timeout: float | None) -> None:
         group = self._of_group().group
-        self._run(group.commit_all(self._deadline(timeout), amid_call=self._inside))
+        self._run(group.commit_all(self._deadline(timeout), in_call=self._inside))
 
     def _done(self, record: Record) -> None:
         group = self._of_group().group

@@ -6,7 +6,7 @@ import select
 import time
 from typing import TYPE_CHECKING
 
-from streambus_client._network.operations import Looks
+from streambus_client._network.operations import LeaderCheckSchedule
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -36,7 +36,7 @@ class Flight:
     ) -> None:
         self.call = call
         self.connection = connection
-        self.looks = Looks(overdue_at)
+        self.looks = LeaderCheckSchedule(overdue_at)
         self.arrival = arrival
 
 
@@ -74,10 +74,10 @@ class FastFetch:
         node: The broker that is asked.
         connection: The connection to that broker.
         template: The request.
-        answer: Reads the plain response.
+        response: Reads the plain response.
     """
 
-    __slots__ = ("_changes", "_until", "answer", "connection", "node", "reader", "template")
+    __slots__ = ("_changes", "_until", "connection", "node", "reader", "response", "template")
 
     def __init__(
         self,
@@ -95,7 +95,7 @@ class FastFetch:
         self.node = node
         self.connection = connection
         self.template = template
-        self.answer = response
+        self.response = response
 
     def serves(self, reader: PartitionReader, changes: int, now: float) -> bool:
         """Whether the prepared request still equals the request of the general path."""

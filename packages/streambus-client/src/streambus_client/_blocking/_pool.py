@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from streambus_client._network.operations import Call, Session
 
 CONNECTIONS_MAX = 4
-_LOOK_S = 0.1
+_POLL_INTERVAL_S = 0.1
 """How often a waiting request checks whether a borrowed connection was garbage collected."""
 
 
@@ -54,9 +54,9 @@ class ConnectionPool:
         self._lock = threading.RLock()
         self.closed = False
         self._waiting: deque[threading.Lock] = deque()
-        self._living: list[weakref.ref[BlockingConnection]] = []
+        self._live_connections: list[weakref.ref[BlockingConnection]] = []
         self._idle: defaultdict[Address, list[BlockingConnection]] = defaultdict(list)
-        self._troubled = session.circuits.troubled
+        self._failing = session.circuits.troubled
 
     def for_requests(self, *, answered: bool) -> ConnectionPool:
         """The pool for requests with a response, or the pool for those without: rule 5."""
@@ -71,7 +71,7 @@ class ConnectionPool:
 
     def give_back(self, connection: BlockingConnection) -> None:
         """Return a connection to the pool after its last response was fully read."""
-        if self._troubled:
+        if self._failing:
             self._session.circuits.answered(connection.address)
         connection.idle_since = time.monotonic()
         self._idle[connection.address].append(connection)
@@ -110,7 +110,7 @@ class ConnectionPool:
             left_s = deadline - time.monotonic()
             if left_s <= 0:
                 raise RequestTimedOutError(f"{address} has not responded to earlier requests")
-            self._wait(address, min(left_s, _LOOK_S))
+            self._wait(address, min(left_s, _POLL_INTERVAL_S))
 
     def call(self, call: Call, gives_up: Callable[[], bool] | None = None) -> Any:
         """Send a call; ``gives_up`` runs its leader check.
@@ -185,7 +185,7 @@ class ConnectionPool:
         if self._one_way is not None:
             self._one_way.close()
 
-    def forsake(self) -> None:
+    def close_after_fork(self) -> None:
         """Close this process's copies of the sockets: the parent's stay open.
 
         This is for a forked child, where a held lock would never be released.
@@ -194,7 +194,7 @@ class ConnectionPool:
         for connection in self._all():
             connection.close()
         if self._one_way is not None:
-            self._one_way.forsake()
+            self._one_way.close_after_fork()
 
     def used(self) -> bool:
         """Whether a connection is open."""
@@ -203,7 +203,7 @@ class ConnectionPool:
         return any(not connection.closed for connection in self._all())
 
     def _all(self) -> list[BlockingConnection]:
-        found = [reference() for reference in list(self._living)]
+        found = [reference() for reference in list(self._live_connections)]
         return [connection for connection in found if connection is not None]
 
     def _idle_one(self, address: Address) -> BlockingConnection | None:
@@ -237,14 +237,14 @@ class ConnectionPool:
         with self._lock:
             if self.closed:
                 raise ConnectionLostError(str(address), "the client was closed")
-            living = [connection for connection in self._all() if not connection.closed]
-            if sum(connection.address == address for connection in living) >= CONNECTIONS_MAX:
+            alive = [connection for connection in self._all() if not connection.closed]
+            if sum(connection.address == address for connection in alive) >= CONNECTIONS_MAX:
                 return None
             refusal = session.circuits.refuses(address, time.monotonic())
             if refusal is not None:
                 raise ConnectionLostError(str(address), refusal)
             fresh = BlockingConnection(address, session.options, session.cluster.cluster_id)
-            self._living = [weakref.ref(connection) for connection in (*living, fresh)]
+            self._live_connections = [weakref.ref(connection) for connection in (*alive, fresh)]
         if self.closed:  # a signal handler's close may have missed this connection
             raise ConnectionLostError(str(address), "the client was closed")
         return fresh

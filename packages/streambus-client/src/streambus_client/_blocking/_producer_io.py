@@ -404,7 +404,7 @@ class SendingClient(Client):
             if core.gives_way(where):
                 background.give_way(where)
         except BaseException:
-            self._rouse_after_interruption()
+            self._wake_after_interruption()
             raise
         return future
 
@@ -439,22 +439,22 @@ class SendingClient(Client):
                 if index == 0 or batch.closed:
                     background.batch_changed()
         except BaseException:
-            self._rouse_after_interruption()
+            self._wake_after_interruption()
             raise
         return SendManyFuture(parts, background.ended)
 
     def _wait_for_room(self, size_bytes: int) -> None:
         """Wait until ``size_bytes`` may fit the buffer."""
-        self._background.rouse()
+        self._background.start_or_wake()
         accumulator = self._core.accumulator
         self._background.ended.wait_for(
             lambda: self._closed or accumulator.has_room(size_bytes), None
         )
 
-    def _rouse_after_interruption(self) -> None:
+    def _wake_after_interruption(self) -> None:
         """Wake the background, so that records accepted before an exception are still sent."""
         if self._submitted and not self._closed:
-            self._background.rouse()
+            self._background.start_or_wake()
 
     def _flush(self, timeout: float | None) -> None:
         if not self._background.flush(timeout):
@@ -489,8 +489,8 @@ class SendingClient(Client):
     # --- The end ----------------------------------------------------------------------------------
 
     def _close(self, timeout: float | None) -> None:
-        amid_transaction = self._transacting is not None and owned(self._transacting._lock)
-        if amid_transaction or owned(self._lock) or self._background.runs_here():
+        mid_transaction = self._transacting is not None and owned(self._transacting._lock)
+        if mid_transaction or owned(self._lock) or self._background.runs_here():
             # Close in another thread: the interrupted call or running callback must return first.
             _thread.start_new_thread(self._close_beside, (timeout,))
             return

@@ -8,7 +8,7 @@ CPU time did not rise, because sleeping and waking cost as much.
 Rules:
     1. Bounded: at most `SPIN_S`, then the thread blocks in the kernel.
     2. Disabled if this process has only one core: spinning would delay the broker.
-    3. Skipped for the next `REST_REQUESTS` requests after a miss: a distant broker, or a broker
+    3. Skipped for the next `BACKOFF_REQUESTS` requests after a miss: a distant broker, or a broker
        that syncs first, cannot respond so soon.
 """
 
@@ -19,7 +19,7 @@ import socket
 import time
 
 SPIN_S = 100e-6
-REST_REQUESTS = 30
+BACKOFF_REQUESTS = 30
 _DONT_WAIT = getattr(socket, "MSG_DONTWAIT", 0)
 
 
@@ -51,7 +51,7 @@ class Spin:
                 return source.recv(bytes_max, _DONT_WAIT)
             except BlockingIOError:
                 if clock() >= end_s:
-                    self.rest = REST_REQUESTS
+                    self.rest = BACKOFF_REQUESTS
                     return None
 
 

@@ -34,7 +34,7 @@ class TlsSocket(SelfClosingSocket):
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=host)
 
-    def shake_hands(self, deadline: float) -> None:
+    def tls_handshake(self, deadline: float) -> None:
         """Do the TLS handshake.
 
         Args:

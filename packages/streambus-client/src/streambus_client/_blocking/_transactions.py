@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from streambus_client._producer.core import ProducerCore
     from streambus_client._types import Headers
 
-_LOOK_S = HOLD_S / 10
+_POLL_INTERVAL_S = HOLD_S / 10
 _log = logging.getLogger("streambus_client")
 
 
@@ -63,10 +63,12 @@ class _TransactionBackground(Background):
         with self._lock:
             is_due = bool(self._core.accumulator.sendable(time.monotonic()))
         if is_due or not self._threads:
-            self.rouse()
+            self.start_or_wake()
 
-    def _rest(self, waiter: threading.Lock, pause_s: float | None) -> bool:
-        return super()._rest(waiter, _LOOK_S if pause_s is None else min(pause_s, _LOOK_S))
+    def _wait_idle(self, waiter: threading.Lock, pause_s: float | None) -> bool:
+        return super()._wait_idle(
+            waiter, _POLL_INTERVAL_S if pause_s is None else min(pause_s, _POLL_INTERVAL_S)
+        )
 
     def flush(self, timeout_s: float | None) -> bool:
         """Flush, sending from the calling thread if all due batches go to one leader.

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from streambus_client._group.workers import Task, Workers
     from streambus_client._types import Record
 
-_LOOK_S = 0.02
+_POLL_INTERVAL_S = 0.02
 
 
 class WorkerThreads:
@@ -96,7 +96,7 @@ class WorkerThreads:
         """Handle a record; return the next record with the same ordering key."""
         group, lock, claim = self._group, self._lock, task.claim
         while not group.membership.may_read(time.monotonic()) and not self._ending:
-            time.sleep(_LOOK_S)  # disconnected: the partition may have been reassigned
+            time.sleep(_POLL_INTERVAL_S)  # disconnected: the partition may have been reassigned
         with lock:
             if self._ending:
                 return None
@@ -136,8 +136,8 @@ class WorkerThreads:
         if self._dead_letter is not None and isinstance(error, Exception):
             try:
                 self._dead_letter(task, error)
-            except Exception as unburied:  # noqa: BLE001 - raised by `run`
-                error = unburied
+            except Exception as pending_dead_letters:  # noqa: BLE001 - raised by `run`
+                error = pending_dead_letters
             else:
                 return True
         self.failure = self.failure or error

@@ -27,13 +27,13 @@ def told(what: str) -> Iterator[None]:
     """
     ended = threading.Event()
 
-    def tell() -> None:
+    def report() -> None:
         pause_s = _FIRST_REPORT_S
         while not ended.wait(pause_s):
             say(what)
             pause_s = _REPORT_INTERVAL_S
 
-    threading.Thread(target=tell, name="streambus-waiting", daemon=True).start()
+    threading.Thread(target=report, name="streambus-waiting", daemon=True).start()
     try:
         yield
     finally:

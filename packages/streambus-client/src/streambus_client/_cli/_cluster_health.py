@@ -107,12 +107,12 @@ def _report(found: ClusterHealth) -> None:
         for each in several:
             say(f"{prefix}{each.message}")
             say(f"  remedy: {each.remedy}")
-    answers = {
+    responses = {
         "can write": found.can_write,
         "can read": found.can_read,
         "can lose a broker": found.can_lose_broker,
     }
-    say("; ".join(f"{question}: {'yes' if holds else 'no'}" for question, holds in answers.items()))
+    say("; ".join(f"{query}: {'yes' if holds else 'no'}" for query, holds in responses.items()))
 
 
 def _compare(

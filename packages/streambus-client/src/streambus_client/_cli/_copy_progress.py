@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
-from streambus_client._cli._output import lasting, sized
+from streambus_client._cli._output import format_duration, sized
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -20,7 +20,7 @@ def copy_rows(copies: Iterable[ReplicaCopy]) -> list[dict[str, Any]]:
             "partition": str(each.partition), "broker": each.node_id, "from": each.leader,
             "state": each.state, "copied": sized(each.copied_bytes),
             "total": sized(each.total_bytes), "rate": f"{sized(each.bytes_per_s)}/s",
-            "left": lasting(each.seconds_left),
+            "left": format_duration(each.seconds_left),
         }
         for each in copies
     ]  # fmt: skip
@@ -40,5 +40,5 @@ def summary(progress: CopyProgress) -> str:
     return (
         f"{len(progress.copies)} replica(s) are copied: {sized(progress.copied_bytes)} of"
         f" {sized(progress.total_bytes)}, {sized(progress.bytes_per_s)}/s{limit},"
-        f" {lasting(progress.seconds_left)} left"
+        f" {format_duration(progress.seconds_left)} left"
     )

@@ -25,11 +25,11 @@ _PIECE_COUNT = 1_000
 
 def decoded(batches: Iterable[RecordColumns], admin: Admin) -> Iterator[RecordColumns]:
     """Decode the items that name a schema; leave other and undecodable items unchanged."""
-    told: set[str] = set()
+    reported: set[str] = set()
     for columns in batches:
         found: list[bytes | None] = []
         for piece in _pieces([*columns.keys, *columns.values]):
-            found += _decode(piece, admin, told)
+            found += _decode(piece, admin, reported)
         count = len(columns.values)
         yield columns._replace(keys=found[:count], values=found[count:])
 
@@ -47,7 +47,7 @@ def _pieces(payloads: Sequence[bytes | None]) -> Iterator[list[bytes | None]]:
     yield piece
 
 
-def _decode(piece: list[bytes | None], admin: Admin, told: set[str]) -> list[bytes | None]:
+def _decode(piece: list[bytes | None], admin: Admin, reported: set[str]) -> list[bytes | None]:
     """Decode one piece; each problem is reported once."""
     if not any(each is not None and each.startswith(_MARK) for each in piece):
         return piece
@@ -55,16 +55,16 @@ def _decode(piece: list[bytes | None], admin: Admin, told: set[str]) -> list[byt
         base64.b64encode(each).decode() if each is not None and each.startswith(_MARK) else None
         for each in piece
     ]
-    answers = admin.schema_registry("POST", "/decode", {"records": records})
+    responses = admin.schema_registry("POST", "/decode", {"records": records})
     found = list(piece)
-    for place, answer in enumerate(answers):
+    for place, response in enumerate(responses):
         schema_id = int.from_bytes((piece[place] or b"")[1:_HEAD_BYTES], "big")
         if records[place] is None or not schema_id:  # may be a small 8-byte integer
             continue
-        problem = _UNKNOWN if answer is None else answer["problem"]
+        problem = _UNKNOWN if response is None else response["problem"]
         if not problem:
-            found[place] = Json(answer["text"].encode())
-        elif problem not in told:
-            told.add(problem)
+            found[place] = Json(response["text"].encode())
+        elif problem not in reported:
+            reported.add(problem)
             say(f"not decoded (schema {schema_id}): {problem}")
     return found

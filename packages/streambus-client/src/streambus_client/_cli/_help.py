@@ -116,16 +116,16 @@ def usage_problem(error: Any) -> str:
     name = getattr(error, "option_name", None)
     if name is not None and type(error).__name__ == "NoSuchOption" and context is not None:
         known = [each for one in parameters(context.command, "option") for each in one.opts]
-        said = f"unknown option {name}{suggestion(name, [*known, '--help'])}"
+        text = f"unknown option {name}{suggestion(name, [*known, '--help'])}"
     else:
-        said = " ".join(error.format_message().split()).rstrip(".")
+        text = " ".join(error.format_message().split()).rstrip(".")
         for theirs, ours in _REWORDED:
-            said = re.sub(theirs, ours, said)
-        said = said[:1].lower() + said[1:]
+            text = re.sub(theirs, ours, text)
+        text = text[:1].lower() + text[1:]
     if context is None:
-        return said
+        return text
     see = f"see `{context.command_path} --help`"
-    return f"{said} {see.capitalize()}" if said.endswith("?") else f"{said}; {see}"
+    return f"{text} {see.capitalize()}" if text.endswith("?") else f"{text}; {see}"
 
 
 def suggestion(name: str, known: Iterable[str]) -> str:

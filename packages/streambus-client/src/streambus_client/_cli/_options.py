@@ -125,7 +125,7 @@ def place_of(text: str, option: str) -> Place:
         raise typer.BadParameter(str(error), param_hint=option) from error
 
 
-def confirm(question: str, *, yes: bool) -> None:
+def confirm(query: str, *, yes: bool) -> None:
     """Prompt for confirmation of a destructive action.
 
     Raises:
@@ -140,5 +140,5 @@ def confirm(question: str, *, yes: bool) -> None:
         raise typer.BadParameter(
             "cannot prompt: stdin is not a terminal; pass --yes", param_hint="--yes"
         )
-    if not typer.confirm(question, err=True):
+    if not typer.confirm(query, err=True):
         raise typer.Exit(1)

@@ -92,7 +92,7 @@ def sized(size_bytes: int) -> str:
     return f"{size:.1f} TiB"
 
 
-def lasting(seconds: float | None) -> str:
+def format_duration(seconds: float | None) -> str:
     """Write a duration for display; None means unknown."""
     if seconds is None:
         return "unknown"

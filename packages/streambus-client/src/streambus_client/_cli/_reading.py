@@ -118,7 +118,7 @@ def in_columns(records: Iterable[Record]) -> Iterator[RecordColumns]:
 def batches_until(
     consumer: Consumer,
     ends: Mapping[TopicPartition, int] | None,
-    look: Callable[[], None] = lambda: None,
+    on_idle: Callable[[], None] = lambda: None,
 ) -> Iterator[RecordColumns]:
     """Yield batches up to the end offsets, truncating each partition's last batch.
 
@@ -127,7 +127,7 @@ def batches_until(
     Args:
         consumer: an open consumer.
         ends: for each partition the offset at which to stop; None reads for ever.
-        look: called twice a second while there is nothing to read.
+        on_idle: called twice a second while there is nothing to read.
 
     Raises:
         TopicNotFoundError: a topic was deleted before its end was reached.
@@ -156,7 +156,7 @@ def batches_until(
                 return
         if reader_is_gone():
             return
-        look()
+        on_idle()
         check_same_topics()
         if left is not None:  # control batches move a position without a record
             left = _not_reached(consumer, left)

@@ -54,8 +54,8 @@ def replace_closed() -> None:
     for number, name in enumerate(("stdin", "stdout", "stderr")):
         if getattr(sys, name) is None:
             os.dup2(os.open(os.devnull, os.O_RDWR), number)
-            said = "standard input" if name == "stdin" else "standard output"
-            setattr(sys, name, _NullStream() if name == "stderr" else _ClosedStream(said))
+            label = "standard input" if name == "stdin" else "standard output"
+            setattr(sys, name, _NullStream() if name == "stderr" else _ClosedStream(label))
 
 
 def forget_output() -> None:

@@ -17,9 +17,9 @@ from streambus_client._network.operations import (
     Operation,
     Session,
     confirm_missing,
-    look_around,
     partition_count,
     refresh,
+    refresh_leaders,
 )
 from streambus_client._options import ConsumerOptions, Start, check_start
 from streambus_client._types import Timestamp, TopicPartition
@@ -150,9 +150,9 @@ class ConsumerCore:
                     raise
                 fetcher.metadata_failed(topics, error, session.clock())
                 return
-            self._judge(topics)
+            self._classify_errors(topics)
         for topic, reader in self._replaced().items():
-            self._begin_anew(topic, reader)
+            self._start_over(topic, reader)
         if self._counts_differ():
             self._take_over()
         yield from self._resolve(deadline)
@@ -161,7 +161,7 @@ class ConsumerCore:
         """Subscribed topics whose metadata needs a refresh now."""
         age_s_max = self.session.options.metadata_age_s_max
         wanted = self.session.cluster.needs_refresh(self.topics, now, age_s_max)
-        return [topic for topic in wanted if not self.fetcher.rests(topic, now)]
+        return [topic for topic in wanted if not self.fetcher.is_backing_off(topic, now)]
 
     def _replaced(self) -> dict[str, PartitionReader]:
         """The topics that were re-created since their readers got their positions."""
@@ -173,7 +173,7 @@ class ConsumerCore:
                 found[reader.where.topic] = reader
         return found
 
-    def _begin_anew(self, topic: str, known: PartitionReader) -> None:
+    def _start_over(self, topic: str, known: PartitionReader) -> None:
         """Record the topic's id; if the topic was re-created, restart at its first record.
 
         Every record in the new topic was written after this consumer had begun to read.
@@ -192,15 +192,15 @@ class ConsumerCore:
                 reader.topic_id = topic_id
         self.fetcher.changes += 1
 
-    def look_around(self, calls: Sequence[FetchCall]) -> Operation[None]:
+    def refresh_leaders(self, calls: Sequence[FetchCall]) -> Operation[None]:
         """Refresh the leaders of these calls' partitions from brokers that are not overdue."""
         session = self.session
         addresses = [session.cluster.brokers.get(call.node_id) for call in calls]
         topics = sorted({reader.where.topic for call in calls for reader, _ in call.readers})
         silent = [address for address in addresses if address is not None]
-        yield from look_around(session, silent, topics)
+        yield from refresh_leaders(session, silent, topics)
 
-    def _judge(self, topics: Iterable[str]) -> None:
+    def _classify_errors(self, topics: Iterable[str]) -> None:
         """After a metadata refresh, separate retriable errors from errors for the caller."""
         for topic in topics:
             failure = self._failure_of(topic)

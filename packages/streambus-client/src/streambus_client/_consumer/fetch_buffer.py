@@ -66,7 +66,7 @@ class OpenBatch:
     def next_offset(self) -> int:
         return self._columns.header.next_offset
 
-    def rest(self, where: TopicPartition) -> RecordColumns:
+    def take_remaining(self, where: TopicPartition) -> RecordColumns:
         """Take all undelivered records."""
         columns, index = self._columns, self.index
         keys: Any = columns.keys
@@ -205,7 +205,7 @@ class FetchBuffer:
         reader, batch = opened
         self.undo.append((reader, reader.position))
         self._open = None
-        columns = batch.rest(reader.where)
+        columns = batch.take_remaining(reader.where)
         reader.passed(batch.next_offset)
         return columns
 

@@ -26,7 +26,7 @@ from streambus_client._consumer.fetch_buffer import CONTROL, FetchBuffer
 from streambus_client._consumer.partition_reader import PartitionReader
 from streambus_client._consumer.read_replica import ReadReplica
 from streambus_client._network.metadata import NO_NODE, OUTDATED_CODES
-from streambus_client._network.operations import OVERDUE_S, connect_patience_s, response_timeout_s
+from streambus_client._network.operations import OVERDUE_S, connect_timeout_s, response_timeout_s
 from streambus_client._types import Record
 from streambus_client.errors import (
     BrokerError,
@@ -71,20 +71,20 @@ class FetchCall:
     readers: tuple[tuple[PartitionReader, int], ...]
 
 
-class TopicTrouble:
+class TopicFailure:
     """A topic whose metadata is unavailable.
 
     Attributes:
         backoff: the growing delay between metadata requests.
         until: the earliest time for the next request, in seconds.
-        told_until: the earliest time to report the error again, in seconds.
+        reported_until: the earliest time to report the error again, in seconds.
     """
 
-    __slots__ = ("backoff", "told_until", "until")
+    __slots__ = ("backoff", "reported_until", "until")
 
     def __init__(self, backoff: Backoff) -> None:
         self.backoff = backoff
-        self.until = self.told_until = 0.0
+        self.until = self.reported_until = 0.0
 
 
 class Fetcher(FetchBuffer):
@@ -103,9 +103,9 @@ class Fetcher(FetchBuffer):
         self._busy: dict[int, FetchCall] = {}  # the latest fetch, by broker
         self._node_blocked_until: dict[int, float] = {}
         self._node_backoffs: dict[int, Backoff] = {}
-        self._troubles: dict[str, TopicTrouble] = {}
+        self._failures: dict[str, TopicFailure] = {}
         self._place_s = session.options.metadata_age_s_max
-        self._calm = True  # nothing is backing off
+        self._no_backoff = True  # nothing is backing off
         self.in_group = False  # then the coordinator reports missing topics and partitions
         self.set_back: list[TopicPartition] = []  # for the group: were beyond their log's end
         self.changes = 0  # counts assignments and seeks
@@ -123,7 +123,7 @@ class Fetcher(FetchBuffer):
                 self._readers[where] = PartitionReader(where, start, backoff, place)
         self._turn = deque(self._readers.values())
         if self.in_group:
-            for topic in self._troubles.keys() - {where.topic for where in wanted}:
+            for topic in self._failures.keys() - {where.topic for where in wanted}:
                 self.topic_is_well(topic)
 
     def rewind(self, reader: PartitionReader, offset: int) -> None:
@@ -212,7 +212,7 @@ class Fetcher(FetchBuffer):
         if held >= max(self._options.prefetch_bytes_max, 1):
             return calls
         for reader in self._turn:
-            if not self._askable(reader, now):
+            if not self._requestable(reader, now):
                 continue
             node = self.node_for(reader, now)
             if node is None or node in self._busy or self._node_blocked_until.get(node, 0.0) > now:
@@ -246,10 +246,10 @@ class Fetcher(FetchBuffer):
     def connect_timeout_s(self, node: int) -> float:
         """The connect timeout, after which the consumer may try other brokers and retry."""
         backoff = self._node_backoffs.get(node)
-        patience_s = connect_patience_s(0 if backoff is None else backoff.failures)
-        return min(self._session.options.connect_timeout_s, patience_s)
+        wait_limit_s = connect_timeout_s(0 if backoff is None else backoff.failures)
+        return min(self._session.options.connect_timeout_s, wait_limit_s)
 
-    def patience_s(self, node: int) -> float:
+    def wait_limit_s(self, node: int) -> float:
         """The idle timeout for a fetch response; retrying a fetch is cheap."""
         backoff = self._node_backoffs.get(node)
         failures = 0 if backoff is None else backoff.failures
@@ -268,7 +268,7 @@ class Fetcher(FetchBuffer):
 
     def lone_reader(self) -> PartitionReader | None:
         """The only assigned partition, if it can be fetched immediately; otherwise None."""
-        if len(self._turn) != 1 or not self._calm or self._busy or self._open is not None:
+        if len(self._turn) != 1 or not self._no_backoff or self._busy or self._open is not None:
             return None
         reader = self._turn[0]
         if reader.start is not None or reader.paused or reader.under_way or reader.batches:
@@ -312,16 +312,16 @@ class Fetcher(FetchBuffer):
 
     def next_due(self, now: float) -> float | None:
         """When to retry a failed partition or broker; None if none waits."""
-        if self._calm:
+        if self._no_backoff:
             return None
         times = [reader.blocked_until for reader in self._readers.values() if not reader.paused]
         times += self._node_blocked_until.values()
-        times += [trouble.until for trouble in self._troubles.values()]
+        times += [failure.until for failure in self._failures.values()]
         due = min((time for time in times if time > now), default=None)
-        self._calm = due is None
+        self._no_backoff = due is None
         return due
 
-    def _askable(self, reader: PartitionReader, now: float) -> bool:
+    def _requestable(self, reader: PartitionReader, now: float) -> bool:
         return (
             reader.start is None
             and not reader.paused
@@ -335,7 +335,7 @@ class Fetcher(FetchBuffer):
         rack = options.client_rack
         if rack is not None and readers[0].place.keeps_to_leader(now):
             rack = None
-        asked = tuple(
+        requested = tuple(
             FetchPartition(
                 reader.where.topic,
                 reader.where.partition,
@@ -349,15 +349,15 @@ class Fetcher(FetchBuffer):
             options.fetch_wait_ms,
             options.fetch_bytes_min,
             options.fetch_bytes_max,
-            asked,
+            requested,
             rack,
             options.committed,
         )
 
     def _call(self, node: int, readers: list[PartitionReader], now: float) -> FetchCall:
         request = self.request(readers, now)
-        asked = tuple((reader, reader.generation) for reader in readers)
-        call = self._busy[node] = FetchCall(node, request, asked)
+        requested = tuple((reader, reader.generation) for reader in readers)
+        call = self._busy[node] = FetchCall(node, request, requested)
         for reader in readers:
             reader.under_way = True
         return call
@@ -375,7 +375,7 @@ class Fetcher(FetchBuffer):
             self._session.waits.over(f"records of broker {call.node_id}")
         if response.throttle_ms:  # over the user's quota: the broker says how long to wait
             self._node_blocked_until[call.node_id] = now + response.throttle_ms / 1000
-            self._calm = False
+            self._no_backoff = False
         if len(response.partitions) != len(call.readers):
             violation = ProtocolViolationError(
                 "a fetch response does not match the requested partitions"
@@ -383,7 +383,7 @@ class Fetcher(FetchBuffer):
             self.failed(call, violation, now)
             return
         rows = zip(call.readers, call.request.partitions, response.partitions, strict=True)
-        for (reader, generation), asked, result in rows:
+        for (reader, generation), requested, result in rows:
             if reader.generation != generation:
                 continue
             reader.under_way = False
@@ -396,7 +396,7 @@ class Fetcher(FetchBuffer):
                 else:
                     self._refused(reader, result, now)
                 continue
-            reader.leader_epoch = asked.leader_epoch
+            reader.leader_epoch = requested.leader_epoch
             reader.backoff.succeeded()
             reader.place.served()
             reader.high_watermark = result.high_watermark
@@ -415,7 +415,7 @@ class Fetcher(FetchBuffer):
         backoff = self._node_backoffs.setdefault(call.node_id, self._session.backoff())
         self._node_blocked_until[call.node_id] = now + backoff.next_wait_s()
         self._session.waits.note(f"records of broker {call.node_id}", error)
-        self._calm = False
+        self._no_backoff = False
         for reader, generation in call.readers:
             if reader.generation != generation:
                 continue
@@ -433,20 +433,22 @@ class Fetcher(FetchBuffer):
         The other topics are read meanwhile. So the failure is reported when it begins, and then
         once per `REMINDER_S`. It is always reported if there is nothing else to read.
         """
-        self._calm = False
+        self._no_backoff = False
         for topic in topics:
-            trouble = self._troubles.get(topic)
-            if trouble is None:
-                trouble = self._troubles[topic] = TopicTrouble(self._session.backoff())
-            trouble.until = now + trouble.backoff.next_wait_s()
+            failure = self._failures.get(topic)
+            if failure is None:
+                failure = self._failures[topic] = TopicFailure(self._session.backoff())
+            failure.until = now + failure.backoff.next_wait_s()
             self._session.waits.note(f"topic {topic!r}", error)
             readers = [reader for reader in self._readers.values() if reader.where.topic == topic]
             for reader in readers:
-                reader.blocked_until = trouble.until
+                reader.blocked_until = failure.until
             if self.in_group and isinstance(error, TopicNotFoundError | PartitionNotFoundError):
                 continue
-            if not error.retriable and (now >= trouble.told_until or not self._reads_beside(topic)):
-                trouble.told_until = now + REMINDER_S
+            if not error.retriable and (
+                now >= failure.reported_until or not self._reads_beside(topic)
+            ):
+                failure.reported_until = now + REMINDER_S
                 self._failure = error
 
     def note_offline(self, topic: str) -> None:
@@ -457,17 +459,17 @@ class Fetcher(FetchBuffer):
 
     def topic_is_well(self, topic: str) -> None:
         """Clear a topic's failure state: it has metadata, and every partition has a leader."""
-        if self._troubles.pop(topic, None) is not None:
+        if self._failures.pop(topic, None) is not None:
             self._session.waits.over(f"topic {topic!r}")
 
-    def rests(self, topic: str, now: float) -> bool:
+    def is_backing_off(self, topic: str, now: float) -> bool:
         """Whether metadata requests for this topic are backing off."""
-        trouble = self._troubles.get(topic)
-        return trouble is not None and now < trouble.until
+        failure = self._failures.get(topic)
+        return failure is not None and now < failure.until
 
     def _reads_beside(self, topic: str) -> bool:
         return any(
-            reader.where.topic != topic and reader.where.topic not in self._troubles
+            reader.where.topic != topic and reader.where.topic not in self._failures
             for reader in self._readers.values()
         )
 
@@ -515,7 +517,7 @@ class Fetcher(FetchBuffer):
             reader.leader_epoch = newest
             cluster.changes += 1  # prepared requests name the epoch
             return True
-        self._calm = False
+        self._no_backoff = False
         reader.blocked_until = now + reader.backoff.next_wait_s()
         if reader.batches or (self._open is not None and self._open[0] is reader):
             return True  # the caller takes the fetched records first
@@ -534,7 +536,7 @@ class Fetcher(FetchBuffer):
         return True
 
     def _refused(self, reader: PartitionReader, result: FetchedPartition, now: float) -> None:
-        self._calm = False
+        self._no_backoff = False
         error = error_for(result.error, str(reader.where), result.detail or "")
         if isinstance(error, OffsetOutOfRangeError):
             self._out_of_range(reader, error, result.high_watermark, now)
@@ -549,8 +551,8 @@ class Fetcher(FetchBuffer):
     def _out_of_range(
         self, reader: PartitionReader, error: BrokerError, end: int, now: float
     ) -> None:
-        if reader.doubted != reader.fetch_offset:  # the offset may belong to a deleted topic
-            reader.doubted = reader.fetch_offset
+        if reader.suspected != reader.fetch_offset:  # the offset may belong to a deleted topic
+            reader.suspected = reader.fetch_offset
             self._session.cluster.mark_stale(reader.where.topic)
             return
         if self._options.out_of_range != "error":

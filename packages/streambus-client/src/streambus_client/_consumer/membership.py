@@ -38,10 +38,10 @@ if TYPE_CHECKING:
 
 BROKEN_S = 1.0
 """How long a disconnected member keeps reading; its coordinator waits for 1.5 seconds."""
-HURRY_MS = 50
+URGENT_INTERVAL_MS = 50
 """How long a heartbeat may wait while a partition is being revoked: another member waits for it."""
 UNMATCHED_S = 2.0
-DOUBT_MS = 500
+SUSPECT_MS = 500
 """The heartbeat's wait while the coordinator does not know a topic, perhaps only briefly."""
 BUSY_REPORTED_S = 1.0
 """Heartbeats report records that have been in progress for this long."""
@@ -90,15 +90,15 @@ class Claim:
         "working",
     )
 
-    def __init__(self, told: GroupClaim, now: float) -> None:
-        self.where = TopicPartition(told.topic, told.partition)
-        self.epoch = told.epoch
-        self.begins = told.offset
-        self.leader_epoch = told.leader_epoch
+    def __init__(self, reported: GroupClaim, now: float) -> None:
+        self.where = TopicPartition(reported.topic, reported.partition)
+        self.epoch = reported.epoch
+        self.begins = reported.offset
+        self.leader_epoch = reported.leader_epoch
         self.stage = Stage.GAINED
         self.awaits_seek = False
-        finished = tuple((start, stop) for start, stop in told.finished)
-        self.progress = Progress(max(told.offset, UNKNOWN), finished)
+        finished = tuple((start, stop) for start, stop in reported.finished)
+        self.progress = Progress(max(reported.offset, UNKNOWN), finished)
         self.working = 0
         self.taken_from = UNKNOWN
         self.moved_s = now
@@ -179,7 +179,7 @@ class Membership:
         self._rack = rack
         self._draw_id = draw_id
         self._handler_timeout_s = handler_timeout_s
-        self._asked_s = math.inf  # when the program last polled or finished a record
+        self._requested_s = math.inf  # when the program last polled or finished a record
         self._reads_until = -math.inf
         self._interval_ms = FIRST_INTERVAL_MS
         self._hurries = True  # the next heartbeat asks for an immediate response
@@ -209,9 +209,9 @@ class Membership:
             stages[claim.stage].append(claim.epoch)
         wait_ms = self._interval_ms
         if self._hurries or stages[Stage.ASKED_BACK] or self._returned:
-            wait_ms = min(wait_ms, HURRY_MS)
+            wait_ms = min(wait_ms, URGENT_INTERVAL_MS)
         elif self._maybe_unmatched != self.unmatched:
-            wait_ms = min(wait_ms, DOUBT_MS)
+            wait_ms = min(wait_ms, SUSPECT_MS)
         return GroupHeartbeatRequest(
             group=self.group,
             kind="consumer",
@@ -250,21 +250,21 @@ class Membership:
         for epoch in response.taken:
             if epoch in known:
                 self._lose(known.pop(epoch))
-        for told in response.gained:
-            if told.epoch not in known and told.epoch not in self._returned:
-                claim = Claim(told, sent)
+        for reported in response.gained:
+            if reported.epoch not in known and reported.epoch not in self._returned:
+                claim = Claim(reported, sent)
                 if claim.where in self.claims:  # revoked and reassigned to this member
                     self._lose(self.claims[claim.where])
                 self.claims[claim.where] = claim
                 self.changes += 1
         for epoch in response.asked_back:
-            asked = known.get(epoch)
-            if asked is None:
+            requested = known.get(epoch)
+            if requested is None:
                 self._returned.add(epoch)
-            elif asked.stage is Stage.GAINED:
-                self.gave_back(asked)
-            elif asked.stage is Stage.READ:
-                asked.stage = Stage.ASKED_BACK
+            elif requested.stage is Stage.GAINED:
+                self.gave_back(requested)
+            elif requested.stage is Stage.READ:
+                requested.stage = Stage.ASKED_BACK
                 self.changes += 1
 
     def _note_unmatched(self, unmatched: tuple[str, ...], sent: float) -> None:
@@ -362,7 +362,7 @@ class Membership:
         if self.stalled(now):
             self._hurries = True
             self._stalled_at = ()
-        self._asked_s = now
+        self._requested_s = now
 
     # --- Slow programs ----------------------------------------------------------------------------
 
@@ -371,7 +371,7 @@ class Membership:
         if slowest := self._slowest_worker():
             return max(now - slowest[0], 0.0)
         is_busy = self._stalled_at or any(claim.working for claim in self.claims.values())
-        return max(now - self._asked_s, 0.0) if is_busy else 0.0
+        return max(now - self._requested_s, 0.0) if is_busy else 0.0
 
     def _busy_at(self) -> tuple[BusyRange, ...]:
         """The records in progress; with workers, only the oldest."""
@@ -395,7 +395,7 @@ class Membership:
 
     def stalled(self, now: float) -> bool:
         """Whether the program has not polled for longer than the handler timeout."""
-        return now - self._asked_s >= self._handler_timeout_s
+        return now - self._requested_s >= self._handler_timeout_s
 
     def _give_up_stalled(self, now: float) -> None:
         stalled, timeout_s = self.stalled(now), self._handler_timeout_s

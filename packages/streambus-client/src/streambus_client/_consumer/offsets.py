@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from streambus_client._network.metadata import OUTDATED_CODES
 from streambus_client._network.operations import (
-    ANSWER_S,
+    RESPONSE_TIMEOUT_S,
     Call,
     Operation,
     RetryDeadline,
@@ -41,7 +41,7 @@ def list_offsets(
     """
     found: dict[TopicPartition, int] = {}
     open_queries = dict(queries)
-    patience_s = ANSWER_S
+    wait_limit_s = RESPONSE_TIMEOUT_S
     with RetryDeadline(session, "offsets", deadline) as retry:
         while open_queries:
             by_address: dict[Address, list[TopicPartition]] = {}
@@ -51,12 +51,12 @@ def list_offsets(
             failure: ClientError | None = None
             for address, partitions in by_address.items():
                 error = yield from _offsets_of(
-                    session, address, partitions, open_queries, found, patience_s, stalled
+                    session, address, partitions, open_queries, found, wait_limit_s, stalled
                 )
                 failure = error or failure
             for where in found:
                 open_queries.pop(where, None)
-            patience_s *= 2
+            wait_limit_s *= 2
             if failure is not None:
                 yield retry.pause(failure)
     return found
@@ -68,7 +68,7 @@ def _offsets_of(
     partitions: Sequence[TopicPartition],
     queries: Mapping[TopicPartition, int],
     found: dict[TopicPartition, int],
-    patience_s: float,
+    wait_limit_s: float,
     stalled: Collection[TopicPartition],
 ) -> Operation[ClientError | None]:
     """Send one request and fill ``found``; return a retriable error, and raise any other."""
@@ -78,7 +78,7 @@ def _offsets_of(
     )
     failure: ClientError | None = None
     try:
-        timeout_s = min(session.options.request_timeout_s, patience_s)
+        timeout_s = min(session.options.request_timeout_s, wait_limit_s)
         response = yield Call(address, request, timeout_s)
     except ClientError as error:
         if not error.retriable:

@@ -26,7 +26,8 @@ class PartitionReader:
         blocked_until: the earliest time to fetch again after a failure, in seconds.
         place: the replica to fetch from.
         topic_id: the id of the topic that the position belongs to; empty while it is not known.
-        doubted: an out-of-range offset, kept while metadata shows whether the topic was re-created.
+        suspected: an out-of-range offset, kept while metadata shows whether the topic was
+            re-created.
     """
 
     __slots__ = (
@@ -34,7 +35,6 @@ class PartitionReader:
         "batches",
         "blocked_until",
         "buffered_bytes",
-        "doubted",
         "fetch_offset",
         "generation",
         "high_watermark",
@@ -43,6 +43,7 @@ class PartitionReader:
         "place",
         "position",
         "start",
+        "suspected",
         "topic_id",
         "under_way",
         "where",
@@ -66,7 +67,7 @@ class PartitionReader:
         self.backoff = backoff
         self.place = place
         self.topic_id = b""
-        self.doubted = -1
+        self.suspected = -1
 
     def begin(self, offset: int) -> None:
         """Continue reading from ``offset``; prefetched batches are dropped."""

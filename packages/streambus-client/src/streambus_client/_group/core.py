@@ -99,7 +99,7 @@ class GroupCore:
         self._unsaved: list[TopicPartition] = []  # lost while records were unfinished
         self._announced: list[Claim] = []  # being revoked, and listed in `revoked`
         self._seen_changes = -1
-        self._told_unmatched: tuple[str, ...] = ()
+        self._reported_unmatched: tuple[str, ...] = ()
         self._failures = 0
         self.failure: ClientError | None = None
         self._out_of_range: dict[Claim, ClientError] = {}  # not yet reported to the program
@@ -126,10 +126,10 @@ class GroupCore:
         Revoked partitions with no record in progress are released immediately.
         """
         try:
-            answered = yield from beat(self.session, self.membership, self._failures)
+            responded = yield from beat(self.session, self.membership, self._failures)
         except ClientError as error:
-            self.failure, answered = error, False
-        if not answered:
+            self.failure, responded = error, False
+        if not responded:
             self._failures += 1
             wait_s: float = 0.05 * 2 ** min(self._failures, 4)
             return wait_s
@@ -145,16 +145,18 @@ class GroupCore:
 
     def give_back(self) -> Operation[None]:
         """Commit and release the revoked partitions that have no record in progress."""
-        asked = self.membership.asked_back()
+        requested = self.membership.asked_back()
         if self.options.on_revoked is not None:  # the others wait for its next call
-            asked = [claim for claim in self._announced if self.membership.owns(claim)]
-        if not asked:
+            requested = [claim for claim in self._announced if self.membership.owns(claim)]
+        if not requested:
             return
         with contextlib.suppress(ClientError):  # release anyway, so as not to block the group
-            yield from commit(self.session, self.membership, self.session.clock() + LEAVE_S, asked)
+            yield from commit(
+                self.session, self.membership, self.session.clock() + LEAVE_S, requested
+            )
         if not self.membership.parallel:
-            _note(self._unsaved, _unfinished(asked))
-        for claim in asked:
+            _note(self._unsaved, _unfinished(requested))
+        for claim in requested:
             self.membership.gave_back(claim)
 
     def part(self) -> Operation[None]:
@@ -166,7 +168,7 @@ class GroupCore:
 
     # --- Partitions -------------------------------------------------------------------------------
 
-    def has_news(self) -> bool:
+    def has_updates(self) -> bool:
         """Whether `follow` has something to do. An open transaction keeps its partitions."""
         keeps = self.consumption is not None
         return (
@@ -194,8 +196,8 @@ class GroupCore:
             if claim.awaits_seek and self.membership.owns(claim):
                 raise failure
         unmatched = self.membership.unmatched
-        if unmatched != self._told_unmatched:
-            self._told_unmatched = unmatched
+        if unmatched != self._reported_unmatched:
+            self._reported_unmatched = unmatched
             missing = f"no topic matches {', '.join(unmatched)}"
             if unmatched and self.membership.parallel and self.membership.matched >= {*unmatched}:
                 self.session.warn(f"{missing} any more: the workers keep waiting for a match")
@@ -585,12 +587,12 @@ class GroupCore:
                 claim.progress.done(offset, offset + 1)
             claim.handled.clear()
 
-    def commit_all(self, deadline: float, *, amid_call: bool = False) -> Operation[None]:
+    def commit_all(self, deadline: float, *, in_call: bool = False) -> Operation[None]:
         """Mark all delivered records as done, and commit.
 
         Args:
             deadline: when to give up, in seconds.
-            amid_call: another call has not returned, or was interrupted: its records are left out.
+            in_call: another call has not returned, or was interrupted: its records are left out.
 
         Raises:
             PartitionLostError: some partitions were reassigned; the others are committed.
@@ -608,7 +610,7 @@ class GroupCore:
         if self.membership.parallel:
             unsaved = []  # records queued for workers were never delivered to the caller
         else:
-            stops = self._undelivered() if amid_call or self.delivers else {}
+            stops = self._undelivered() if in_call or self.delivers else {}
             for claim in claims.values():
                 progress = claim.progress
                 stop = min(stops.get(claim, progress.handed_to), progress.handed_to)

@@ -13,7 +13,7 @@ from streambus_client._network.operations import (
     Pause,
     Session,
     at_leader,
-    connect_patience_s,
+    connect_timeout_s,
     leader,
 )
 from streambus_client._types import TopicPartition
@@ -80,7 +80,7 @@ def beat(session: Session, membership: Membership, failures: int) -> Operation[b
         holds_s = request.wait_max_ms / 1000
         late_s = LATE_S * 2 ** min(failures, _DOUBLED_MAX)
         response = yield Call(
-            address, request, holds_s + late_s, connect_s=connect_patience_s(failures),
+            address, request, holds_s + late_s, connect_s=connect_timeout_s(failures),
             holds_s=holds_s,
         )  # fmt: skip
     except PartitionLostError:

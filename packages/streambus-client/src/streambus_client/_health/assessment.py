@@ -73,7 +73,7 @@ def assess_cluster(facts: ClusterFacts) -> ClusterHealth:
     """
     statuses = {node: as_status(each) for node, each in sorted(facts.statuses.items())}
     able = _able_brokers(facts, statuses)
-    of_partitions, troubles = _of_partitions(facts, statuses, able)
+    of_partitions, problems = _of_partitions(facts, statuses, able)
     found = [
         *_of_quorum(facts, able),
         *_of_addresses(facts, statuses),
@@ -100,7 +100,7 @@ def assess_cluster(facts: ClusterFacts) -> ClusterHealth:
         problems=tuple(each for each in found if not KINDS[each.code].is_warning),
         warnings=tuple(each for each in found if KINDS[each.code].is_warning),
         brokers=tuple(sorted(_components(facts, statuses), key=lambda each: each.node_id)),
-        troubles=tuple(sorted(troubles, key=lambda each: (each.topic, each.partition))),
+        troubles=tuple(sorted(problems, key=lambda each: (each.topic, each.partition))),
         partition_count=sum(len(_chosen(facts, e.partitions)) for e in facts.layout.placements),
         ca_key_holders=tuple(node for node in keys if keys[node]) if keys else None,
     )
@@ -223,7 +223,7 @@ def _of_partitions(
     full = {n for n in able.serving if any(e.code == "disk_full" for e in statuses[n].conditions)}
     coordinating = able._replace(writing=able.writing | full)
     grouped: dict[tuple[str, frozenset[int]], list[TopicPartition]] = defaultdict(list)
-    troubles = []
+    problems = []
     for placement in facts.layout.placements:
         names = _chosen(facts, placement.partitions)
         for is_internal, brokers in ((False, able), (True, coordinating)):
@@ -235,9 +235,9 @@ def _of_partitions(
                 findings.pop("at_min_in_sync", None)
             for code, nodes in findings.items():
                 grouped[code, frozenset(nodes)] += (TopicPartition(*each) for each in own)
-        troubles += _troubles(placement, names, able.serving)
+        problems += _failures(placement, names, able.serving)
     found = [describe(code, "", nodes, several) for (code, nodes), several in grouped.items()]
-    return found, troubles
+    return found, problems
 
 
 def _of_placement(placement: PartitionPlacement, able: _Able) -> Iterator[tuple[str, set[int]]]:
@@ -271,7 +271,7 @@ def _replication(placement: PartitionPlacement, in_sync: tuple[int, ...]) -> str
     )
 
 
-def _troubles(
+def _failures(
     placement: PartitionPlacement, names: Iterable[PartitionName], serving: set[int]
 ) -> list[PartitionTrouble]:
     in_sync = _in_sync(placement, serving)

@@ -42,15 +42,15 @@ def assemble_status(ask: _Ask) -> Operation[tuple[BrokerStatusResponse, bool]]:
     metadata = yield from ask(MetadataRequest(None))
     try:
         cluster = yield from ask(DescribeClusterRequest())
-        members, applied, troubles = cluster.members, cluster.applied, cluster.trouble
+        members, applied, problems = cluster.members, cluster.applied, cluster.trouble
     except NotAllowedError:
-        cluster, applied, troubles = None, 0, ()
+        cluster, applied, problems = None, 0, ()
         members = tuple(
             ClusterMember(each.broker_id, each.host, each.port, each.rack, 0, "alive", "none", 0, 0)
             for each in metadata.brokers
         )
     configs = yield from _configs(ask, tuple(each.name for each in metadata.topics))
-    placements = tuple(_placements(metadata, configs, troubles))
+    placements = tuple(_placements(metadata, configs, problems))
     voters = tuple(each.broker_id for each in members if each.role == "voter")
     layout = ClusterLayout(
         metadata.cluster_id, metadata.controller, applied, voters, members, placements,
@@ -74,9 +74,9 @@ def _configs(ask: _Ask, topics: tuple[str, ...]) -> Operation[dict[str, dict[str
 def _placements(
     metadata: MetadataResponse,
     configs: Mapping[str, Mapping[str, str]],
-    troubles: Sequence[PartitionTrouble],
+    problems: Sequence[PartitionTrouble],
 ) -> Iterator[PartitionPlacement]:
-    moves = {(each.topic, each.partition): (each.adding, each.removing) for each in troubles}
+    moves = {(each.topic, each.partition): (each.adding, each.removing) for each in problems}
     for topic in metadata.topics:
         for each in topic.partitions:
             name = PartitionName(topic.name, each.partition)

@@ -13,7 +13,7 @@ from streambus_client._arguments import texts_of
 from streambus_client._health.assessment import assess_cluster
 from streambus_client._health.fallback import assemble_status
 from streambus_client._health.report import ClusterFacts
-from streambus_client._network.operations import Parallel, Pause, RetryDeadline, ask_one
+from streambus_client._network.operations import Parallel, Pause, RetryDeadline, request_one
 from streambus_client.errors import (
     BrokerUnreachableError,
     CertificateRefusedError,
@@ -73,12 +73,12 @@ def _assess(
 ) -> Operation[ClusterHealth]:
     survey = _Survey(session)
     yield from survey.reach_any(deadline)
-    while unasked := survey.unasked():
-        yield from survey.ask(unasked)
+    while not_queried := survey.unasked():
+        yield from survey.ask(not_queried)
     newest = survey.newest()
     layout = newest.layout
-    living = tuple(BrokerInfo(*each[:4]) for each in layout.members if each.state != "fenced")
-    metadata = MetadataResponse(layout.cluster_id, layout.controller, living, ())
+    alive = tuple(BrokerInfo(*each[:4]) for each in layout.members if each.state != "fenced")
+    metadata = MetadataResponse(layout.cluster_id, layout.controller, alive, ())
     session.cluster.apply(metadata, (), newest.address, session.clock())
     if chosen and layout.controller >= 0:
         known = {name.topic for each in layout.placements for name in each.partitions}
@@ -103,7 +103,7 @@ class _Survey:
         self._errors: dict[Address, ClientError] = {}
 
     def reach_any(self, deadline: float) -> Operation[None]:
-        """Ask all known addresses until one responds; raise as `ask_any` does."""
+        """Ask all known addresses until one responds; raise as `request_any` does."""
         with RetryDeadline(self._session, "a broker", deadline) as retry:
             while True:
                 self._errors.clear()
@@ -168,7 +168,7 @@ class _Survey:
         """The cluster's links; None if the broker does not describe them in time."""
         request = DescribeLinksRequest()
         try:
-            response = yield from ask_one(self._session, address, request, self._timeout_s)
+            response = yield from request_one(self._session, address, request, self._timeout_s)
         except ProtocolViolationError:  # a release without links
             return ()
         except ClientError:
@@ -177,7 +177,7 @@ class _Survey:
 
     def _report(self, address: Address) -> Operation[_Report]:
         def ask(request: tuple[Any, ...]) -> Operation[Any]:
-            return ask_one(self._session, address, request, self._timeout_s)
+            return request_one(self._session, address, request, self._timeout_s)
 
         try:
             status, is_limited = (yield from ask(BrokerStatusRequest(with_layout=True))), False

@@ -189,9 +189,9 @@ class ConnectionCore:
             raise ProtocolViolationError(
                 f"{self.address} does not speak StreamBus ({error}): check the address"
             ) from error
-        return [self._answer(frame) for frame in frames]
+        return [self._match_response(frame) for frame in frames]
 
-    def _answer(self, frame: Frame) -> Response:
+    def _match_response(self, frame: Frame) -> Response:
         expected = self._waiting.pop(frame.correlation_id, None)
         if not frame.flags & _RESPONSE:
             raise ProtocolViolationError(f"{self.address} sent a request instead of a response")
@@ -213,10 +213,10 @@ class ConnectionCore:
         except ProtocolError as error:
             raise ProtocolViolationError(f"{self.address}: {error}") from error
         if type(message) is HandshakeResponse:
-            self._greeted(message)
+            self._on_handshake(message)
         return Response(frame.correlation_id, message, None)
 
-    def _greeted(self, message: HandshakeResponse) -> None:
+    def _on_handshake(self, message: HandshakeResponse) -> None:
         if message.error != ErrorCode.NONE:
             raise error_for(message.error, f"broker {self.address}", message.detail or "")
         self.broker = message
@@ -232,19 +232,19 @@ class Arrival:
     Args:
         core: The connection's state.
         began: When the request was sent, in seconds.
-        patience_s: The longest allowed silence.
+        wait_limit_s: The longest allowed silence.
 
     Attributes:
         deadline: When the response times out unless more bytes arrive, in seconds.
     """
 
-    __slots__ = ("_core", "_patience_s", "_received_bytes", "deadline")
+    __slots__ = ("_core", "_received_bytes", "_wait_limit_s", "deadline")
 
-    def __init__(self, core: ConnectionCore, began: float, patience_s: float) -> None:
+    def __init__(self, core: ConnectionCore, began: float, wait_limit_s: float) -> None:
         self._core = core
-        self._patience_s = patience_s
+        self._wait_limit_s = wait_limit_s
         self._received_bytes = 0
-        self.deadline = began + patience_s
+        self.deadline = began + wait_limit_s
 
     def is_late(self, now: float) -> bool:
         """Whether the response has timed out."""
@@ -254,5 +254,5 @@ class Arrival:
         if received_bytes <= self._received_bytes:
             return True
         self._received_bytes = received_bytes
-        self.deadline = now + self._patience_s
+        self.deadline = now + self._wait_limit_s
         return False

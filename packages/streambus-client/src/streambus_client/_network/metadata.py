@@ -67,13 +67,17 @@ class ClusterView:
         self.missing: dict[str, int] = {}
 
     def apply(
-        self, response: MetadataResponse, asked: Iterable[str] | None, source: Address, now: float
+        self,
+        response: MetadataResponse,
+        requested: Iterable[str] | None,
+        source: Address,
+        now: float,
     ) -> None:
         """Apply a metadata response.
 
         Args:
             response: from a broker.
-            asked: the topics it was asked about; None for all.
+            requested: the topics it was asked about; None for all.
             source: the broker that responded; it is asked first next time.
             now: the current time, in seconds.
 
@@ -106,7 +110,7 @@ class ClusterView:
                 self._newer(known, position, entry) for position, entry in enumerate(by_number)
             )
             self.topics[topic.name] = TopicRoute(topic.topic_id, merged, now)
-        for name in asked if asked is not None else list(self.topics):
+        for name in requested if requested is not None else list(self.topics):
             if name not in seen:
                 self.topics.pop(name, None)
                 self.missing[name] = ErrorCode.UNKNOWN_TOPIC

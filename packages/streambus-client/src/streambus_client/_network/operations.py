@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from streambus_client._types import TopicPartition
 
 
-ANSWER_S = 1.0
+RESPONSE_TIMEOUT_S = 1.0
 """A broker that takes longer for a quick request may be paused or partitioned. The client asks
 other brokers, and doubles this limit the next time.
 """
@@ -51,23 +51,23 @@ OVERDUE_S = 0.3
 check costs one metadata request. Abandoning a request costs a resend to a broker that may only
 be slow, so a check always comes first.
 """
-LOOK_PAUSE_S = 0.25
+LEADER_CHECK_PAUSE_S = 0.25
 NO_RESPONSE = (ConnectionLostError, RequestTimedOutError)
 """Errors that concern the broker, not the request."""
-_LAST_LOOK_S = 0.05
+_LAST_CHECK_S = 0.05
 """The error of an attempt shorter than this is less informative than the previous error."""
 _QUICK_CONNECTS = 4
 _CONNECT_S = FAILOVER_S / _QUICK_CONNECTS
 
 
-def connect_patience_s(failures: int) -> float:
+def connect_timeout_s(failures: int) -> float:
     """The timeout for connecting to a leader, in seconds, given the failures so far.
 
     A leader that is paused is replaced within the failover time. So the first attempts are short.
     Later attempts double the time, for slow networks.
     """
-    patience_s: float = _CONNECT_S * 2 ** min(max(failures - _QUICK_CONNECTS + 1, 0), 10)
-    return patience_s
+    wait_limit_s: float = _CONNECT_S * 2 ** min(max(failures - _QUICK_CONNECTS + 1, 0), 10)
+    return wait_limit_s
 
 
 def response_timeout_s(options: ClientOptions, failures: int, *, repeatable: bool) -> float:
@@ -81,7 +81,7 @@ def response_timeout_s(options: ClientOptions, failures: int, *, repeatable: boo
     return min(timeout_s, FAILOVER_S * 2 ** min(failures, 10)) if repeatable else timeout_s
 
 
-class Looks:
+class LeaderCheckSchedule:
     """The schedule of leader checks while a response is overdue.
 
     Checks are frequent during the failover time, and rarer afterwards: a silent broker that still
@@ -99,7 +99,7 @@ class Looks:
     def done(self, now: float) -> None:
         """Set ``at`` to the time of the next check."""
         often = now - self._overdue_at < FAILOVER_S
-        self.at = now + (LOOK_PAUSE_S if often else ANSWER_S)
+        self.at = now + (LEADER_CHECK_PAUSE_S if often else RESPONSE_TIMEOUT_S)
 
 
 class Call(NamedTuple):
@@ -110,9 +110,10 @@ class Call(NamedTuple):
     waited for and None is returned (a produce request with ``acks=0``). If there is no connection
     yet, connecting may take ``connect_s`` at most, and never longer than the client's option.
 
-    While the response is overdue, the I/O layer runs ``look`` on the schedule of ``Looks``. If that
-    returns True, the I/O layer stops waiting and closes the connection. The response is overdue a
-    moment after ``holds_s``, for which the broker may hold the request.
+    While the response is overdue, the I/O layer runs ``leader_check`` on the schedule of
+    ``LeaderCheckSchedule``. If that returns True, the I/O layer stops waiting and closes the
+    connection. The response is overdue a moment after ``holds_s``, for which the broker may hold
+    the request.
     """
 
     address: Address
@@ -120,7 +121,7 @@ class Call(NamedTuple):
     timeout_s: float
     answered: bool = True
     connect_s: float = math.inf
-    look: Look | None = None
+    leader_check: LeaderCheck | None = None
     holds_s: float = 0.0
 
 
@@ -138,7 +139,7 @@ class Parallel(NamedTuple):
 
 T = TypeVar("T")
 Operation: TypeAlias = Generator[Call | Pause | Parallel, Any, T]
-Look: TypeAlias = Callable[[], Operation[bool]]
+LeaderCheck: TypeAlias = Callable[[], Operation[bool]]
 """A leader check, which returns whether to abandon an overdue request."""
 
 
@@ -234,7 +235,7 @@ class Session:
         return Backoff(self.options.random, self.options.backoff, quick_for_s=0.0)
 
 
-def ask_any(
+def request_any(
     session: Session, request: tuple[Any, ...], deadline: float, attempt_s_min: float = 0.0
 ) -> Operation[Any]:
     """Send a request to each broker in turn until one responds.
@@ -251,7 +252,7 @@ def ask_any(
         ClientError: a broker refused the request with an error that any broker would return.
     """
     reasons: dict[str, str] = {}
-    patience_s = ANSWER_S
+    wait_limit_s = RESPONSE_TIMEOUT_S
     with RetryDeadline(session, "a broker", deadline) as retry:
         while True:
             refusals: dict[str, str] = {}
@@ -259,7 +260,7 @@ def ask_any(
                 left_s = deadline - session.clock()
                 if left_s <= 0 and reasons and session.cluster.cluster_id is not None:
                     break  # a hopeless attempt closes a good connection, or costs a TLS handshake
-                attempt_s = max(min(left_s, patience_s), attempt_s_min, 0.001)
+                attempt_s = max(min(left_s, wait_limit_s), attempt_s_min, 0.001)
                 timeout_s = min(session.options.request_timeout_s, attempt_s)
                 try:
                     response = yield Call(address, request, timeout_s)
@@ -270,20 +271,20 @@ def ask_any(
                     reason = getattr(error, "reason", str(error)).removeprefix(f"{address} ")
                     if getattr(error, "is_refused", False):
                         refusals[str(address)] = reason
-                    if left_s > _LAST_LOOK_S or str(address) not in reasons:
+                    if left_s > _LAST_CHECK_S or str(address) not in reasons:
                         reasons[str(address)] = reason
                     continue
                 session.cluster.note_response(address, came=True)
-                session.attempt_s = ANSWER_S
+                session.attempt_s = RESPONSE_TIMEOUT_S
                 return response, address
             if refusals:
                 raise CertificateRefusedError(refusals)
-            patience_s *= 2
+            wait_limit_s *= 2
             session.attempt_s = min(2 * session.attempt_s, FAILOVER_S)
             yield retry.pause(BrokerUnreachableError(reasons))
 
 
-def ask_one(
+def request_one(
     session: Session, address: Address, request: tuple[Any, ...], timeout_s: float
 ) -> Operation[Any]:
     """Send a read-only request to one broker, with a timeout of ``timeout_s`` seconds.
@@ -298,7 +299,7 @@ def ask_one(
         return (yield Call(address, request, timeout_s))
     except ConnectionLostError:
         left_s = deadline - session.clock()
-        if left_s <= _LAST_LOOK_S:
+        if left_s <= _LAST_CHECK_S:
             raise
     return (yield Call(address, request, left_s))
 
@@ -306,11 +307,11 @@ def ask_one(
 def refresh(
     session: Session, topics: Iterable[str] | None, deadline: float, attempt_s_min: float = 0.0
 ) -> Operation[MetadataResponse]:
-    """Refresh metadata through `ask_any`; ``None`` requests all topics."""
-    asked = None if topics is None else tuple(topics)
-    request = MetadataRequest(asked, session.creates)
-    response, address = yield from ask_any(session, request, deadline, attempt_s_min)
-    session.cluster.apply(response, asked, address, session.clock())
+    """Refresh metadata through `request_any`; ``None`` requests all topics."""
+    requested = None if topics is None else tuple(topics)
+    request = MetadataRequest(requested, session.creates)
+    response, address = yield from request_any(session, request, deadline, attempt_s_min)
+    session.cluster.apply(response, requested, address, session.clock())
     return response  # type: ignore[no-any-return]  # ask_any carries every type of response
 
 
@@ -329,14 +330,14 @@ def confirm_missing(
         yield from refresh(session, sorted(topics), deadline, attempt_s_min)
 
 
-def look_around(
+def refresh_leaders(
     session: Session, silent: Iterable[Address], topics: Iterable[str]
 ) -> Operation[None]:
     """Refresh these topics' leaders from brokers that have no overdue response."""
     for address in silent:
         session.cluster.note_response(address, came=False)
     with contextlib.suppress(ClientError):  # keep waiting, and check again later
-        yield from refresh(session, topics, session.clock() + ANSWER_S)
+        yield from refresh(session, topics, session.clock() + RESPONSE_TIMEOUT_S)
 
 
 def find_successor(
@@ -349,23 +350,23 @@ def find_successor(
     cluster = session.cluster
     partitions = tuple(partitions)
     names = sorted({where.topic for where in partitions})
-    topics = cluster.needs_refresh(names, session.clock(), LOOK_PAUSE_S / 2)
+    topics = cluster.needs_refresh(names, session.clock(), LEADER_CHECK_PAUSE_S / 2)
     if topics:
-        yield from look_around(session, (address,), topics)
+        yield from refresh_leaders(session, (address,), topics)
     if address not in cluster.brokers.values():
         return True
     leaders = map(cluster.leader, partitions)
     return any(node is not None and cluster.brokers[node] != address for node in leaders)
 
 
-def look_for(
+def leader_check_for(
     session: Session,
     address: Address,
     partitions: Iterable[TopicPartition],
     failures: int,
     *,
     repeatable: bool,
-) -> Look:
+) -> LeaderCheck:
     """Build the check that decides whether to keep waiting for an overdue response."""
     if repeatable:
         return partial(find_successor, session, address, partitions)
@@ -381,7 +382,7 @@ class _FindLost:
     dead.
     """
 
-    __slots__ = ("_address", "_answers", "_lost_at", "_partitions", "_session")
+    __slots__ = ("_address", "_lost_at", "_partitions", "_responses", "_session")
 
     def __init__(
         self,
@@ -394,17 +395,17 @@ class _FindLost:
         self._address = address
         self._partitions = tuple(partitions)
         self._lost_at = lost_at
-        self._answers = False
+        self._responses = False
 
     def __call__(self) -> Operation[bool]:
-        if self._answers or (
+        if self._responses or (
             yield from find_successor(self._session, self._address, self._partitions)
         ):
             return True
         if self._session.clock() >= self._lost_at:
             with contextlib.suppress(ClientError):
-                yield Call(self._address, MetadataRequest(()), ANSWER_S)
-                self._answers = True
+                yield Call(self._address, MetadataRequest(()), RESPONSE_TIMEOUT_S)
+                self._responses = True
         return False
 
 
@@ -489,15 +490,19 @@ def at_leader(
         while True:
             address = yield from leader(session, where, deadline)
             left_s = max(deadline - session.clock(), 0.001)
-            timeout_s, connect_s, look = session.options.request_timeout_s, math.inf, None
+            timeout_s, connect_s, leader_check = session.options.request_timeout_s, math.inf, None
             if retries_max != 0:
                 timeout_s = response_timeout_s(session.options, attempts, repeatable=repeatable)
-                connect_s = connect_patience_s(attempts)
-                look = look_for(session, address, (where,), attempts, repeatable=repeatable)
+                connect_s = connect_timeout_s(attempts)
+                leader_check = leader_check_for(
+                    session, address, (where,), attempts, repeatable=repeatable
+                )
             timeout_s = min(timeout_s, left_s)
             attempts += 1
             try:
-                response = yield Call(address, request, timeout_s, answered, connect_s, look)
+                response = yield Call(
+                    address, request, timeout_s, answered, connect_s, leader_check
+                )
                 code, detail = code_of(response)
                 if not code:
                     return response

@@ -26,7 +26,7 @@ _OTHER_NAME = (
     "; use a host listed in the certificate, or have `streambus security issue NUMBER@NAME` make"
     " one for this name"
 )
-_CURES = {
+_REMEDIES = {
     9: "; is a clock wrong?",
     10: "; `streambus security renew` on the broker's machine makes a new one",
     **dict.fromkeys((18, 19, 20, 21), _OTHER_AUTHORITY),
@@ -102,8 +102,8 @@ def _refusal(error: BaseException) -> str:
     """As `refusal_in`, for a single error; avoids the slow import of ssl."""
     problem = getattr(error, "verify_message", "")
     if problem:
-        cure = _CURES.get(error.verify_code, "")  # type: ignore[attr-defined]  # of a SSLCertVerificationError
-        return f"the broker's certificate is refused: {problem}{cure}"
+        remedy = _REMEDIES.get(error.verify_code, "")  # type: ignore[attr-defined]  # of a SSLCertVerificationError
+        return f"the broker's certificate is refused: {problem}{remedy}"
     reason = str(getattr(error, "reason", ""))
     if not hasattr(error, "library") or "_ALERT_" not in reason:
         return ""

@@ -180,7 +180,7 @@ class PendingBatch:
         self.count = index + added
 
     @property
-    def hurried(self) -> bool:
+    def expedited(self) -> bool:
         """Whether two of the last three records arrived in the same millisecond."""
         deltas = self.timestamp_deltas
         if deltas is None or self.count < 3:

@@ -22,17 +22,17 @@ from streambus_client._network.operations import (
     Pause,
     RetryDeadline,
     Session,
-    ask_any,
     at_leader,
     confirm_missing,
     partition_count,
     refresh,
+    request_any,
 )
-from streambus_client._options import REQUEST_OVERHEAD_BYTES, UNANSWERED_AGE_S_MAX, ProducerOptions
+from streambus_client._options import IN_FLIGHT_AGE_S_MAX, REQUEST_OVERHEAD_BYTES, ProducerOptions
 from streambus_client._producer.accumulator import Accumulator
 from streambus_client._producer.batch import PendingBatch, slices
 from streambus_client._producer.burst import RECORDS_USUAL, Burst, Bursts
-from streambus_client._producer.idempotence import SEQUENCE_CODES, Sequencer, Verdict, judge
+from streambus_client._producer.idempotence import SEQUENCE_CODES, Sequencer, Verdict, classify
 from streambus_client._producer.partitioners import chosen_alone, make_partitioner
 from streambus_client._producer.sender import Sender
 from streambus_client._types import Headers, TopicPartition
@@ -121,14 +121,14 @@ class ProducerCore:
         self._gives_way_at = -math.inf
         self._age_s_max = session.options.metadata_age_s_max
         if options.acks == 0:
-            self._age_s_max = min(self._age_s_max, UNANSWERED_AGE_S_MAX)
+            self._age_s_max = min(self._age_s_max, IN_FLIGHT_AGE_S_MAX)
         self.ack_timeout_ms = int(session.options.request_timeout_s * 1000)
         self.new_sequencer: Callable[[float, float], Operation[Sequencer]] = partial(
             new_sequencer, session
         )
 
     def get_sequencer(self, deadline: float, attempt_s_min: float) -> Operation[None]:
-        """Get the sender's sequencer; the timeouts are as in `ask_any`.
+        """Get the sender's sequencer; the timeouts are as in `request_any`.
 
         The sequencer is installed within the operation's last step, because another transaction may
         be open afterwards.
@@ -208,7 +208,7 @@ class ProducerCore:
         """
         topic = batch.topic
         count = self.session.cluster.partition_count(topic) or 0
-        if not batch.hurried or not chosen_alone(self.options.partitioner, key, count):
+        if not batch.expedited or not chosen_alone(self.options.partitioner, key, count):
             return
         usual_bytes = RECORDS_USUAL * batch.size_bytes // batch.count
         bytes_max = min(self.accumulator.burst_room(batch), usual_bytes)
@@ -479,7 +479,7 @@ def send_numbered(
                     raise
                 if session.cluster.topic_id(record.where.topic) != record.topic_id:
                     uncertain = False  # any earlier write went to a topic that is now deleted
-                verdict = judge(error.code, uncertain=uncertain)
+                verdict = classify(error.code, uncertain=uncertain)
                 if verdict is Verdict.WRITTEN:
                     return -1
                 if verdict is Verdict.UNKNOWN:
@@ -518,7 +518,7 @@ def _send_batch(
 def new_sequencer(
     session: Session, deadline: float, attempt_s_min: float = 0.0
 ) -> Operation[Sequencer]:
-    """Request a producer id from the cluster; the timeouts are as in `ask_any`.
+    """Request a producer id from the cluster; the timeouts are as in `request_any`.
 
     Raises:
         ClientError: no broker gave one before the deadline, or it was refused permanently.
@@ -526,7 +526,7 @@ def new_sequencer(
     request = InitProducerIdRequest(NO_PRODUCER.producer_id, NO_PRODUCER.producer_epoch)
     with RetryDeadline(session, "a producer id", deadline) as retry:
         while True:
-            response, _ = yield from ask_any(session, request, deadline, attempt_s_min)
+            response, _ = yield from request_any(session, request, deadline, attempt_s_min)
             if not response.error:
                 return Sequencer(response.producer_id, response.producer_epoch)
             failure = error_for(response.error, "a producer id", response.detail or "")

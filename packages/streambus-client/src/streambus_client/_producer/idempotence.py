@@ -118,7 +118,7 @@ class Verdict(Enum):
     UNKNOWN = "the batch may be in the log; the caller must decide"
 
 
-def judge(code: int, *, uncertain: bool) -> Verdict:
+def classify(code: int, *, uncertain: bool) -> Verdict:
     """Classify one of ``SEQUENCE_CODES``.
 
     Args:

@@ -23,12 +23,12 @@ from streambus_client._backoff import Backoff, wait_before_retry_s
 from streambus_client._network.metadata import OUTDATED_CODES
 from streambus_client._network.operations import (
     NO_RESPONSE,
-    connect_patience_s,
-    look_for,
+    connect_timeout_s,
+    leader_check_for,
     response_timeout_s,
 )
 from streambus_client._options import REQUEST_OVERHEAD_BYTES, ProducerOptions
-from streambus_client._producer.idempotence import SEQUENCE_CODES, Verdict, judge
+from streambus_client._producer.idempotence import SEQUENCE_CODES, Verdict, classify
 from streambus_client._producer.reroute import move
 from streambus_client._types import TopicPartition
 from streambus_client.errors import (
@@ -48,7 +48,7 @@ from streambus_protocol import (
 
 if TYPE_CHECKING:
     from streambus_client._network.metadata import ClusterView
-    from streambus_client._network.operations import Look, Session
+    from streambus_client._network.operations import LeaderCheck, Session
     from streambus_client._producer.accumulator import Accumulator
     from streambus_client._producer.batch import PendingBatch
     from streambus_client._producer.idempotence import Sequencer
@@ -56,7 +56,7 @@ if TYPE_CHECKING:
 Callbacks = list[Callable[[], None]]
 CallResult = ProduceResponse | ClientError | None
 
-_LOOK_AROUND_S = 0.1
+_LEADER_REFRESH_S = 0.1
 _PAUSE_S_MIN = 0.001
 _OVERDUE_PAUSE_S = 0.02
 _PER_PARTITION_BYTES = 300
@@ -113,7 +113,7 @@ class Sender:
         self._request_bytes_max = FRAME_BYTES_MAX - REQUEST_OVERHEAD_BYTES
         self._choose = choose
         self._busy: set[int] = set()
-        self._resting_until: dict[int, float] = {}  # brokers that asked for a pause (quotas)
+        self._backoff_until: dict[int, float] = {}  # brokers that asked for a pause (quotas)
         self._backoffs: dict[TopicPartition, Backoff] = {}
         self.sequencer: Sequencer | None = None
 
@@ -136,8 +136,8 @@ class Sender:
         if not self._can_number:
             return set()
         nodes = {self._cluster.leader(where) for where in self._accumulator.sendable(now)}
-        resting = {node for node, until in self._resting_until.items() if until > now}
-        return {node for node in nodes if node is not None} - self._busy - resting
+        backing_off = {node for node, until in self._backoff_until.items() if until > now}
+        return {node for node in nodes if node is not None} - self._busy - backing_off
 
     def topics_without_leader(self, now: float) -> list[str]:
         """Topics with due batches whose leader is not known: ask for metadata."""
@@ -161,20 +161,20 @@ class Sender:
             return _OVERDUE_PAUSE_S if pause_s is None else min(pause_s, _OVERDUE_PAUSE_S)
         return pause_s
 
-    def time_to_look(self, now: float) -> tuple[float, float]:
+    def lookup_timeouts(self, now: float) -> tuple[float, float]:
         """Return the deadline and per-attempt timeout for a metadata or producer id request.
 
         Retries end soon, because other batches may be due. An attempt that has begun lasts long
         enough for a distant broker, unless a batch expires first.
         """
         attempt_s = min(self._session.attempt_s, self._accumulator.next_expiry() - now)
-        return now + _LOOK_AROUND_S, max(attempt_s, _LOOK_AROUND_S)
+        return now + _LEADER_REFRESH_S, max(attempt_s, _LEADER_REFRESH_S)
 
     def take(self, node_id: int, now: float) -> ProduceCall | None:
         """Return a broker's next request; None if nothing is due or a request is in flight."""
         if node_id in self._busy or not self._can_number:
             return None
-        if self._resting_until.get(node_id, 0.0) > now:
+        if self._backoff_until.get(node_id, 0.0) > now:
             return None
         room = self._request_bytes_max
         batches: list[PendingBatch] = []
@@ -201,7 +201,7 @@ class Sender:
     def _is_usual(self, where: TopicPartition) -> bool:
         return self._next_bytes(where) <= self._options.batch_bytes_max
 
-    def patience_s(self, call: ProduceCall, now: float) -> float:
+    def wait_limit_s(self, call: ProduceCall, now: float) -> float:
         """The response timeout for this call, capped by its batches' delivery deadlines.
 
         Idempotent batches are safe to resend, so they do not wait long for a silent leader.
@@ -212,13 +212,13 @@ class Sender:
         timeout_s = response_timeout_s(self._session.options, failures, repeatable=repeatable)
         return min(timeout_s, max(last - now, 0.05))
 
-    def connect_patience_s(self, call: ProduceCall) -> float:
+    def connect_timeout_s(self, call: ProduceCall) -> float:
         """The connect timeout for this call, in seconds; short, since leadership may move."""
         if self._options.retries_max == 0:
             return math.inf
-        return connect_patience_s(max(batch.attempts for batch in call.batches) - 1)
+        return connect_timeout_s(max(batch.attempts for batch in call.batches) - 1)
 
-    def look(self, call: ProduceCall) -> Look | None:
+    def leader_check(self, call: ProduceCall) -> LeaderCheck | None:
         """The leader check that decides whether to abandon this call once it is overdue.
 
         None if only the response can reveal the batches' outcome.
@@ -229,7 +229,7 @@ class Sender:
         partitions = [TopicPartition(batch.topic, batch.partition) for batch in call.batches]
         failures = max(batch.attempts for batch in call.batches) - 1
         repeatable = self._options.repeatable
-        return look_for(self._session, address, partitions, failures, repeatable=repeatable)
+        return leader_check_for(self._session, address, partitions, failures, repeatable=repeatable)
 
     def encode_ahead(self, call: ProduceCall) -> PendingBatch | None:
         """A batch that will follow this call's and is not encoded yet."""
@@ -271,7 +271,7 @@ class Sender:
                 for callback in self._accumulator.acknowledge(batch, -1)
             ]
         if response.throttle_ms:
-            self._resting_until[call.node_id] = now + response.throttle_ms / 1000
+            self._backoff_until[call.node_id] = now + response.throttle_ms / 1000
         if len(response.partitions) != len(call.batches):
             problem = ProtocolViolationError(
                 "a produce response does not match the partitions in the request"
@@ -341,7 +341,7 @@ class Sender:
             callbacks += self._end([self._accumulator.take(where)], error, now, sent=False)
         return callbacks
 
-    def leaders_asked(
+    def leaders_requested(
         self, topics: Iterable[str], failure: ClientError | None, now: float
     ) -> Callbacks:
         """After a metadata refresh, delay or fail the batches that still have no leader.
@@ -446,7 +446,7 @@ class Sender:
     ) -> Callbacks:
         if self._cluster.topic_id(batch.topic) != batch.topic_id:
             batch.uncertain = False  # any earlier write went to a topic that is now deleted
-        verdict = judge(code, uncertain=batch.uncertain)
+        verdict = classify(code, uncertain=batch.uncertain)
         if verdict is Verdict.WRITTEN:
             return self._accumulator.acknowledge(batch, -1)
         if batch.flags:

@@ -97,10 +97,10 @@ async def verify_topic(clusters: Clusters, plan: Plan, topic: PlannedTopic) -> l
     """
     source = clusters.source
     state = await state_of(clusters.admin, plan, topic)
-    obstacle = topic.change((await source.topics([topic.name])).get(topic.name))
+    blocker = topic.change((await source.topics([topic.name])).get(topic.name))
     if state is not State.SWITCHED:
-        obstacle = obstacle or state.obstacle
-    proofs = [PartitionProof(*where, error=obstacle) for where in topic.places]
+        blocker = blocker or state.obstacle
+    proofs = [PartitionProof(*where, error=blocker) for where in topic.places]
     left = (proof for proof in proofs if not proof.error)
 
     async def work(lane: str) -> None:

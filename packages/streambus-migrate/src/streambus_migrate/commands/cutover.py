@@ -186,13 +186,13 @@ def dual_write(
         host, port = read_address(listen)
         if not (insecure or _is_loopback(host)):
             raise _OpenToAllError(host)
-        told = read_address(advertise) if advertise else None
+        advertised = read_address(advertise) if advertise else None
         target = KafkaCluster(target_kafka, read_access(target_config))
         stop = asyncio.Event()
         for number in (signal.SIGINT, signal.SIGTERM):
             asyncio.get_running_loop().add_signal_handler(number, stop.set)
         async with writing_to_both(
-            read_plan(plan_file), target, (host, port), told, tell=say
+            read_plan(plan_file), target, (host, port), advertised, tell=say
         ) as writing:
             for topic, cluster in writing.decides.items():
                 say(f"{topic}: {cluster} is the primary; the other cluster follows")

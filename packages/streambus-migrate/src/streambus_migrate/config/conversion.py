@@ -17,7 +17,7 @@ import re
 from dataclasses import dataclass, field, replace
 
 from streambus_migrate.config.properties import BYTE_ORDER_MARK, Entry, Section
-from streambus_migrate.config.rules import Fate, Rule, Table
+from streambus_migrate.config.rules import Disposition, Rule, Table
 from streambus_migrate.config.security_keys import is_secret
 from streambus_migrate.config.values import InvalidValueError, NoCounterpartError, Value
 
@@ -44,7 +44,7 @@ class Finding:
 
     line: int
     key: str
-    fate: Fate
+    fate: Disposition
     reason: str
     given: str | None
     setting: str = ""
@@ -91,16 +91,23 @@ def convert(section: Section, table: Table) -> Conversion:
             if finding.setting in withheld:
                 reason = withheld[finding.setting]
                 finding = replace(
-                    finding, fate=Fate.NOT_SUPPORTED, reason=reason, setting="", value=None
+                    finding, fate=Disposition.NOT_SUPPORTED, reason=reason, setting="", value=None
                 )
             findings.append(finding)
         if not rules:
             findings.append(_unknown(entry))
     findings.extend(
-        Finding(line, _shown_key("?"), Fate.UNKNOWN, why, None) for line, why in section.ignored
+        Finding(line, _shown_key("?"), Disposition.UNKNOWN, why, None)
+        for line, why in section.ignored
     )
     findings.extend(
-        Finding(line, _shortened(name), Fate.NOT_NEEDED, "it configures the image or the JVM", None)
+        Finding(
+            line,
+            _shortened(name),
+            Disposition.NOT_NEEDED,
+            "it configures the image or the JVM",
+            None,
+        )
         for line, name in section.unneeded
     )
     findings = _resolve_ranks(findings, ranks)
@@ -109,7 +116,7 @@ def convert(section: Section, table: Table) -> Conversion:
     settings = {
         finding.setting: finding.value
         for finding in findings
-        if finding.value is not None and finding.fate in {Fate.SAME, Fate.CONVERTED}
+        if finding.value is not None and finding.fate in {Disposition.SAME, Disposition.CONVERTED}
     }
     findings.extend(_order_pairs(settings, table))
     return Conversion(table.kind, section.name, findings, settings)
@@ -123,14 +130,14 @@ def _finding(entry: Entry, rule: Rule, table: Table) -> Finding:
         return base
     if "${" in value:
         reason = "its value is an external reference; write the actual value into the file"
-        return replace(base, fate=Fate.NOT_SUPPORTED, reason=reason)
+        return replace(base, fate=Disposition.NOT_SUPPORTED, reason=reason)
     if shown is None and rule.target:
         reason = "its value contains a secret; set it by hand"
-        return replace(base, fate=Fate.NOT_SUPPORTED, reason=reason)
+        return replace(base, fate=Disposition.NOT_SUPPORTED, reason=reason)
     if not rule.target:
-        if rule.fate is Fate.NOT_SUPPORTED and rule.harmless(value.lower()):
+        if rule.fate is Disposition.NOT_SUPPORTED and rule.harmless(value.lower()):
             reason = f"this value needs no setting; other values are unsupported: {rule.reason}"
-            return replace(base, fate=Fate.NOT_NEEDED, reason=reason)
+            return replace(base, fate=Disposition.NOT_NEEDED, reason=reason)
         return base
     return _converted(base, value, rule, table)
 
@@ -140,16 +147,19 @@ def _converted(base: Finding, value: str, rule: Rule, table: Table) -> Finding:
         result = rule.convert(value)
     except InvalidValueError as problem:
         reason = f"the value {problem}; Kafka would refuse it too"
-        return replace(base, fate=Fate.INVALID, reason=reason)
+        return replace(base, fate=Disposition.INVALID, reason=reason)
     except NoCounterpartError as problem:
-        return replace(base, fate=Fate.NOT_SUPPORTED, reason=str(problem))
+        return replace(base, fate=Disposition.NOT_SUPPORTED, reason=str(problem))
     if problem_text := table.targets[rule.target].problem(result):
         reason = f"{rule.target} {problem_text}"
-        return replace(base, fate=Fate.NOT_SUPPORTED, reason=reason)
+        return replace(base, fate=Disposition.NOT_SUPPORTED, reason=reason)
     same_name = base.key.replace(".", "_") == rule.target
     same = same_name and _written(result) == value.lower()
     return replace(
-        base, fate=Fate.SAME if same else Fate.CONVERTED, setting=rule.target, value=result
+        base,
+        fate=Disposition.SAME if same else Disposition.CONVERTED,
+        setting=rule.target,
+        value=result,
     )
 
 
@@ -165,7 +175,7 @@ def _unknown(entry: Entry) -> Finding:
         reason = "not a key=value line: is a backslash missing on the previous line?"
     else:
         reason = "unknown Kafka key; it may belong to a plugin, or be misspelt"
-    return Finding(entry.line, _shown_key(entry.key), Fate.UNKNOWN, reason, None)
+    return Finding(entry.line, _shown_key(entry.key), Disposition.UNKNOWN, reason, None)
 
 
 def _shown_key(key: str) -> str:
@@ -187,7 +197,7 @@ def printable(text: str) -> str:
 
 
 def _overridden(entry: Entry, reason: str) -> Finding:
-    return Finding(entry.line, _shown_key(entry.key), Fate.OVERRIDDEN, reason, None)
+    return Finding(entry.line, _shown_key(entry.key), Disposition.OVERRIDDEN, reason, None)
 
 
 def _resolve_ranks(findings: list[Finding], ranks: dict[int, int]) -> list[Finding]:
@@ -206,7 +216,7 @@ def _resolve_ranks(findings: list[Finding], ranks: dict[int, int]) -> list[Findi
             continue
         reason = f"Kafka uses {findings[winner].key} if both are set"
         resolved.append(
-            replace(finding, fate=Fate.OVERRIDDEN, reason=reason, setting="", value=None)
+            replace(finding, fate=Disposition.OVERRIDDEN, reason=reason, setting="", value=None)
         )
     return resolved
 
@@ -223,7 +233,7 @@ def _defaults(findings: list[Finding], given: dict[str, Entry], table: Table) ->
             if rule.target not in decided and finding.value != table.targets[rule.target].default:
                 because = "Kafka's default, which differs from StreamBus's"
                 reason = f"{because}; {rule.reason}" if rule.reason else because
-                implied.append(replace(finding, fate=Fate.CONVERTED, reason=reason))
+                implied.append(replace(finding, fate=Disposition.CONVERTED, reason=reason))
     return implied
 
 
@@ -237,6 +247,8 @@ def _order_pairs(settings: dict[str, Value], table: Table) -> list[Finding]:
             settings[low_name] = high
             reason = f"{low_name} may not exceed {high_name}, and is lowered to it"
             lowered.append(
-                Finding(DEFAULT_LINE, low_name, Fate.CONVERTED, reason, str(low), low_name, high)
+                Finding(
+                    DEFAULT_LINE, low_name, Disposition.CONVERTED, reason, str(low), low_name, high
+                )
             )
     return lowered

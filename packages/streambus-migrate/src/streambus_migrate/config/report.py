@@ -11,7 +11,7 @@ from rich.table import Table as RichTable
 from rich.text import Text
 
 from streambus_migrate.config.conversion import DEFAULT_LINE, Conversion, Finding, printable
-from streambus_migrate.config.rules import Fate
+from streambus_migrate.config.rules import Disposition
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -21,13 +21,13 @@ if TYPE_CHECKING:
     from streambus_migrate.config.values import Value
 
 _STYLES = {
-    Fate.SAME: "green",
-    Fate.CONVERTED: "green",
-    Fate.NOT_NEEDED: "dim",
-    Fate.OVERRIDDEN: "dim",
-    Fate.NOT_SUPPORTED: "yellow",
-    Fate.UNKNOWN: "red",
-    Fate.INVALID: "red",
+    Disposition.SAME: "green",
+    Disposition.CONVERTED: "green",
+    Disposition.NOT_NEEDED: "dim",
+    Disposition.OVERRIDDEN: "dim",
+    Disposition.NOT_SUPPORTED: "yellow",
+    Disposition.UNKNOWN: "red",
+    Disposition.INVALID: "red",
 }
 _USAGE = {
     "server": "streambus serve --config FILE",
@@ -104,7 +104,7 @@ def print_table(console: Console, path: str, conversion: Conversion) -> None:
 def summary(conversion: Conversion) -> str:
     """Count the outcomes, in one line."""
     counts = Counter(finding.fate for finding in conversion.findings)
-    parts = [f"{counts[fate]} {fate}" for fate in Fate if counts[fate]]
+    parts = [f"{counts[fate]} {fate}" for fate in Disposition if counts[fate]]
     return ", ".join(parts) or "nothing to convert"
 
 

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from streambus_migrate.config.values import Value, text
 
 
-class Fate(enum.StrEnum):
+class Disposition(enum.StrEnum):
     """The outcome for one line of the file."""
 
     SAME = "same"
@@ -29,7 +29,7 @@ class Fate(enum.StrEnum):
     @property
     def lost(self) -> bool:
         """Whether a requested setting has no counterpart."""
-        return self in {Fate.NOT_SUPPORTED, Fate.UNKNOWN, Fate.INVALID}
+        return self in {Disposition.NOT_SUPPORTED, Disposition.UNKNOWN, Disposition.INVALID}
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +78,7 @@ class Rule:
         harmless: Whether a value (in lower case) matches StreamBus's behaviour.
     """
 
-    fate: Fate
+    fate: Disposition
     reason: str
     target: str = ""
     convert: Callable[[str], Value] = text
@@ -130,13 +130,13 @@ def becomes(
     rank: int = 0,
 ) -> Rows:
     """State that ``key`` turns into the setting ``target``."""
-    yield key, Rule(Fate.CONVERTED, how, target, convert, rank)
+    yield key, Rule(Disposition.CONVERTED, how, target, convert, rank)
 
 
 def not_needed(reason: str, keys: str) -> Rows:
     """State that each of the white-space separated ``keys`` has no use in StreamBus."""
     for key in keys.split():
-        yield key, Rule(Fate.NOT_NEEDED, reason)
+        yield key, Rule(Disposition.NOT_NEEDED, reason)
 
 
 def not_supported(
@@ -145,7 +145,7 @@ def not_supported(
     """Mark ``keys`` as unsupported, except for ``harmless`` values."""
     accepts = harmless if callable(harmless) else frozenset(harmless).__contains__
     for key in keys.split():
-        yield key, Rule(Fate.NOT_SUPPORTED, reason, harmless=accepts)
+        yield key, Rule(Disposition.NOT_SUPPORTED, reason, harmless=accepts)
 
 
 def table(*groups: Rows) -> dict[str, list[Rule]]:

@@ -6,7 +6,7 @@ Source: SocketServerConfigs, ServerLogConfigs, ServerConfigs, KRaftConfigs of Ka
 from __future__ import annotations
 
 from streambus_migrate.config.rules import (
-    Fate,
+    Disposition,
     Rows,
     Rule,
     Table,
@@ -173,10 +173,12 @@ def _identity() -> Rows:
 
 
 def _families() -> dict[str, Rule]:
-    rules = {prefix: Rule(Fate.NOT_SUPPORTED, reason) for prefix, reason in ELSEWHERE.items()}
+    rules = {
+        prefix: Rule(Disposition.NOT_SUPPORTED, reason) for prefix, reason in ELSEWHERE.items()
+    }
     for ending, reason in {"ssl.": OWN_TLS, "sasl.": NO_SASL}.items():
-        rules[f"listener.name.*.{ending}"] = Rule(Fate.NOT_SUPPORTED, reason)
-    rules["listener.name."] = Rule(Fate.NOT_SUPPORTED, PER_LISTENER)
+        rules[f"listener.name.*.{ending}"] = Rule(Disposition.NOT_SUPPORTED, reason)
+    rules["listener.name."] = Rule(Disposition.NOT_SUPPORTED, PER_LISTENER)
     return rules
 
 

@@ -33,11 +33,11 @@ if TYPE_CHECKING:
 
 _FETCH_BYTES, _PARTITION_BYTES = 16 * 1024 * 1024, 8 * 1024 * 1024
 _WAITING_BYTES_MAX = 64 * 1024 * 1024
-_WAIT_MS, _IDLE_S, _LOOK_S, _RETRY_S = 500, 0.05, 10.0, 1.0
+_WAIT_MS, _IDLE_S, _POLL_INTERVAL_S, _RETRY_S = 500, 0.05, 10.0, 1.0
 _BUSY_WAIT_MS = 20
 _COMMITTED = 1
 _CONFLICTS_MAX = 5
-_ASKED_AT_ONCE = 50
+_REQUEST_BATCH_MAX = 50
 _STALL_TIMEOUT_S = 120.0
 """With ``until_caught_up``, the copy fails after this long without progress."""
 _MOVED = MOVED | {
@@ -88,10 +88,10 @@ class Copier:
         self._fetch_bytes = min(_FETCH_BYTES, bytes_per_s or _FETCH_BYTES)
         self._fetch_count = 0
         self._warn = warn
-        self._trouble = ""
+        self._failure = ""
         self._progress_s = 0.0
         self._writers: dict[tuple[str, int], asyncio.Task[None]] = {}
-        self._looked_s = -_LOOK_S
+        self._checked_s = -_POLL_INTERVAL_S
         self._written = asyncio.Event()
 
     @property
@@ -122,13 +122,13 @@ class Copier:
             ClientError: The target does not respond at the start.
             StoppedError: The source now has a different cluster id.
         """
-        await self._look()
+        await self._refresh_metadata()
         await self._begin()
         self._progressed()
         loops = {node_id: self._start(node_id) for node_id in self._source.brokers}
         try:
             while self.going and not (until_caught_up and self.has_caught_up):
-                await self._rest()
+                await self._wait_idle()
                 for task in (*loops.values(), *self._writers.values()):
                     if task.done():  # only a failed task stays listed
                         task.result()
@@ -145,7 +145,7 @@ class Copier:
     def _start(self, node_id: int) -> asyncio.Task[None]:
         return asyncio.create_task(self._read(node_id))
 
-    async def _rest(self) -> None:
+    async def _wait_idle(self) -> None:
         """Wait briefly for progress."""
         self._written.clear()
         with contextlib.suppress(TimeoutError):
@@ -154,21 +154,21 @@ class Copier:
 
     def _progressed(self) -> None:
         self._progress_s = asyncio.get_running_loop().time()
-        self._trouble = ""
+        self._failure = ""
         self._written.set()
 
     def _check_progress(self) -> None:
         since_s = max(self._progress_s, self._pace.free_s)
         if asyncio.get_running_loop().time() - since_s > _STALL_TIMEOUT_S:
-            reason = self._trouble or "no leader returns records"
+            reason = self._failure or "no leader returns records"
             for one in self.going:
                 if not one.has_caught_up:
                     self.stop(one.where.topic, f"no progress for {_STALL_TIMEOUT_S:g} s: {reason}")
 
     async def _pause(self, error: Exception) -> None:
         """Report a transient error unless it repeats the previous one, then back off."""
-        if str(error) != self._trouble:
-            self._trouble = str(error)
+        if str(error) != self._failure:
+            self._failure = str(error)
             self._warn(f"{error}; trying again")
         await asyncio.sleep(_RETRY_S)
 
@@ -180,12 +180,12 @@ class Copier:
 
     # --- cluster metadata ---
 
-    async def _look(self) -> None:
+    async def _refresh_metadata(self) -> None:
         """Refresh the leaders, and check that no planned topic was re-created."""
         now_s = asyncio.get_running_loop().time()
-        if now_s - self._looked_s < _RETRY_S:
+        if now_s - self._checked_s < _RETRY_S:
             await asyncio.sleep(_RETRY_S)
-        self._looked_s = now_s
+        self._checked_s = now_s
         going = [name for name in self._topics if name not in self.stopped]
         found = await self._source.topics(going)
         if self._source.cluster_id != self._plan.source_cluster:
@@ -204,7 +204,7 @@ class Copier:
         places = [where for topic in topics for where in topic.places]
         starts = await offsets_at(self._source, places, EARLIEST)
         ends = await offsets_at(self._source, places, LATEST)
-        limit = asyncio.Semaphore(_ASKED_AT_ONCE)
+        limit = asyncio.Semaphore(_REQUEST_BATCH_MAX)
 
         async def begin(topic: PlannedTopic) -> None:
             async with limit:
@@ -236,16 +236,16 @@ class Copier:
         loop = asyncio.get_running_loop()
         while True:
             try:
-                if loop.time() - self._looked_s > _LOOK_S:
-                    await self._look()
+                if loop.time() - self._checked_s > _POLL_INTERVAL_S:
+                    await self._refresh_metadata()
                 if chosen := self._next(node_id):
                     await self._pace.spend(await self._fetch(node_id, chosen))
                 else:
-                    await self._rest()
+                    await self._wait_idle()
             except SourceLostError as error:
                 self._silent_brokers.add(node_id)
                 await self._pause(error)
-                self._looked_s = -_LOOK_S
+                self._checked_s = -_POLL_INTERVAL_S
 
     def _next(self, node_id: int) -> list[PartitionCopy]:
         """Choose the partitions to read from: those with few bytes waiting to be written.
@@ -273,7 +273,7 @@ class Copier:
         New records then get offsets that were copied already, and only a comparison shows that.
         """
         due = [one for one in chosen if self._compared.get(one.where) is not connection]
-        for one in [one for one in due if not one.chunks][:_ASKED_AT_ONCE]:
+        for one in [one for one in due if not one.chunks][:_REQUEST_BATCH_MAX]:
             name, number = one.where
             if one.written:
                 try:
@@ -294,7 +294,7 @@ class Copier:
         connection = await self._source.connect(node_id, "fetch")
         chosen = await self._compare_tails(connection, chosen)
         if not chosen:
-            await self._rest()
+            await self._wait_idle()
             return 0
         topics: dict[str, list[FetchPartition]] = {}
         read_from = {one.where: one.position for one in chosen}
@@ -307,7 +307,7 @@ class Copier:
                 )
             )
         ids = {bytes.fromhex(self._topics[name].id): name for name in topics}
-        asked = tuple(
+        requested = tuple(
             FetchTopic(name, topic_id, tuple(topics[name])) for topic_id, name in ids.items()
         )
         response = await connection.ask(
@@ -316,7 +316,7 @@ class Copier:
                 min_bytes=1,
                 max_bytes=self._fetch_bytes,
                 isolation_level=_COMMITTED,
-                topics=asked,
+                topics=requested,
             )
         )
         self._fetch_count += 1
@@ -333,7 +333,7 @@ class Copier:
                 elif one.position == read_from[one.where]:  # else it was rewound meanwhile
                     brought += self._take(one, data)
         if looks:
-            await self._look()
+            await self._refresh_metadata()
         return brought
 
     def _wait_ms(self) -> int:

@@ -68,7 +68,7 @@ class Reporter:
 
     def __init__(self, copier: Copier, tell: Callable[[str], None]) -> None:
         self._copier = copier
-        self._tell = tell
+        self._notify = tell
         self._task: asyncio.Task[None] | None = None
         self._seen = (0.0, 0, 0)
 
@@ -102,4 +102,6 @@ class Reporter:
         self._seen = now_s, copied, records
         known = lag if copier.reaches_source else None
         bytes_per_s = (copied - before_bytes) / passed_s
-        self._tell(progress_line(copied, records, known, bytes_per_s, left_s, len(copier.stopped)))
+        self._notify(
+            progress_line(copied, records, known, bytes_per_s, left_s, len(copier.stopped))
+        )

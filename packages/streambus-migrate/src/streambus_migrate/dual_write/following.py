@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from streambus_migrate.plan import Plan, PlannedTopic
     from streambus_migrate.switching.reverse_copy import ReverseCopy
 
-_LOOK_S, _RETRY_S = 1.0, 5.0
+_POLL_INTERVAL_S, _RETRY_S = 1.0, 5.0
 
 
 class Follower:
@@ -50,7 +50,7 @@ class Follower:
         self._plan = plan
         self._at_source = at_source
         self._at_target = at_target
-        self._tell = tell
+        self._notify = tell
         self.stopped: dict[str, str] = {}
         self._written: dict[tuple[str, int], asyncio.Event] = {}
 
@@ -70,7 +70,7 @@ class Follower:
     async def _copy(self) -> None:
         """Copy Kafka's new records; after an error, resume at the copies' end offsets."""
         while going := [each for each in self._at_source if each.name not in self.stopped]:
-            copier = Copier(self._clusters, self._plan, going, warn=self._tell)
+            copier = Copier(self._clusters, self._plan, going, warn=self._notify)
             try:
                 await copier.run(until_caught_up=False)
             except (SourceError, ClientError) as error:
@@ -79,7 +79,7 @@ class Follower:
                 self.stopped |= copier.stopped
 
     async def _pause(self, error: Exception) -> None:
-        self._tell(f"{error}; trying again")
+        self._notify(f"{error}; trying again")
         await asyncio.sleep(_RETRY_S)
 
     async def _follow(self, topic: PlannedTopic) -> None:
@@ -96,7 +96,7 @@ class Follower:
                     await self._pause(error)
         except StoppedError as error:
             self.stopped[topic.name] = error.reason
-            self._tell(f"{topic.name}: replication to Kafka has stopped: {error.reason}")
+            self._notify(f"{topic.name}: replication to Kafka has stopped: {error.reason}")
 
     async def _follow_partition(self, way: ReverseCopy) -> None:
         where = way.where
@@ -104,7 +104,7 @@ class Follower:
         while True:
             written.clear()
             if not await way.bring_back():  # other producers do not set the event
-                await _wait(written, _LOOK_S)
+                await _wait(written, _POLL_INTERVAL_S)
 
 
 async def together(*work: Coroutine[Any, Any, None]) -> None:
@@ -118,9 +118,9 @@ async def together(*work: Coroutine[Any, Any, None]) -> None:
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
-async def _wait(event: asyncio.Event, patience_s: float) -> None:
+async def _wait(event: asyncio.Event, wait_limit_s: float) -> None:
     try:
-        async with asyncio.timeout(patience_s):
+        async with asyncio.timeout(wait_limit_s):
             await event.wait()
     except TimeoutError:
         pass

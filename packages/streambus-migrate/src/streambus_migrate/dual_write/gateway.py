@@ -56,7 +56,7 @@ _OFFERED = {
 }
 """The highest advertised version of each API."""
 _READ_BYTES = 256 * 1024
-_UNANSWERED_MAX = 100
+_IN_FLIGHT_MAX = 100
 _CLOSING_S = 15.0
 _PRODUCERS_ONLY = "this address is for producers: consumers read from one of the clusters"
 _NO_TRANSACTIONS = "a transaction cannot span two clusters: give this producer the address of one"
@@ -74,7 +74,7 @@ class Gateway:
     def __init__(self, source: KafkaCluster, router: Router, tell: Callable[[str], None]) -> None:
         self._source = source
         self._router = router
-        self._tell = tell
+        self._notify = tell
         self._server: asyncio.Server | None = None
         self._advertised = ("", 0)
         self._topics: dict[str, MetadataResponseTopic] = {}  # Kafka's latest metadata
@@ -119,23 +119,23 @@ class Gateway:
     async def _serve(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, client: int
     ) -> None:
-        answers: asyncio.Queue[tuple[kafka.RequestHeader, Any] | None]
-        answers = asyncio.Queue(_UNANSWERED_MAX)
-        sending = asyncio.create_task(self._write_responses(writer, answers))
+        responses: asyncio.Queue[tuple[kafka.RequestHeader, Any] | None]
+        responses = asyncio.Queue(_IN_FLIGHT_MAX)
+        sending = asyncio.create_task(self._write_responses(writer, responses))
         decoder = kafka.FrameDecoder()
         try:
             while data := await reader.read(_READ_BYTES):
                 for frame in decoder.receive(data):
                     header = kafka.read_request_header(frame)
-                    await answers.put((header, await self._begin(frame, header, client)))
+                    await responses.put((header, await self._begin(frame, header, client)))
         except (KafkaProtocolError, _UnsupportedApiError) as error:
             peer = writer.get_extra_info("peername")
-            self._tell(f"a client at {peer[0] if peer else '?'} was rejected: {error}")
+            self._notify(f"a client at {peer[0] if peer else '?'} was rejected: {error}")
         except (ConnectionError, asyncio.CancelledError):
             pass  # its requests are still written and answered
         try:
             async with asyncio.timeout(_CLOSING_S):
-                await answers.put(None)
+                await responses.put(None)
                 await sending
         except TimeoutError:
             sending.cancel()
@@ -145,10 +145,10 @@ class Gateway:
     async def _write_responses(
         self,
         writer: asyncio.StreamWriter,
-        answers: asyncio.Queue[tuple[kafka.RequestHeader, Any] | None],
+        responses: asyncio.Queue[tuple[kafka.RequestHeader, Any] | None],
     ) -> None:
         """Write responses in request order; after an error the client no longer reads them."""
-        while (one := await answers.get()) is not None:
+        while (one := await responses.get()) is not None:
             header, response = one
             try:
                 if isinstance(response, asyncio.Task):
@@ -193,7 +193,7 @@ class Gateway:
         try:
             found = await self._source.topics(names)
         except SourceError as error:  # StreamBus may be the primary, so keep serving
-            self._tell(str(error))
+            self._notify(str(error))
             wanted = self._topics if names is None else names
             found = {name: self._topics[name] for name in wanted if name in self._topics}
             unknown = KafkaErrorCode.LEADER_NOT_AVAILABLE
@@ -222,7 +222,7 @@ class Gateway:
         try:
             response: InitProducerIdResponse = await self._source.ask(request)
         except SourceError as error:
-            self._tell(str(error))
+            self._notify(str(error))
             return InitProducerIdResponse(error_code=KafkaErrorCode.COORDINATOR_NOT_AVAILABLE)
         return response
 

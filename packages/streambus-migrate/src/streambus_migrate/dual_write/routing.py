@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
     Parts = dict[str, list[PartitionProduceData]]
     """The batches for one broker, by topic."""
-    Answers = dict[tuple[str, int], PartitionProduceResponse]
+    Responses = dict[tuple[str, int], PartitionProduceResponse]
 
 FOREIGN_ID = 1 << 62
 """Set in the producer ids that StreamBus sees."""
@@ -75,25 +75,25 @@ class Router:
             request: A non-transactional produce request that names its topics.
             client: A number for each connection.
         """
-        answers: Answers = {}
+        responses: Responses = {}
         under_way = []
         for (cluster, node_id), parts in self._by_leader(request).items():
             try:
                 connection = await cluster.connect(node_id, f"produce {client % _LANES}")
             except SourceError as error:
                 await _refresh_leaders(cluster, parts)
-                answers |= _refused(parts, KafkaErrorCode.LEADER_NOT_AVAILABLE, str(error))
+                responses |= _refused(parts, KafkaErrorCode.LEADER_NOT_AVAILABLE, str(error))
                 continue
             if cluster is self._target:
-                answers |= _take_foreign_ids(parts)
+                responses |= _take_foreign_ids(parts)
             # A request with acks=0 is forwarded with acks=1, so the leader's response is awaited.
             handed_on = ProduceRequest(
                 None, request.acks or _LEADER, request.timeout_ms, _topics(cluster, parts)
             )
-            patience_s = max(0, request.timeout_ms) / 1000 + _GRACE_S
-            asked = asyncio.create_task(connection.ask(handed_on, patience_s))
-            under_way.append((cluster, parts, asked))
-        return asyncio.create_task(self._collect(request, answers, under_way))
+            wait_limit_s = max(0, request.timeout_ms) / 1000 + _GRACE_S
+            requested = asyncio.create_task(connection.ask(handed_on, wait_limit_s))
+            under_way.append((cluster, parts, requested))
+        return asyncio.create_task(self._collect(request, responses, under_way))
 
     def _by_leader(self, request: ProduceRequest) -> dict[tuple[KafkaCluster, int], Parts]:
         found: dict[tuple[KafkaCluster, int], Parts] = {}
@@ -107,16 +107,16 @@ class Router:
     async def _collect(
         self,
         request: ProduceRequest,
-        answers: Answers,
+        responses: Responses,
         under_way: list[tuple[KafkaCluster, Parts, asyncio.Task[ProduceResponse]]],
     ) -> ProduceResponse:
         throttle_ms = 0
-        for cluster, parts, asked in under_way:
+        for cluster, parts, requested in under_way:
             try:
-                response = await asked
+                response = await requested
             except SourceError as error:  # the outcome is unknown: the producer retries
                 await _refresh_leaders(cluster, parts)
-                answers |= _refused(parts, KafkaErrorCode.REQUEST_TIMED_OUT, str(error))
+                responses |= _refused(parts, KafkaErrorCode.REQUEST_TIMED_OUT, str(error))
                 continue
             throttle_ms = max(throttle_ms, response.throttle_time_ms)
             moved = False
@@ -124,7 +124,7 @@ class Router:
             for topic in response.responses:  # Kafka may reorder the topics
                 name = topic.name or names[topic.topic_id]
                 for one in topic.partition_responses:
-                    answers[name, one.partition_index] = one
+                    responses[name, one.partition_index] = one
                     moved |= one.error_code in MOVED
                     if not one.error_code:
                         self._wrote(name, one.partition_index)
@@ -134,7 +134,7 @@ class Router:
             TopicProduceResponse(
                 topic.name,
                 partition_responses=tuple(
-                    answers[topic.name, data.partition_index] for data in topic.partition_data
+                    responses[topic.name, data.partition_index] for data in topic.partition_data
                 ),
             )
             for topic in request.topic_data
@@ -148,9 +148,9 @@ async def _refresh_leaders(cluster: KafkaCluster, parts: Parts) -> None:
         await cluster.topics(parts)
 
 
-def _take_foreign_ids(parts: Parts) -> Answers:
+def _take_foreign_ids(parts: Parts) -> Responses:
     """Move producer ids out of StreamBus's own range; remove and refuse invalid batches."""
-    refused: Answers = {}
+    refused: Responses = {}
     for name in list(parts):
         good = []
         for data in parts[name]:
@@ -176,7 +176,7 @@ def _topics(cluster: KafkaCluster, parts: Parts) -> tuple[TopicProduceData, ...]
     )
 
 
-def _refused(parts: Parts, code: KafkaErrorCode, problem: str) -> Answers:
+def _refused(parts: Parts, code: KafkaErrorCode, problem: str) -> Responses:
     """Build an error response on behalf of a broker."""
     return {
         (name, data.partition_index): PartitionProduceResponse(

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from streambus_migrate.clusters import Clusters
     from streambus_migrate.plan import Plan, PlannedTopic
 
-_LOOK_S = 1.0
+_POLL_INTERVAL_S = 1.0
 _DECIDES = {State.COPYING: "Kafka", State.SWITCHED: "StreamBus"}
 
 
@@ -115,7 +115,7 @@ async def _watch(clusters: Clusters, plan: Plan, states: dict[str, State]) -> No
         StoppedError: A topic's primary has changed.
     """
     while True:
-        await asyncio.sleep(_LOOK_S)
+        await asyncio.sleep(_POLL_INTERVAL_S)
         with suppress(ClientError):  # an unreachable target cannot be changed either
             for topic in plan.moving:
                 if await _state(clusters, plan, topic) != states[topic.name]:

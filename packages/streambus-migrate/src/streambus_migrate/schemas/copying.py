@@ -56,11 +56,11 @@ def read_versions(registry: Registry) -> list[SchemaVersion]:
     found = []
     for subject in registry.get_list("subjects", deleted="true"):
         path = ("subjects", subject, "versions")
-        living = set(registry.get_list(*path) if registry.find(*path) else ())
+        alive = set(registry.get_list(*path) if registry.find(*path) else ())
         for version in registry.get_list(*path, deleted="true"):
             one = registry.get(*path, version, deleted="true")
             try:
-                found.append(_parse(subject, version, one, deleted=version not in living))
+                found.append(_parse(subject, version, one, deleted=version not in alive))
             except (AttributeError, KeyError, TypeError) as error:
                 problem = f"sent a malformed response for version {version} of {subject}"
                 raise RegistryError(registry.name, problem) from error

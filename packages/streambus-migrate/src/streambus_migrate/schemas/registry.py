@@ -124,8 +124,8 @@ class Registry:
                 raise RegistryError(self.name, "does not respond as a schema registry") from error
             found = None
         if failed:
-            said = found.get("message", "") if isinstance(found, dict) else ""
-            problem = f"refuses {method} {target}: {status} {said}".rstrip()
+            message = found.get("message", "") if isinstance(found, dict) else ""
+            problem = f"refuses {method} {target}: {status} {message}".rstrip()
             if status == http.client.NOT_FOUND and path == ("subjects",):
                 problem += "; check the path in its URL"
             raise RegistryError(self.name, problem, exit_code=4 if status in {401, 403} else 1)

@@ -76,9 +76,11 @@ class KafkaCluster:
         Raises:
             SourceError: No broker responds, or a name is invalid.
         """
-        asked = None if names is None else tuple(MetadataRequestTopic(name=name) for name in names)
+        requested = (
+            None if names is None else tuple(MetadataRequestTopic(name=name) for name in names)
+        )
         response: MetadataResponse = await self.ask(
-            MetadataRequest(asked, allow_auto_topic_creation=False)
+            MetadataRequest(requested, allow_auto_topic_creation=False)
         )
         self.brokers = {each.node_id: (each.host, each.port) for each in response.brokers}
         self.cluster_id = response.cluster_id or ""

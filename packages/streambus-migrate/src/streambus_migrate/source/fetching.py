@@ -41,13 +41,13 @@ async def fetch_committed(
     """
     topic, number = where
     bytes_max = min(_BYTES, (stop - offset) * _OFFSET_BYTES)
-    asked = FetchPartition(number, -1, offset, partition_max_bytes=bytes_max)
+    requested = FetchPartition(number, -1, offset, partition_max_bytes=bytes_max)
     request = FetchRequest(
         max_wait_ms=_WAIT_MS,
         min_bytes=1,
         max_bytes=bytes_max,
         isolation_level=_COMMITTED,
-        topics=(FetchTopic(topic, source.topic_ids[topic], (asked,)),),
+        topics=(FetchTopic(topic, source.topic_ids[topic], (requested,)),),
     )
     last: Exception | None = None
     for _ in range(_ATTEMPTS):

@@ -100,8 +100,8 @@ async def committed_offsets(source: KafkaCluster, group: str) -> dict[tuple[str,
             connection = await source.connect(node_id, "ask")
             request = OffsetFetchRequest(group, None, require_stable=True)
             if connection.version_of(OffsetFetchRequest) >= _BY_GROUP:
-                asked = OffsetFetchRequestGroup(group, topics=None)
-                request = OffsetFetchRequest(groups=(asked,), require_stable=True)
+                requested = OffsetFetchRequestGroup(group, topics=None)
+                request = OffsetFetchRequest(groups=(requested,), require_stable=True)
             response = await connection.ask(request)
             whole = response.groups[0] if response.groups else response
             # A partition whose offset is part of an open transaction has its own error.

@@ -54,7 +54,7 @@ async def offsets_at(
         for node_id, mine in by_leader.items():
             if node_id >= 0:
                 try:
-                    found |= await _ask_leader(source, node_id, mine, time_ms, isolation)
+                    found |= await _query_leader(source, node_id, mine, time_ms, isolation)
                 except SourceLostError:
                     if attempt == _ATTEMPTS - 1:
                         raise
@@ -78,7 +78,7 @@ async def high_watermarks(
     return await offsets_at(source, partitions, LATEST, _UNCOMMITTED)
 
 
-async def _ask_leader(
+async def _query_leader(
     source: KafkaCluster,
     node_id: int,
     partitions: list[tuple[str, int]],

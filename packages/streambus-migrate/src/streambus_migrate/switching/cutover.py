@@ -44,7 +44,7 @@ class Cutover:
     def __init__(self, clusters: Clusters, plan: Plan, tell: Callable[[str], None]) -> None:
         self._clusters = clusters
         self._plan = plan
-        self._tell = tell
+        self._notify = tell
         self._ends: dict[tuple[str, int], int] = {}
         self._committed: dict[str, dict[tuple[str, int], int]] = {}
 
@@ -67,7 +67,7 @@ class Cutover:
         """
         clusters = self._clusters
         if await state_of(clusters.admin, self._plan, topic) is State.SWITCHED:
-            self._tell(f"{topic.name}: is already cut over")
+            self._notify(f"{topic.name}: is already cut over")
             return
         await self._check_quiet(topic)
         await self._copy_and_verify(topic)
@@ -81,7 +81,7 @@ class Cutover:
             await clusters.checkpoints.save(log.topic_id, where[1], Checkpoint(end, end, end))
         await self._check_quiet(topic)
         await clusters.admin.alter_topic(topic.name, config={"importing": None})
-        self._tell(f"{topic.name}: cut over; start its producers and consumers on the target")
+        self._notify(f"{topic.name}: cut over; start its producers and consumers on the target")
 
     async def switch_group(self, group: str) -> None:
         """Move a group to the copies, while producers continue writing to Kafka.
@@ -97,7 +97,7 @@ class Cutover:
             if await state_of(self._clusters.admin, self._plan, topic) is not State.SWITCHED:
                 await self._copy_and_verify(topic)
         await self._move(group, group, {topic.name for topic in topics})
-        self._tell(f"{group}: start its members on the target")
+        self._notify(f"{group}: start its members on the target")
 
     async def _check_quiet(self, topic: PlannedTopic) -> None:
         source = self._clusters.source
@@ -116,7 +116,7 @@ class Cutover:
                 )
 
     async def _copy_and_verify(self, topic: PlannedTopic) -> None:
-        copier = Copier(self._clusters, self._plan, [topic], warn=self._tell)
+        copier = Copier(self._clusters, self._plan, [topic], warn=self._notify)
         await copier.run(until_caught_up=True)
         for name, reason in copier.stopped.items():
             raise StoppedError(name, reason)
@@ -124,7 +124,7 @@ class Cutover:
         for proof in proofs:
             if not proof.holds:
                 raise StoppedError(topic.name, f"partition {proof.partition}: {proof.result}")
-        self._tell(f"{topic.name}: {sum(each.records for each in proofs):,} records are the same")
+        self._notify(f"{topic.name}: {sum(each.records for each in proofs):,} records are the same")
 
     async def _move(self, subject: str, group: str, topics: Collection[str]) -> None:
         source = self._clusters.source
@@ -140,4 +140,4 @@ class Cutover:
         outcome = (await move_group(self._clusters, group, topics))["outcome"]
         if outcome not in {MOVED, ACTIVE}:
             raise StoppedError(subject, f"group {group} {outcome}")
-        self._tell(f"{subject}: group {group} {outcome}")
+        self._notify(f"{subject}: group {group} {outcome}")

@@ -125,22 +125,22 @@ class ReverseCopy:
         # Kafka's offsets never exceed the target's, so a key missing from here on was not removed
         # by retention.
         start = max(self.log.log_start_offset, (await offsets_at(source, [where], EARLIEST))[where])
-        living: dict[bytes | None, int] = {}
+        alive: dict[bytes | None, int] = {}
         while start < stop:
             found = await fetch_committed(source, where, start, stop)
             start = found.next_offset
             for batch in found.batches:
                 for record in records_of(kafka.decode_record_batch(batch)):
-                    living.pop(record.key, None)
+                    alive.pop(record.key, None)
                     if record.key is not None and record.value is not None:
-                        living[record.key] = record.offset
+                        alive[record.key] = record.offset
         async for records, _, _ in self._read(0):
             for record in records:
-                living.pop(record.key, None)
-        for key, offset in living.items():
+                alive.pop(record.key, None)
+        for key, offset in alive.items():
             raise StoppedError(
                 where.topic,
-                f"partition {where.partition}: Kafka still has {len(living):,} keys that were"
+                f"partition {where.partition}: Kafka still has {len(alive):,} keys that were"
                 f" deleted on the target, first {key!r:.80} at offset {offset}; their tombstones"
                 " are gone, so `rollback --accept-loss` leaves their old values in Kafka",
             )

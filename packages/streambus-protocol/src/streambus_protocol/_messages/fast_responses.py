@@ -38,8 +38,8 @@ class PlainProduced:
 
     def __init__(self, version: int) -> None:
         base, start = _OFFSETS
-        answer = ProduceResponse(0, (ProducedPartition(0, None, base, -1, start),))
-        before, between, behind = _divided(encode_message(answer, version))
+        response = ProduceResponse(0, (ProducedPartition(0, None, base, -1, start),))
+        before, between, behind = _divided(encode_message(response, version))
         self._before_base, self._before_start, self._behind = before, between, behind
         self._struct = struct.Struct(f">8sI{len(before)}sq{len(between)}sq{len(behind)}s")
         length = self._struct.size - _UNCOUNTED_BYTES

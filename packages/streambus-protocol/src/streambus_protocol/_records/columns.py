@@ -223,17 +223,17 @@ def check_columns(
     if verify and keys is not None and not set(map(type, keys)) <= _BYTES_OR_NONE:
         raise InvalidRecordError("every key must be bytes or None: encode other types first")
     _, _, deltas, flat_headers, offset_deltas = columns
-    problem = _invalid_rest(deltas, flat_headers if verify else None, offset_deltas)
+    problem = _invalid_other_columns(deltas, flat_headers if verify else None, offset_deltas)
     if problem:
         raise InvalidRecordError(problem)
 
 
 def fit_columns(deltas: list[int] | None, flat_headers: Any) -> bool:
     """Whether the native format can hold these timestamp deltas and headers."""
-    return _invalid_rest(deltas, flat_headers, None) is None
+    return _invalid_other_columns(deltas, flat_headers, None) is None
 
 
-def _invalid_rest(
+def _invalid_other_columns(
     deltas: Any, flat_headers: Any, offset_deltas: Any, *, thinned: bool = False
 ) -> str | None:
     """Describe a fault in the columns other than keys and values; None if they are valid."""
@@ -315,7 +315,7 @@ def _check_decoded(
     if keys is not None and not set(map(type, keys)) <= _BYTES_OR_NONE:
         raise CorruptBatchError("a key is neither bytes nor nil")
     thinned = bool(header.flags & THINNED)
-    problem = _invalid_rest(deltas, flat_headers, offset_deltas, thinned=thinned)
+    problem = _invalid_other_columns(deltas, flat_headers, offset_deltas, thinned=thinned)
     if problem is None:
         last = header.record_count - 1 if offset_deltas is None else offset_deltas[-1]
         fits = last <= header.last_offset_delta if thinned else last == header.last_offset_delta

@@ -85,10 +85,10 @@ class ScramClient:
         salted = salt_password(mechanism, self._password, salt_bytes, iterations)
         key = client_key(mechanism, salted)
         without_proof = f"c={self._binding},r={nonce}"
-        said = f"{self._bare},{text},{without_proof}".encode()
+        auth_message = f"{self._bare},{text},{without_proof}".encode()
         name = HASHES[mechanism]
-        self._signature = hmac.digest(server_key(mechanism, salted), said, name)
-        signature = hmac.digest(stored_key(mechanism, key), said, name)
+        self._signature = hmac.digest(server_key(mechanism, salted), auth_message, name)
+        signature = hmac.digest(stored_key(mechanism, key), auth_message, name)
         proof = bytes(a ^ b for a, b in zip(key, signature, strict=True))
         return f"{without_proof},p={pack(proof)}".encode()
 

@@ -65,7 +65,7 @@ class ScramServer:
         self._offers_binding = offers_binding
         self._next: Callable[[str], str] | None = self._first
         self._doubled = ""
-        self._said = ""
+        self._transcript = ""
         self._binding = ""
         self._keys = ScramKeys(b"", 0, b"", b"")
 
@@ -95,12 +95,12 @@ class ScramServer:
         keys = self._keys = self._find(self.user)
         self._nonce = client_nonce + self._nonce
         self._doubled = client_nonce + self._nonce
-        answer = f"r={self._nonce},s={pack(keys.salt)},i={keys.iterations}"
+        response = f"r={self._nonce},s={pack(keys.salt)},i={keys.iterations}"
         bound = self._end_point if self._is_bound and self._end_point else b""
         self._binding = pack(f"{flag},{identity},".encode() + bound)
-        self._said = f"{bare},{answer}"
+        self._transcript = f"{bare},{response}"
         self._next = self._final
-        return answer
+        return response
 
     def _check_flag(self, flag: str) -> None:
         """Check that the channel binding flag matches the mechanism, and detect a downgrade."""
@@ -123,8 +123,8 @@ class ScramServer:
             raise SaslError("the login was made for another TLS connection")
         keys, mechanism = self._keys, self._mechanism
         name = HASHES[mechanism]
-        said = f"{self._said},{without_proof}".encode()
-        signature = hmac.digest(keys.stored_key, said, name)
+        auth_message = f"{self._transcript},{without_proof}".encode()
+        signature = hmac.digest(keys.stored_key, auth_message, name)
         given = unpack(proof)
         if len(given) != len(signature):
             raise SaslError(_NOT_PROVEN)
@@ -132,4 +132,4 @@ class ScramServer:
         if not hmac.compare_digest(stored_key(mechanism, client_key), keys.stored_key):
             raise SaslError(_NOT_PROVEN)
         self.is_done = True
-        return f"v={pack(hmac.digest(keys.server_key, said, name))}"
+        return f"v={pack(hmac.digest(keys.server_key, auth_message, name))}"

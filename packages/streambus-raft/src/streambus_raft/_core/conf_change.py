@@ -88,10 +88,10 @@ def register_storages(node: Node) -> None:
         if each.storage_id and not each.foreign
     }
     found[node.id] = node.storage_id
-    news = {
+    updates = {
         member: storage_id
         for member, storage_id in found.items()
         if current.storage_of(member) is None and member in current.members()
     }
-    if news:
-        _append(node, current.with_storages(news))
+    if updates:
+        _append(node, current.with_storages(updates))

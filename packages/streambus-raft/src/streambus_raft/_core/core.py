@@ -151,9 +151,9 @@ class RaftCore:
         alive[node.id] = True
         for progress in node.progress.values():
             progress.active = False
-        heard = has_quorum(node.track.current, alive)
-        node.unheard_ticks = 0 if heard else node.unheard_ticks + node.config.election_ticks
-        return not heard and node.unheard_ticks >= node.config.quorum_ticks
+        has_contact = has_quorum(node.track.current, alive)
+        node.silent_ticks = 0 if has_contact else node.silent_ticks + node.config.election_ticks
+        return not has_contact and node.silent_ticks >= node.config.quorum_ticks
 
     # Inputs
 
@@ -417,7 +417,7 @@ class RaftCore:
             return True
         if node.standing != (node.role, node.term, node.leader):
             return True
-        if node.quarantine is not None and not node.quarantine_told:
+        if node.quarantine is not None and not node.quarantine_reported:
             return True
         return node.role == Role.LEADER and self._has_to_send()
 
@@ -483,9 +483,9 @@ class RaftCore:
 
     def _take_quarantine(self) -> str | None:
         node = self._node
-        if node.quarantine is None or node.quarantine_told:
+        if node.quarantine is None or node.quarantine_reported:
             return None
-        node.quarantine_told = True
+        node.quarantine_reported = True
         return node.quarantine
 
     def _hint_is_due(self) -> bool:

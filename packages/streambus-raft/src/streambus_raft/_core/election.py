@@ -153,9 +153,9 @@ def handle_vote_request(node: Node, message: VoteRequest) -> None:
 def handle_vote_reply(node: Node, message: VoteReply) -> None:
     """Count a vote response for the current campaign; ignore stale responses."""
     if message.pre_vote:
-        asked = Term(node.term + 1) if message.granted else node.term
-        expected = node.role == Role.PRE_CANDIDATE and message.term <= asked
-        if message.granted and message.term != asked:
+        requested = Term(node.term + 1) if message.granted else node.term
+        expected = node.role == Role.PRE_CANDIDATE and message.term <= requested
+        if message.granted and message.term != requested:
             expected = False
     else:
         expected = node.role == Role.CANDIDATE and message.term == node.term
@@ -186,7 +186,7 @@ def _become_leader(node: Node) -> None:
     node.leader = node.id
     node.lost_campaigns = 0
     node.votes = {}
-    node.elapsed_ticks = node.unheard_ticks = 0
+    node.elapsed_ticks = node.silent_ticks = 0
     node.heartbeat_elapsed_ticks = 0
     node.lease_forfeited = False
     node.reads.round = 0

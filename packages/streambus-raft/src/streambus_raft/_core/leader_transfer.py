@@ -35,7 +35,7 @@ def start_transfer(node: Node, target: NodeId) -> None:
         return
     node.transfer.target = target
     node.transfer.ticks = 0
-    node.transfer.told = False
+    node.transfer.notified = False
     send_appends(node, target, progress)
     finish_if_caught_up(node)
 
@@ -43,13 +43,13 @@ def start_transfer(node: Node, target: NodeId) -> None:
 def finish_if_caught_up(node: Node) -> None:
     """Tell the target to campaign as soon as it holds the whole log."""
     target = node.transfer.target
-    if target == NO_NODE or node.transfer.told:
+    if target == NO_NODE or node.transfer.notified:
         return
     progress = node.progress.get(target)
     if progress is None or target not in node.track.current.voters:
         node.transfer.target = NO_NODE
     elif progress.match == node.log.last:
-        node.transfer.told = True
+        node.transfer.notified = True
         _send_timeout_now(node, target)
 
 
@@ -68,7 +68,7 @@ def tick_transfer(node: Node) -> None:
     if node.transfer.ticks >= node.config.election_ticks:
         node.transfer.target = NO_NODE
     elif node.transfer.ticks % node.config.heartbeat_ticks == 0:
-        node.transfer.told = False  # the message may have been lost
+        node.transfer.notified = False  # the message may have been lost
         finish_if_caught_up(node)
 
 

@@ -158,7 +158,7 @@ class Log:
             last_term == self.last_term and last_index >= self.last
         )
 
-    def meeting_point(self, index: Index, term: Term) -> tuple[Index, Term]:
+    def find_match_point(self, index: Index, term: Term) -> tuple[Index, Term]:
         """Find a possible match point: the last entry up to ``index`` with at most ``term``.
 
         So one exchange of messages skips a whole term instead of one entry (paper, end of 5.3).

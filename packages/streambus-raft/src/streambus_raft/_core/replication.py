@@ -142,7 +142,7 @@ def _commit_to(node: Node, index: Index) -> None:
 def handle_append_reply(node: Node, message: AppendReply, progress: Progress) -> None:
     """Handle a member's response to an append."""
     if message.rejected:
-        hint, _ = node.log.meeting_point(message.hint_index, message.hint_term)
+        hint, _ = node.log.find_match_point(message.hint_index, message.hint_term)
         if progress.rejected(message.index, hint):
             send_appends(node, message.sender, progress)
             _probe_if_needed(node, message.sender, progress)
@@ -151,14 +151,14 @@ def handle_append_reply(node: Node, message: AppendReply, progress: Progress) ->
         node.ignored += 1
         return
     was_paused = progress.is_paused
-    news = progress.accepted(message.index)
+    updates = progress.accepted(message.index)
     if progress.state == ProgressState.PROBE:
         progress.become_replicate()
     elif progress.state == ProgressState.SNAPSHOT:
         snapshots.stop_if_caught_up(node, progress)
-    if news:
+    if updates:
         advance_commit(node)
-    if news or was_paused:
+    if updates or was_paused:
         send_appends(node, message.sender, progress)
 
 
@@ -222,7 +222,7 @@ def handle_append(node: Node, message: AppendRequest) -> str | None:
             return f"the entry committed at {node.commit} differs from the leader's"
         entries = entries[known:]
     elif not log.matches(message.prev_index, message.prev_term):
-        hint, hint_term = log.meeting_point(min(message.prev_index, log.last), message.prev_term)
+        hint, hint_term = log.find_match_point(min(message.prev_index, log.last), message.prev_term)
         node.send(
             AppendReply(
                 node.id,

@@ -88,7 +88,7 @@ class Transfer:
         """``NO_NODE`` while no transfer is in progress."""
         self.ticks = 0
         """Ticks since the transfer began."""
-        self.told = False
+        self.notified = False
         """The target was told to campaign, since the last heartbeat."""
 
 
@@ -113,7 +113,7 @@ class Node:
         """Responses to this node's current campaign."""
         self.quarantine: str | None = None
         """The quarantine reason. Never cleared."""
-        self.quarantine_told = False
+        self.quarantine_reported = False
         self.standing = Standing(self.role, self.term, self.leader)
         """The role, term and leader that the latest ``Ready`` reported."""
 
@@ -133,7 +133,7 @@ class Node:
         """The clock at the last tick; for leases only."""
         self.elapsed_ticks = 0
         """Ticks since the last leader contact or vote (follower), or quorum check (leader)."""
-        self.unheard_ticks = 0
+        self.silent_ticks = 0
         """On a leader: ticks without contact to a quorum, in whole election timeouts."""
         self.timeout_ticks = 0
         self.lost_campaigns = 0
@@ -228,8 +228,8 @@ class Node:
                 cannot win would otherwise always be a term ahead, and keep this one from winning.
         """
         ticks = self.config.election_ticks
-        handicap = 0 if again else (PRIORITY_MAX - self.config.priority) * 2 * ticks // PRIORITY_MAX
-        self.timeout_ticks = ticks + self.random.randrange(0, ticks) + handicap
+        penalty = 0 if again else (PRIORITY_MAX - self.config.priority) * 2 * ticks // PRIORITY_MAX
+        self.timeout_ticks = ticks + self.random.randrange(0, ticks) + penalty
         self.elapsed_ticks = 0
 
     def protects_leader(self) -> bool:

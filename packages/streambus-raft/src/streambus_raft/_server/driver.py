@@ -24,7 +24,7 @@ from streambus_raft._model.forwarding import Forward, ForwardRefused
 from streambus_raft._model.membership import decode_membership
 from streambus_raft._model.messages import HeartbeatReply
 from streambus_raft._server.pending_reads import PendingRead, PendingReads
-from streambus_raft._server.proposals import Proposals, answer, fail
+from streambus_raft._server.proposals import Proposals, fail, resolve_waiters
 from streambus_raft._server.relay import Relay, error_factory
 from streambus_raft._types import NO_NODE, NodeId, Role
 from streambus_raft.errors import (
@@ -295,11 +295,11 @@ class Driver:
             self._relay.propose()
             if self.proposals.pending_count:
                 self._signal.set()
-            self._ask_for_reads()
+            self._request_read_index()
         while self._halted is None and core.has_ready():
             self._carry_out(core.ready())
             self._apply_all()
-        self._answer_reads()
+        self._complete_reads()
 
     # --- pausing while the storage is full ---
 
@@ -360,7 +360,7 @@ class Driver:
 
     # --- reads ---
 
-    def _ask_for_reads(self) -> None:
+    def _request_read_index(self) -> None:
         fresh = self.reading.take_fresh()
         if not fresh:
             return
@@ -369,13 +369,13 @@ class Driver:
         except RaftError as exc:
             fail([read.waiter for read in fresh], error_factory(exc))
 
-    def _answer_reads(self) -> None:
+    def _complete_reads(self) -> None:
         if self._restoring is not None:
             return
         for read in self.reading.due(self.applied_index):
-            self.answer_now(read)
+            self.complete_now(read)
 
-    def answer_now(self, read: PendingRead) -> None:
+    def complete_now(self, read: PendingRead) -> None:
         """Serve a read from the current state."""
         if read.waiter.done():
             return
@@ -446,7 +446,7 @@ class Driver:
         self.standing = standing
         if self._relay.follow(standing):
             self._signal.set()
-        if standing.leader != NO_NODE and self.reading.ask_again():
+        if standing.leader != NO_NODE and self.reading.retry_requests():
             self._signal.set()
         self._on_standing(standing)
 
@@ -476,15 +476,15 @@ class Driver:
                 except EnvelopeError as exc:
                     self._skip_entry(index, term, exc)
                 else:
-                    answers = replica.apply(index, envelope)
-                    self.applied_count += len(answers)
+                    results = replica.apply(index, envelope)
+                    self.applied_count += len(results)
                     if envelope.node == node_id:
                         group_applied = proposals.applied(envelope.ticket, index, term)
                         if group_applied is not None:
-                            answer(group_applied.waiters, answers)
+                            resolve_waiters(group_applied.waiters, results)
             if self._membership_waiters:
                 membership = decode_membership(data) if kind == EntryKind.MEMBERSHIP else None
-                self._look_for_changes(index, term, membership)
+                self._report_conf_changes(index, term, membership)
             self.applied_bytes += len(data) + ENTRY_OVERHEAD_BYTES
             self.applied_index = index
         self.core.applied(self.applied_index)
@@ -497,7 +497,7 @@ class Driver:
         if group is not None:
             fail(group.waiters, error_factory(problem))
 
-    def _look_for_changes(self, index: int, term: int, membership: Membership | None) -> None:
+    def _report_conf_changes(self, index: int, term: int, membership: Membership | None) -> None:
         """Report the outcome of a membership change to the callers that wait for it.
 
         Args:

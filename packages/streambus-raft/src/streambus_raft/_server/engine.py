@@ -84,8 +84,8 @@ class Engine:
         # Two runs of a node must use different random numbers, even with the same seed. Otherwise
         # an entry or response from the earlier run could match a caller in this run.
         self.loop = running_event_loop()
-        life = f"{random.getrandbits(64)} {self.loop.time()}"
-        chance = random_module.Random(life)  # noqa: S311 - election timeouts and tickets, no secret
+        incarnation = f"{random.getrandbits(64)} {self.loop.time()}"
+        chance = random_module.Random(incarnation)  # noqa: S311 - election timeouts and tickets, no secret
         self.clock = clock or self.loop.time
         self.signal = Signal(self.loop)
         self.replica = Replica(state_machine)
@@ -174,7 +174,7 @@ class Engine:
         limit = self._snapshot_log_bytes
         while True:
             driver.turn()
-            self._ticker.look()
+            self._ticker.check()
             if driver.failure is not None:  # even if role, term and leader are unchanged
                 self._watch.wake()
             if limit and driver.applied_bytes >= limit and not snapshotting.is_busy:

@@ -26,14 +26,14 @@ class PendingReads:
 
     def __init__(self) -> None:
         self._fresh: list[PendingRead] = []
-        self._asked: dict[int, list[PendingRead]] = {}
+        self._requested: dict[int, list[PendingRead]] = {}
         self._retry: list[PendingRead] = []
         self._confirmed: deque[tuple[int, list[PendingRead]]] = deque()
 
     @property
     def pending_count(self) -> int:
         """Reads that are still pending."""
-        groups = [*self._asked.values(), *(reads for _, reads in self._confirmed)]
+        groups = [*self._requested.values(), *(reads for _, reads in self._confirmed)]
         return len(self._fresh) + len(self._retry) + sum(map(len, groups))
 
     @property
@@ -52,19 +52,19 @@ class PendingReads:
 
     def asked(self, ticket: int, reads: list[PendingRead]) -> None:
         """Record that ``reads`` were submitted to the core."""
-        self._asked[ticket] = reads
+        self._requested[ticket] = reads
 
     def confirmed(self, ticket: int, index: int) -> None:
         """The reads of ``ticket`` may be served once ``index`` is applied."""
-        reads = self._asked.pop(ticket, None)
+        reads = self._requested.pop(ticket, None)
         if reads is not None:
             self._confirmed.append((index, reads))
 
     def failed(self, ticket: int) -> None:
         """Keep the reads of ``ticket`` for another attempt: the core could not confirm them."""
-        self._retry += self._asked.pop(ticket, ())
+        self._retry += self._requested.pop(ticket, ())
 
-    def ask_again(self) -> bool:
+    def retry_requests(self) -> bool:
         """Retry failed reads now that a leader is known; return whether there are any."""
         self._fresh, self._retry = [*self._retry, *self._fresh], []
         return bool(self._fresh)
@@ -94,11 +94,11 @@ class PendingReads:
     def take_all(self) -> list[PendingRead]:
         """Take all reads, because no result will come."""
         reads = [*self._fresh, *self._retry]
-        for group in self._asked.values():
+        for group in self._requested.values():
             reads += group
         for _, group in self._confirmed:
             reads += group
         self._fresh, self._retry = [], []
-        self._asked.clear()
+        self._requested.clear()
         self._confirmed.clear()
         return reads

@@ -233,9 +233,9 @@ def _cuts(commands: list[bytes], room_bytes: int) -> Iterator[tuple[int, int]]:
         yield start, len(commands)
 
 
-def answer(waiters: Sequence[Waiter[Any]], answers: Sequence[Any]) -> None:
+def resolve_waiters(waiters: Sequence[Waiter[Any]], results: Sequence[Any]) -> None:
     """Resolve each waiter. A result that is an exception is raised in the waiting task."""
-    for waiter, value in zip(waiters, answers, strict=True):
+    for waiter, value in zip(waiters, results, strict=True):
         if not waiter.done():
             if isinstance(value, Exception):
                 waiter.set_exception(value)
@@ -258,22 +258,22 @@ class Collector:
         count: How many slots, 1 or more.
     """
 
-    __slots__ = ("_answers", "_first_failed", "_left", "_waiter", "failure")
+    __slots__ = ("_first_failed", "_left", "_results", "_waiter", "failure")
 
     def __init__(self, waiter: Waiter[list[Any]], count: int) -> None:
         self._waiter = waiter
-        self._answers: list[Any] = [None] * count
+        self._results: list[Any] = [None] * count
         self._left = count
         self._first_failed = count
         self.failure: BaseException | None = None
 
     def slots(self) -> list[Slot]:
         """Return the slots in order. Each is a ``Waiter``, but no task awaits it."""
-        return [Slot(self, position) for position in range(len(self._answers))]
+        return [Slot(self, position) for position in range(len(self._results))]
 
     def settle(self, position: int, value: Any, failure: BaseException | None) -> None:
         """Record the result of a slot."""
-        self._answers[position] = value
+        self._results[position] = value
         if failure is not None and position < self._first_failed:
             self._first_failed, self.failure = position, failure
         self._left -= 1
@@ -282,7 +282,7 @@ class Collector:
         if self.failure is not None:
             self._waiter.set_exception(self.failure)
         else:
-            self._waiter.set_result(self._answers)
+            self._waiter.set_result(self._results)
 
 
 class Slot:

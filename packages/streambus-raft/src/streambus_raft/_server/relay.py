@@ -207,10 +207,10 @@ def _give_up(group: Group, make_error: Callable[[], Exception]) -> None:
 def error_factory(error: Exception) -> Callable[[], Exception]:
     """Return a function that makes equal errors: each waiter must raise a new object."""
 
-    def twin() -> Exception:
+    def duplicate() -> Exception:
         copy = type(error).__new__(type(error))
         copy.args = error.args
         copy.__dict__.update(error.__dict__)
         return copy
 
-    return twin
+    return duplicate

@@ -46,7 +46,7 @@ class Replica:
         self.index = index
         if envelope.requests is None:
             return self._apply_plain(index, envelope.commands)
-        answers: list[Any] = [None] * len(envelope.commands)
+        results: list[Any] = [None] * len(envelope.commands)
         fresh: list[bytes] = []
         places: list[int] = []  # for each new command: the place of its result
         first: dict[tuple[int, int], int] = {}  # for each new request: the place of its result
@@ -58,45 +58,45 @@ class Replica:
         ):
             if request is not None:
                 if request.session == OPEN_SESSION:
-                    answers[place] = self.sessions.open(index, request.sequence)
+                    results[place] = self.sessions.open(index, request.sequence)
                     continue
                 if request[:2] in first:
                     repeated.append((place, first[request[:2]]))
                     continue
                 verdict = self.sessions.check(index, request)
                 if verdict is not None:
-                    answers[place] = verdict[0] if isinstance(verdict, tuple) else verdict
+                    results[place] = verdict[0] if isinstance(verdict, tuple) else verdict
                     continue
                 first[request[:2]] = place
             fresh.append(command)
             places.append(place)
         # One call for all of them: the state machine may rely on seeing an index once.
         if fresh:
-            for place, answer in zip(places, self._apply_plain(index, fresh), strict=True):
-                answers[place] = answer
+            for place, result in zip(places, self._apply_plain(index, fresh), strict=True):
+                results[place] = result
                 request = envelope.requests[place]
                 if request is not None:
-                    self._keep(index, request, answer)
+                    self._keep(index, request, result)
         for place, earlier in repeated:
-            answers[place] = answers[earlier]
-        return answers
+            results[place] = results[earlier]
+        return results
 
     def _apply_plain(self, index: int, commands: Sequence[bytes]) -> Sequence[Any]:
-        answers: Sequence[Any] = _guarded(
+        results: Sequence[Any] = _guarded(
             index, "apply", self._state_machine.apply, index, commands
         )
         try:
-            count = len(answers)
+            count = len(results)
         except TypeError:
             count = -1
         if count != len(commands):
             problem = f"{count} results for {len(commands)} commands"
             raise StateMachineError(index, "apply", problem)
-        return answers
+        return results
 
-    def _keep(self, index: int, request: SessionRequest, answer: Any) -> None:
+    def _keep(self, index: int, request: SessionRequest, result: Any) -> None:
         try:
-            self.sessions.keep(request, answer)
+            self.sessions.keep(request, result)
         except (TypeError, ValueError, OverflowError) as exc:
             problem = f"the result of a session's command cannot be serialized: {exc}"
             raise StateMachineError(index, "apply", problem) from exc

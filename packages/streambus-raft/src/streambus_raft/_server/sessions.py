@@ -3,7 +3,7 @@
 These rules depend only on the log, so every node applies them identically:
 
 - A command opens a session. The session's number follows from the position of that command.
-- Each node keeps a result until the client acknowledges it, and ``ANSWERS_MAX`` results at
+- Each node keeps a result until the client acknowledges it, and ``RESULTS_MAX`` results at
   most. A retry gets the kept result and changes nothing.
 - A session expires when it is not used for ``expire_after_entries`` log positions. The least
   recently used one also expires when there are ``SESSIONS_MAX``. A request of an expired session
@@ -22,7 +22,7 @@ from streambus_raft.errors import AnswerForgottenError, SessionError, SessionExp
 if TYPE_CHECKING:
     from streambus_raft._model.envelope import SessionRequest
 
-ANSWERS_MAX: Final = 1024
+RESULTS_MAX: Final = 1024
 SESSIONS_MAX: Final = 65_536
 EXPIRE_AFTER_ENTRIES_DEFAULT: Final = 1_000_000
 
@@ -79,20 +79,20 @@ class Sessions:
         if request.sequence < session.floor:
             return AnswerForgottenError(request.session, request.sequence)
         packed = session.answers.get(request.sequence)
-        return None if packed is None else (_unpack_answer(packed),)
+        return None if packed is None else (_unpack_result(packed),)
 
-    def keep(self, request: SessionRequest, answer: Any) -> None:
+    def keep(self, request: SessionRequest, result: Any) -> None:
         """Keep the result of a request that was just applied.
 
         Raises:
             TypeError: msgpack cannot hold the result.
         """
-        packed = msgpack.packb(answer)
+        packed = msgpack.packb(result)
         session = self._sessions.get(request.session)
         if session is None:
             return  # evicted by a session opened in the same entry
         session.answers[request.sequence] = packed
-        if len(session.answers) > ANSWERS_MAX:
+        if len(session.answers) > RESULTS_MAX:
             oldest = min(session.answers)
             del session.answers[oldest]
             # Requests may arrive in any order, but an evicted result stays evicted.
@@ -118,14 +118,14 @@ class Sessions:
         """Replace the whole table with an encoded table from a snapshot."""
         last_number, rows = msgpack.unpackb(packed)
         sessions: dict[int, _Session] = {}
-        for number, used_at, expire_after_entries, floor, sequences, answers in rows:
+        for number, used_at, expire_after_entries, floor, sequences, results in rows:
             session = sessions[number] = _Session(used_at, expire_after_entries, floor)
-            session.answers = dict(zip(sequences, answers, strict=True))
+            session.answers = dict(zip(sequences, results, strict=True))
         self._sessions = sessions
         self._last_number = last_number
 
 
-def _unpack_answer(packed: bytes) -> Any:
+def _unpack_result(packed: bytes) -> Any:
     try:
         return msgpack.unpackb(packed, strict_map_key=False)
     except TypeError:  # a tuple was the key of a dict, which a list cannot be

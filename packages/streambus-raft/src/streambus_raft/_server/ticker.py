@@ -74,7 +74,7 @@ class Ticker:
                 return False
         return ended > quiet
 
-    def look(self) -> None:
+    def check(self) -> None:
         """Wake earlier if the next tick that causes work is now due sooner."""
         sooner = self._wakes_at - self._length / 2
         if self._due < sooner and self._next() < sooner:  # a busy node wakes for every tick

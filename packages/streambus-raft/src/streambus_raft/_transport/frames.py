@@ -20,7 +20,7 @@ from streambus_raft.errors import MessageMalformedError, MessageTooLargeError
 
 MAGIC: Final = "streambus-raft"
 VERSION: Final = 1
-GREETING_BYTES_MAX: Final = 8 * 1024
+HANDSHAKE_BYTES_MAX: Final = 8 * 1024
 _HEAD: Final = struct.Struct("<IBQ")  # payload length, kind, checksum
 HEAD_BYTES: Final = _HEAD.size
 

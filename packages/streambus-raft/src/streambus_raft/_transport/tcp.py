@@ -29,7 +29,7 @@ from streambus_raft._model.codec import Codec
 from streambus_raft._model.forwarding import Forward, ForwardRefused, decode_forward, encode_forward
 from streambus_raft._model.messages import AppendRequest, SnapshotChunk
 from streambus_raft._transport.frames import (
-    GREETING_BYTES_MAX,
+    HANDSHAKE_BYTES_MAX,
     VERSION,
     FrameKind,
     FrameReader,
@@ -168,7 +168,7 @@ class TcpTransport:
         self._codec = Codec(cluster, self.options.message_bytes_max)
         self._peers: dict[int, _Peer] = {}
         self._accepted: dict[int, anyio.CancelScope] = {}
-        self._greeting = 0
+        self._handshaking = 0
         self._receiver: Receiver | None = None
         self._group: TaskGroup | None = None
 
@@ -276,7 +276,7 @@ class TcpTransport:
                 )
             )
         async with stream:
-            if not await self._greet(peer, stream):
+            if not await self._do_handshake(peer, stream):
                 return False
             self.metrics.connects += 1
             peer.connected = True
@@ -289,14 +289,14 @@ class TcpTransport:
                 group.cancel_scope.cancel()
         return True
 
-    async def _greet(self, peer: _Peer, stream: ByteStream) -> bool:
+    async def _do_handshake(self, peer: _Peer, stream: ByteStream) -> bool:
         hello = Hello(VERSION, self._cluster, self._node_id, peer.node_id)
-        reader = FrameReader(GREETING_BYTES_MAX)
+        reader = FrameReader(HANDSHAKE_BYTES_MAX)
         with anyio.fail_after(self.options.greeting_seconds_max):
             await stream.send(encode_hello(hello))
             frames: list[tuple[int, bytes]] = []
             while not frames:
-                frames = reader.feed(await stream.receive(GREETING_BYTES_MAX))
+                frames = reader.feed(await stream.receive(HANDSHAKE_BYTES_MAX))
         kind, payload = frames[0]
         if kind == FrameKind.WELCOME:
             return True
@@ -357,7 +357,7 @@ class TcpTransport:
             await anyio.sleep(self.options.backoff_seconds_min)
 
     async def _accept(self, stream: ByteStream) -> None:
-        if self._greeting >= self.options.greetings_pending_max:
+        if self._handshaking >= self.options.greetings_pending_max:
             self.metrics.refusals += 1
             await anyio.aclose_forcefully(stream)
             return
@@ -377,8 +377,8 @@ class TcpTransport:
             logger.exception("an accepted connection was closed by an internal error")
 
     async def _serve(self, stream: ByteStream) -> None:
-        reader = FrameReader(GREETING_BYTES_MAX)
-        self._greeting += 1
+        reader = FrameReader(HANDSHAKE_BYTES_MAX)
+        self._handshaking += 1
         try:
             with anyio.fail_after(self.options.greeting_seconds_max):
                 if self._server_ssl is not None:  # here, so that the handshake limits cover TLS
@@ -390,19 +390,19 @@ class TcpTransport:
                     )
                 frames: list[tuple[int, bytes]] = []
                 while not frames:
-                    frames = reader.feed(await stream.receive(GREETING_BYTES_MAX))
+                    frames = reader.feed(await stream.receive(HANDSHAKE_BYTES_MAX))
                 kind, payload = frames.pop(0)
                 if kind != FrameKind.HELLO:
                     raise MessageMalformedError(f"a frame of kind {kind} instead of a handshake")
                 hello = decode_hello(payload)
-                refused = self._judge(hello)
+                refused = self._validate(hello)
                 if refused is not None:
                     self.metrics.refusals += 1
                     await stream.send(encode_refused(*refused))
                     return
                 await stream.send(encode_frame(FrameKind.WELCOME, b"\x91\x01"))
         finally:
-            self._greeting -= 1
+            self._handshaking -= 1
         reader.bytes_max = self.options.message_bytes_max
         if (former := self._accepted.pop(hello.sender, None)) is not None:
             former.cancel()  # the node has connected again: the older connection is dead
@@ -417,7 +417,7 @@ class TcpTransport:
                 if self._accepted.get(hello.sender) is scope:
                     del self._accepted[hello.sender]
 
-    def _judge(self, hello: Hello) -> tuple[RefusalCode, str] | None:
+    def _validate(self, hello: Hello) -> tuple[RefusalCode, str] | None:
         if hello.version != VERSION:
             return RefusalCode.VERSION, f"this node speaks version {VERSION}"
         if hello.cluster != self._cluster:

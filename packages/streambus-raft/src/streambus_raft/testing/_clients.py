@@ -102,7 +102,7 @@ class Client:
         operation = self._under_way = operation._replace(begin=simulation.kernel.now)
         data = b""
 
-        def answer(result: object, certain: bool) -> None:
+        def outcome(result: object, certain: bool) -> None:
             self._finish(number, operation, data, result, certain=certain)
 
         simulation.kernel.after(TIMEOUT_SECONDS, self._give_up, number, operation)
@@ -110,14 +110,14 @@ class Client:
         try:
             if operation.kind == "read":
                 by_lease = simulation.plan.lease_reads and self.random.random() < 0.5
-                if not (by_lease and node.read_by_lease(operation.key, answer)):
-                    node.read(operation.key, answer)
+                if not (by_lease and node.read_by_lease(operation.key, outcome)):
+                    node.read(operation.key, outcome)
                 return
             if operation.kind == "write":
                 data = write_command(operation.key, operation.value)
             else:
                 data = compare_command(operation.key, operation.expected, operation.value)
-            node.propose(data, answer)
+            node.propose(data, outcome)
         except RaftError:
             if self._current == number:
                 self._end()  # it certainly had no effect

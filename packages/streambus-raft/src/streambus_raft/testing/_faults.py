@@ -66,8 +66,8 @@ class Faults:
             self.random.choice((0.01, 0.5, 3.0)), self._restart, node, node.life
         )
 
-    def _restart(self, node: SimulatedNode, life: int) -> None:
-        if not node.up and node.life == life:
+    def _restart(self, node: SimulatedNode, incarnation: int) -> None:
+        if not node.up and node.life == incarnation:
             node.start()
 
     def _crash(self) -> bool:

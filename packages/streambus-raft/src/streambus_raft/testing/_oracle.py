@@ -113,7 +113,7 @@ class Oracle:
                     f"state-machine safety: node {node.id} applies {entry}, others {agreed}"
                 )
 
-    def note_answer(self, node: ObservedNode, entry: Entry, answer: object) -> None:
+    def record_result(self, node: ObservedNode, entry: Entry, answer: object) -> None:
         """Check a state machine's result of an entry."""
         known = self.answers.setdefault(entry.index, answer)
         if known is not answer and known != answer and repr(known) != repr(answer):

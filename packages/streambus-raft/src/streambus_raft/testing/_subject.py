@@ -65,14 +65,14 @@ class HostedMachine:
             BreachError: the state machine raised, or broke a rule.
         """
         self.index = index
-        answers = self._guard("apply", self.machine.apply, index, [command])
-        if len(answers) != 1:
-            raise BreachError(f"apply gave {len(answers)} answers to one command, at {index}")
+        results = self._guard("apply", self.machine.apply, index, [command])
+        if len(results) != 1:
+            raise BreachError(f"apply gave {len(results)} answers to one command, at {index}")
         if self._captured is not None:
             self._compare_captured(*self._captured)
             self._captured = None
         self._guard("keep its invariant", self.subject.invariant, self.machine)
-        return answers[0]
+        return results[0]
 
     def save(self) -> bytes:
         """Return a snapshot of the state as it is."""

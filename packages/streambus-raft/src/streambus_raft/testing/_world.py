@@ -197,10 +197,10 @@ class SimulatedNode:
         )
         self.seen_term = min(self.seen_term, self.disk.memory.hard_state.term)
         self.simulation.trace("crash", self.id, self.disk.memory.last)
-        for answer in self.proposals.values():
-            answer(None, False)
-        for _, answer, _ in [*self.reads.values(), *self.due_reads]:
-            answer(None, False)
+        for result in self.proposals.values():
+            result(None, False)
+        for _, result, _ in [*self.reads.values(), *self.due_reads]:
+            result(None, False)
         self.proposals, self.reads, self.due_reads = {}, {}, []
 
     def clock(self) -> float:
@@ -221,12 +221,12 @@ class SimulatedNode:
         period = self.simulation.plan.tick_seconds / self.rate
         self.simulation.kernel.after(period, self._tick, self.life)
 
-    def _tick(self, life: int) -> None:
-        if life != self.life or not self.up:
+    def _tick(self, incarnation: int) -> None:
+        if incarnation != self.life or not self.up:
             return
         now = self.simulation.kernel.now
         if now < self.paused_until:
-            self.simulation.kernel.after(self.paused_until - now, self._tick, life)
+            self.simulation.kernel.after(self.paused_until - now, self._tick, incarnation)
             return
         self.core.tick(self.clock())
         self._pump()
@@ -243,13 +243,13 @@ class SimulatedNode:
         self.core.step(message)
         self._pump()
 
-    def _synced(self, life: int, sequence: int) -> None:
-        if life != self.life or not self.up:
+    def _synced(self, incarnation: int, sequence: int) -> None:
+        if incarnation != self.life or not self.up:
             return
         kernel = self.simulation.kernel
         if self.hung or kernel.now < self.paused_until:
             wait = 0.1 if self.hung else self.paused_until - kernel.now
-            kernel.after(wait, self._synced, life, sequence)
+            kernel.after(wait, self._synced, incarnation, sequence)
             return
         unsynced = self.disk.unsynced
         count = 0
@@ -291,7 +291,7 @@ class SimulatedNode:
             return False
         self.simulation.oracle.note_read(self, index, acknowledged)
         self.due_reads.append((index, answer, key))
-        self._answer_due_reads()
+        self._complete_due_reads()
         return True
 
     def act(self, action: Callable[[RaftCore], object]) -> None:
@@ -341,13 +341,13 @@ class SimulatedNode:
         if ready.committed:
             self._apply(ready.committed)
         for read in ready.reads:
-            acknowledged, answer, key = self.reads.pop(read.ticket)
+            acknowledged, result, key = self.reads.pop(read.ticket)
             simulation.oracle.note_read(self, read.index, acknowledged)
-            self.due_reads.append((read.index, answer, key))
+            self.due_reads.append((read.index, result, key))
         for ticket in ready.reads_failed:
             self.reads.pop(ticket)[1](None, False)
         if self.due_reads:
-            self._answer_due_reads()
+            self._complete_due_reads()
 
     def _apply(self, entries: list[Entry]) -> None:
         simulation, machine = self.simulation, self.machine
@@ -356,13 +356,13 @@ class SimulatedNode:
             result = None
             if entry.kind == EntryKind.COMMAND:
                 result = machine.apply(entry.index, entry.data)
-                simulation.oracle.note_answer(self, entry, result)
+                simulation.oracle.record_result(self, entry, result)
             machine.index = entry.index
-            answer = self.proposals.pop((entry.index, entry.term), None)
-            if answer is not None:
+            outcome = self.proposals.pop((entry.index, entry.term), None)
+            if outcome is not None:
                 oracle = simulation.oracle
                 oracle.acknowledged = max(oracle.acknowledged, entry.index)
-                answer(result, True)
+                outcome(result, True)
         if simulation.tracing:
             simulation.trace("apply", self.id, (entries[0].index, machine.index))
         self._settle_skipped()
@@ -380,13 +380,13 @@ class SimulatedNode:
             skipped_by_snapshot = key[0] <= self.disk.memory.offset - 1
             self.proposals.pop(key)(None, not skipped_by_snapshot)
 
-    def _answer_due_reads(self) -> None:
+    def _complete_due_reads(self) -> None:
         applied = self.machine.index
         due = [each for each in self.due_reads if each[0] <= applied]
         if due:
             self.due_reads = [each for each in self.due_reads if each[0] > applied]
-            for _, answer, key in due:
-                answer(self.machine.machine.query(key), True)
+            for _, result, key in due:
+                result(self.machine.machine.query(key), True)
 
     def _save_snapshot(self) -> None:
         index = self.machine.index

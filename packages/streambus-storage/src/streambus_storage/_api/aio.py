@@ -146,15 +146,15 @@ class AsyncLSMTree:
 
     async def wait_durable(self, sequence: int) -> None:
         """Wait until everything up to ``sequence`` is durable; see `LSMTree.wait_durable`."""
-        bell = ThreadSafeEvent()
+        wakeup = ThreadSafeEvent()
         outcome: list[StorageError | None] = []
 
         def settle(error: StorageError | None) -> None:
             outcome.append(error)
-            bell.ring()
+            wakeup.ring()
 
         self.tree.on_durable(sequence, settle)
-        await bell.wait()
+        await wakeup.wait()
         if outcome[0] is not None:
             raise outcome[0]
 

@@ -160,10 +160,10 @@ class Expiring:
             with self._view.snapshot() as moment:
                 due = list(moment.keys(DEADLINES, DEADLINES + b"\xff", limit=count_max + 1))
             deadlines = [_DEADLINE.unpack_from(key, len(DEADLINES))[0] for key in due]
-            ripe = due[: min(count_max, bisect_right(deadlines, now))]
-            if ripe:
-                removed = self._remove(ripe[-1] + b"\0")
-            following = deadlines[len(ripe)] if len(ripe) < len(due) else math.inf
+            expired = due[: min(count_max, bisect_right(deadlines, now))]
+            if expired:
+                removed = self._remove(expired[-1] + b"\0")
+            following = deadlines[len(expired)] if len(expired) < len(due) else math.inf
         except ConflictError:  # an entry was overwritten; a later write retries the sweep
             removed = 0
         finally:

@@ -42,7 +42,7 @@ class Compactor:
         self.paused = False
         self._retry_seconds = RETRY_SECONDS
         self._error: StorageError | None = None  # from the last compaction
-        self._asked: list[tuple[bytes, bytes, list[StorageError | None]]] = []
+        self._requested: list[tuple[bytes, bytes, list[StorageError | None]]] = []
         self._helper = Helper(store)
         self.worker = store.scheduler.worker("streambus-storage-compaction", self._step)
 
@@ -64,7 +64,7 @@ class Compactor:
         store = self._store
         outcome: list[StorageError | None] = []
         with store.manifest_lock:
-            self._asked.append((start, stop, outcome))
+            self._requested.append((start, stop, outcome))
         self.worker.wake()
         store.scheduler.wait(lambda: bool(outcome) or store.closing or store.failure is not None)
         if outcome and outcome[0] is not None:
@@ -77,14 +77,14 @@ class Compactor:
         if store.state is None or store.closing or store.failure is not None:
             return False
         with store.manifest_lock:
-            asked = self._asked.pop(0) if self._asked else None
-        if asked is None and (self.paused or not store.options.automatic_compaction):
+            requested = self._requested.pop(0) if self._requested else None
+        if requested is None and (self.paused or not store.options.automatic_compaction):
             return False
         error: StorageError | None = None
         worked = False
         plan: Plan | None = None
         try:
-            plan, tables = self._plan(asked)
+            plan, tables = self._plan(requested)
             if plan is not None:
                 self._guarded(plan, tables)
                 worked = True
@@ -95,24 +95,24 @@ class Compactor:
             frees = isinstance(plan, Merge) and plan.reason == WASTED
             if frees and isinstance(exc, DiskFullError) and store.spend_reserve():
                 self.worker.wake()
-            elif asked is None and store.failure is None:
+            elif requested is None and store.failure is None:
                 logger.warning("compaction failed, its inputs are kept: %s", exc)
                 self.worker.wake(self._retry_seconds)
                 self._retry_seconds = min(2 * self._retry_seconds, RETRY_SECONDS_MAX)
         else:
             self._retry_seconds = RETRY_SECONDS
             store.recovered(self._error)
-        if asked is not None:
-            asked[2].append(error)
+        if requested is not None:
+            requested[2].append(error)
             worked = True
-        del asked
+        del requested
         store.scheduler.notify()
         tables = None
         store.remove_unwanted()
         with contextlib.suppress(Cancelled):  # the rest is freed with the tree
             store.deferred_free.clear(self._pacer().tick)
         if not worked:
-            idle_seconds = self._helper.rest()
+            idle_seconds = self._helper.stop_if_idle()
             if idle_seconds is not None:
                 self.worker.wake(idle_seconds)
         return worked and error is None
@@ -126,15 +126,17 @@ class Compactor:
         except Exception as exc:
             raise BackgroundError(f"compaction failed: {exc!r}") from exc
 
-    def _plan(self, asked: tuple[bytes, bytes, Any] | None) -> tuple[Plan | None, Tables | None]:
+    def _plan(
+        self, requested: tuple[bytes, bytes, Any] | None
+    ) -> tuple[Plan | None, Tables | None]:
         """Pick a plan and, for a merge, reserve its input tables."""
         store = self._store
         with store.manifest_lock:
             tables = store.present().tables
             plan: Plan | None
-            if asked is not None:
+            if requested is not None:
                 force = store.options.compaction_filter is not None
-                plan = whole_range(tables.version, asked[0], asked[1], force=force)
+                plan = whole_range(tables.version, requested[0], requested[1], force=force)
             else:
                 plan = choose(tables.version, store.options)
             if isinstance(plan, Merge):

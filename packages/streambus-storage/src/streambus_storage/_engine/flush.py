@@ -92,7 +92,7 @@ class Flusher:
                 if self._is_expecting:
                     self._is_expecting = False
                     self._helper.warm_up()
-                idle_seconds = self._helper.rest()
+                idle_seconds = self._helper.stop_if_idle()
                 if idle_seconds is not None:
                     self.worker.wake(idle_seconds)
                 return False

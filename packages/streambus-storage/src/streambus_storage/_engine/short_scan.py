@@ -46,16 +46,18 @@ def short_scan(
         ClosedError: The tree is closed.
         CorruptionError, StorageIOError: A table cannot be read.
     """
-    for asked in (count, 2 * count):  # the second attempt makes up for deleted keys
-        keys, found = entries = _nearest(store, low, high, asked, reverse)
-        if asked == count and (type(entries) is PlainSlice or _PLAIN.issuperset(map(type, found))):
+    for requested in (count, 2 * count):  # the second attempt makes up for deleted keys
+        keys, found = entries = _nearest(store, low, high, requested, reverse)
+        if requested == count and (
+            type(entries) is PlainSlice or _PLAIN.issuperset(map(type, found))
+        ):
             return entries
-        living = [at for at, value in enumerate(found) if value is not None]
-        if len(living) >= count or len(keys) < asked:
-            living = living[-count:] if reverse else living[:count]
-            if values and any(type(found[at]) is not bytes for at in living):
+        alive = [at for at, value in enumerate(found) if value is not None]
+        if len(alive) >= count or len(keys) < requested:
+            alive = alive[-count:] if reverse else alive[:count]
+            if values and any(type(found[at]) is not bytes for at in alive):
                 break
-            return [keys[at] for at in living], [found[at] for at in living]
+            return [keys[at] for at in alive], [found[at] for at in alive]
     raise NeedsFullScan
 
 

@@ -149,7 +149,7 @@ class Helper:
         """
         paths: list[str] = []
         try:
-            built = self._converse(job, cancelled, paths)
+            built = self._exchange(job, cancelled, paths)
         except (Cancelled, OSError):
             self._remove(paths)
             raise
@@ -158,7 +158,7 @@ class Helper:
         self._used = self._store.scheduler.now()
         return built
 
-    def _converse(
+    def _exchange(
         self, job: Job, cancelled: Callable[[], bool], paths: list[str]
     ) -> list[TableMeta] | None:
         """Send the job, allocate table numbers on request, and wait for the result."""
@@ -232,7 +232,7 @@ class Helper:
         assert process.stdout is not None
         return process.stdin.fileno(), process.stdout.fileno()
 
-    def rest(self) -> float | None:
+    def stop_if_idle(self) -> float | None:
         """Stop the helper if it is idle. Return the seconds until the next check, or None."""
         if self._process is None:
             return None

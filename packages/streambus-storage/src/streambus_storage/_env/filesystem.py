@@ -173,7 +173,7 @@ class RealAppendFile:
         """See `AppendFile.append`."""
         written = os.pwrite(self._fd, data, self.size)
         if written != len(data):
-            written += self._write_rest(memoryview(data)[written:], self.size + written)
+            written += self._write_remainder(memoryview(data)[written:], self.size + written)
         self.size += written
 
     def append_parts(self, parts: Sequence[Buffer]) -> None:
@@ -185,11 +185,11 @@ class RealAppendFile:
             written = os.pwritev(self._fd, some, end)
             if written != wanted:
                 rest = memoryview(b"".join(some))[written:]
-                written += self._write_rest(rest, end + written)
+                written += self._write_remainder(rest, end + written)
             end += written
         self.size = end
 
-    def _write_rest(self, rest: memoryview, offset: int) -> int:
+    def _write_remainder(self, rest: memoryview, offset: int) -> int:
         """Complete a short write, or raise the error that caused it."""
         done = 0
         while done < len(rest):

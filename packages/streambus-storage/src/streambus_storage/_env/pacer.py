@@ -52,7 +52,7 @@ class Pacer:
         self.cancelled = cancelled
         self._urgent = urgent
         self._slice_end = scheduler.now() + slice_seconds
-        self._owed_seconds = 0.0
+        self._debt_seconds = 0.0
 
     def tick(self, done_bytes: int = 0) -> None:
         """Account for ``done_bytes`` and let others run if the slice is over.
@@ -63,11 +63,11 @@ class Pacer:
         if self.cancelled():
             raise Cancelled
         if self._bytes_per_second is not None:
-            self._owed_seconds += done_bytes / self._bytes_per_second
-        if self._scheduler.now() < self._slice_end and self._owed_seconds < 0.01:
+            self._debt_seconds += done_bytes / self._bytes_per_second
+        if self._scheduler.now() < self._slice_end and self._debt_seconds < 0.01:
             return
         if self._urgent():
             return
-        self._scheduler.pause(max(YIELD_SECONDS, min(self._owed_seconds, 0.1)))
-        self._owed_seconds = max(0.0, self._owed_seconds - 0.1)
+        self._scheduler.pause(max(YIELD_SECONDS, min(self._debt_seconds, 0.1)))
+        self._debt_seconds = max(0.0, self._debt_seconds - 0.1)
         self._slice_end = self._scheduler.now() + self._slice_seconds

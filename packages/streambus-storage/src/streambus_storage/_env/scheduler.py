@@ -71,7 +71,7 @@ class ThreadWorker:
 
     If no thread can be started (the system's limit is reached, or the interpreter ends), the
     steps run in the thread that wakes it. The state is guarded by ``_lock``. The thread sleeps on
-    ``_bell``, a plain lock. A condition variable is slower, and can lose a wake-up if a signal
+    ``_wakeup``, a plain lock. A condition variable is slower, and can lose a wake-up if a signal
     handler raises inside it.
     """
 
@@ -79,7 +79,7 @@ class ThreadWorker:
         self._name = name
         self._step = step
         self._lock = threading.Lock()
-        self._bell = threading.Lock()  # released to make the thread read the state again
+        self._wakeup = threading.Lock()  # released to make the thread read the state again
         self._due: float | None = None  # monotonic time of the earliest wake asked for
         self._stopped = False
         self._thread: threading.Thread | None = None
@@ -107,8 +107,8 @@ class ThreadWorker:
 
     def _ring(self) -> None:
         """Interrupt the thread's current or next sleep. Requires the lock."""
-        if self._bell.locked():
-            self._bell.release()
+        if self._wakeup.locked():
+            self._wakeup.release()
 
     def _start(self) -> bool:
         """Start the thread; return False if the system refuses. Requires the lock."""
@@ -151,7 +151,7 @@ class ThreadWorker:
                 if not sleep_s:
                     self._due = None
             if sleep_s:
-                self._bell.acquire(timeout=sleep_s)
+                self._wakeup.acquire(timeout=sleep_s)
             else:
                 self._work()
 
@@ -188,21 +188,21 @@ class ThreadScheduler:
     def wait(self, condition: Callable[[], bool], timeout_seconds: float | None = None) -> bool:
         """See `Scheduler.wait`. Without a common lock: a signal handler may raise anywhere."""
         deadline = None if timeout_seconds is None else time.monotonic() + timeout_seconds
-        bell = threading.Lock()
-        bell.acquire()
-        self._waiting.append(bell)  # before the condition is read: no change is missed
+        wakeup = threading.Lock()
+        wakeup.acquire()
+        self._waiting.append(wakeup)  # before the condition is read: no change is missed
         try:
             while not condition():
                 left = -1.0 if deadline is None else deadline - time.monotonic()
                 if deadline is not None and left <= 0:
                     return False
-                bell.acquire(timeout=min(left, threading.TIMEOUT_MAX))
+                wakeup.acquire(timeout=min(left, threading.TIMEOUT_MAX))
         finally:
-            self._waiting.remove(bell)
+            self._waiting.remove(wakeup)
         return True
 
     def notify(self) -> None:
         """See `Scheduler.notify`."""
-        for bell in tuple(self._waiting):
+        for wakeup in tuple(self._waiting):
             with contextlib.suppress(RuntimeError):  # already released
-                bell.release()
+                wakeup.release()

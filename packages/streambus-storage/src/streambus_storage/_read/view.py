@@ -94,7 +94,7 @@ class Tables:
         holes = self.holes
         for table in self.level0:
             if table.lower <= key < table.upper:
-                found = self._look(table, key) if holes else table.get(key)
+                found = self._inspect(table, key) if holes else table.get(key)
                 if found is not MISSING:
                     return table, found  # type: ignore[return-value]  # MISSING is a singleton
         for uppers, tables in self.levels:
@@ -102,12 +102,12 @@ class Tables:
             if at < len(tables):
                 table = tables[at]
                 if table.lower <= key:
-                    found = self._look(table, key) if holes else table.get(key)
+                    found = self._inspect(table, key) if holes else table.get(key)
                     if found is not MISSING:
                         return table, found  # type: ignore[return-value]  # as above
         return None, None
 
-    def _look(self, table: Table, key: bytes) -> StoredValue | Missing:
+    def _inspect(self, table: Table, key: bytes) -> StoredValue | Missing:
         holes = self.holes.get(table.number)
         if holes is not None and inside(holes, key):
             return MISSING

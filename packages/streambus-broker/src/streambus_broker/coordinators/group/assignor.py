@@ -74,13 +74,13 @@ def assign_ranges(readers: Mapping[str, Reader], partitions: Sequence[Placed]) -
         by_topic.setdefault(placed.topic, []).append(placed)
     target = {}
     for topic, several in by_topic.items():
-        takers = [member for member in sorted(readers) if topic in readers[member].topics]
+        recipients = [member for member in sorted(readers) if topic in readers[member].topics]
         several.sort(key=lambda placed: placed.partition)
         for place, placed in enumerate(several):
-            share, over = divmod(len(several), len(takers))
+            share, over = divmod(len(several), len(recipients))
             bigger = over * (share + 1)
-            taker = place // (share + 1) if place < bigger else over + (place - bigger) // share
-            target[placed.partition_id] = takers[taker]
+            recipient = place // (share + 1) if place < bigger else over + (place - bigger) // share
+            target[placed.partition_id] = recipients[recipient]
     return target
 
 
@@ -190,12 +190,12 @@ class _Plan:
             for member in heavy:
                 if self.loads[member] < lightest + 2:
                     return
-                if self._relieve(member):
+                if self._shed_partition(member):
                     break
             else:
                 return
 
-    def _relieve(self, heavy: str) -> bool:
+    def _shed_partition(self, heavy: str) -> bool:
         """Move a partition along the shortest chain to a member that has at least two fewer."""
         came_from: dict[str, tuple[str, str]] = {}
         searched: set[str] = set()
@@ -207,10 +207,10 @@ class _Plan:
                     if not several or topic in searched:
                         continue
                     searched.add(topic)
-                    for taker in self.takers.get(topic, ()):
-                        if taker != heavy and taker not in came_from:
-                            came_from[taker] = (member, topic)
-                            behind.append(taker)
+                    for recipient in self.takers.get(topic, ()):
+                        if recipient != heavy and recipient not in came_from:
+                            came_from[recipient] = (member, topic)
+                            behind.append(recipient)
             lightest = min(behind, key=self.loads.__getitem__, default=heavy)
             if self.loads[lightest] <= self.loads[heavy] - 2:
                 self._pass_on(heavy, lightest, came_from)
@@ -223,17 +223,17 @@ class _Plan:
 
         A member gives up newly gained partitions before its earlier partitions.
         """
-        taker, count = light, 1
-        giver, topic = came_from[light]
-        if giver == heavy:
+        recipient, count = light, 1
+        donor, topic = came_from[light]
+        if donor == heavy:
             over = (self.loads[heavy] - self.loads[light]) // 2
             count = min(over, len(self.held[heavy][topic]))
-        while taker != heavy:
-            giver, topic = came_from[taker]
+        while recipient != heavy:
+            donor, topic = came_from[recipient]
             for _ in range(count):
-                self._add(taker, self.held[giver][topic].pop())
-            self.loads[giver] -= count
-            taker = giver
+                self._add(recipient, self.held[donor][topic].pop())
+            self.loads[donor] -= count
+            recipient = donor
 
     def _add(self, member: str, placed: Placed) -> None:
         self.held[member].setdefault(placed.topic, []).append(placed)

@@ -20,8 +20,8 @@ from itertools import filterfalse
 from typing import TYPE_CHECKING
 
 from streambus_broker.coordinators.entries import (
-    LIVING,
-    NOBODY,
+    ALIVE,
+    NO_MEMBER,
     ClaimValue,
     Entry,
     GroupValue,
@@ -75,7 +75,7 @@ def heartbeat(
         return [] if known is None else leave(group, [beat.member_id])
     _check(group, beat)
     entries: list[Entry] = []
-    value = group.value or GroupValue(beat.kind, 0, LIVING)
+    value = group.value or GroupValue(beat.kind, 0, ALIVE)
     epoch = value.epoch
     if known is None:
         duplicate = _refuse_duplicate(group, sessions, beat)
@@ -85,8 +85,8 @@ def heartbeat(
                 epoch += 1
                 claim = group.claims[partition_id]._replace(owner=beat.member_id, epoch=epoch)
                 entries.append(Entry(Key(Kind.CLAIM, group.name, partition_id), claim))
-    said = beat.member_name, beat.client_id, beat.rack, beat.topics
-    if known is None or said != (known.name, known.client_id, known.rack, known.topics):
+    declared = beat.member_name, beat.client_id, beat.rack, beat.topics
+    if known is None or declared != (known.name, known.client_id, known.rack, known.topics):
         member = MemberValue(beat.member_name, beat.client_id, host, beat.rack, beat.topics)
         last = next(reversed(group.members.values()), None)
         if member == last:  # most members of a group are alike: they share their entry's value
@@ -96,10 +96,10 @@ def heartbeat(
         owned = group.claim_of(beat.member_id, returned)
         if owned is not None:
             partition_id, claim = owned
-            free = claim._replace(owner=NOBODY)
+            free = claim._replace(owner=NO_MEMBER)
             entries.append(Entry(Key(Kind.CLAIM, group.name, partition_id), free))
-    if group.value is None or epoch != value.epoch or value.emptied_ms != LIVING:
-        value = value._replace(epoch=epoch, emptied_ms=LIVING)
+    if group.value is None or epoch != value.epoch or value.emptied_ms != ALIVE:
+        value = value._replace(epoch=epoch, emptied_ms=ALIVE)
         entries.insert(0, Entry(group_key(group.name), value))
     return entries
 
@@ -111,7 +111,7 @@ def leave(group: Group, member_ids: Sequence[str]) -> list[Entry]:
 
 def emptied(group: Group, now_ms: int) -> list[Entry]:
     """Record the time at which a group became empty."""
-    if group.value is None or group.members or group.value.emptied_ms != LIVING:
+    if group.value is None or group.members or group.value.emptied_ms != ALIVE:
         return []
     return [Entry(group_key(group.name), group.value._replace(emptied_ms=now_ms))]
 
@@ -274,41 +274,41 @@ def place(
         target = assign(readers, partitions, owners)
     gone = deleted_partitions(group, catalogue)
     entries = [Entry(Key(Kind.CLAIM, group.name, part), None) for part in gone]
-    value = group.value or GroupValue(KINDS[0], 0, LIVING)
+    value = group.value or GroupValue(KINDS[0], 0, ALIVE)
     new_from = value.new_from or catalogue.next_partition_id
-    kept, asked = _keep_or_ask(group, sessions, owners, target, now_s)
-    target = {part: taker for part, taker in target.items() if part not in unstable}
+    kept, requested = _keep_or_revoke(group, sessions, owners, target, now_s)
+    target = {part: recipient for part, recipient in target.items() if part not in unstable}
     epoch = value.epoch
     for placed in partitions:
-        part, taker = placed.partition_id, target.get(placed.partition_id)
-        if part in kept or taker is None:
+        part, recipient = placed.partition_id, target.get(placed.partition_id)
+        if part in kept or recipient is None:
             continue
         epoch += 1
         claim = group.claims.get(part)
         if claim is None:
             begins = NEW_PARTITION if part >= new_from else NO_OFFSET
-            claim = ClaimValue(placed.topic, placed.partition, taker, epoch, begins)
+            claim = ClaimValue(placed.topic, placed.partition, recipient, epoch, begins)
         entries.append(
-            Entry(Key(Kind.CLAIM, group.name, part), claim._replace(owner=taker, epoch=epoch))
+            Entry(Key(Kind.CLAIM, group.name, part), claim._replace(owner=recipient, epoch=epoch))
         )
     for part in owners:
         if part not in kept and part not in target and part not in gone:  # no new owner
-            free = group.claims[part]._replace(owner=NOBODY)
+            free = group.claims[part]._replace(owner=NO_MEMBER)
             entries.append(Entry(Key(Kind.CLAIM, group.name, part), free))
-    asked_now = asked.keys() - sessions.asked_back.keys()
+    asked_now = requested.keys() - sessions.asked_back.keys()
     concerned = {group.claims[group.by_epoch[epoch]].owner for epoch in asked_now}
     for entry in entries:
         if isinstance(entry.key.part, int):
-            concerned.add(owners.get(entry.key.part, NOBODY))
+            concerned.add(owners.get(entry.key.part, NO_MEMBER))
         if isinstance(entry.value, ClaimValue):
             concerned.add(entry.value.owner)
     if readers and (epoch, new_from) != (value.epoch, value.new_from):
         placed_value = value._replace(epoch=epoch, new_from=new_from)
         entries.insert(0, Entry(group_key(group.name), placed_value))
-    return Placement(entries, asked, concerned)
+    return Placement(entries, requested, concerned)
 
 
-def _keep_or_ask(
+def _keep_or_revoke(
     group: Group,
     sessions: GroupSessions,
     owners: Mapping[int, str],
@@ -317,7 +317,7 @@ def _keep_or_ask(
 ) -> tuple[set[int], dict[int, float]]:
     """Return the partitions that keep their owners for now, and the revocation deadlines."""
     kept: set[int] = set()
-    asked: dict[int, float] = {}
+    requested: dict[int, float] = {}
     for part, owner in owners.items():
         epoch = group.claims[part].epoch
         until = sessions.asked_back.get(epoch)
@@ -326,8 +326,8 @@ def _keep_or_ask(
         if until is None or until > now_s:
             kept.add(part)
             if until is not None:
-                asked[epoch] = until
-    return kept, asked
+                requested[epoch] = until
+    return kept, requested
 
 
 def _readers(group: Group, sessions: GroupSessions, catalogue: Catalogue) -> dict[str, Reader]:
@@ -357,7 +357,7 @@ def deleted_partitions(group: Group, catalogue: Catalogue) -> set[int]:
 # --- Assignment updates ---------------------------------------------------------------------------
 
 
-class News(NamedTuple):
+class Updates(NamedTuple):
     """The updates for a member: see `GroupHeartbeatResponse`."""
 
     gained: tuple[GroupClaim, ...] = ()
@@ -365,7 +365,7 @@ class News(NamedTuple):
     taken: tuple[int, ...] = ()
 
 
-NO_NEWS = News()
+NO_UPDATES = Updates()
 
 
 def news(
@@ -374,8 +374,8 @@ def news(
     member_id: str,
     held: Iterable[int],
     returning: Iterable[int],
-) -> News:
-    """Compare a member's claims with its assignment; return `NO_NEWS` if they match."""
+) -> Updates:
+    """Compare a member's claims with its assignment; return `NO_UPDATES` if they match."""
     reads, gives = set(held), set(returning)
     others = reads | gives  # reduced below to the claims that the member has lost
     is_member = member_id in group.members
@@ -389,13 +389,13 @@ def news(
         if claim.epoch in sessions.asked_back:
             asked_back.append(claim.epoch)
         elif claim.epoch not in reads:
-            gained.append(_told(claim))
+            gained.append(_to_wire(claim))
     if not (gained or asked_back or others):
-        return NO_NEWS
-    return News(tuple(gained), tuple(asked_back), tuple(sorted(others)))
+        return NO_UPDATES
+    return Updates(tuple(gained), tuple(asked_back), tuple(sorted(others)))
 
 
-def _told(claim: ClaimValue) -> GroupClaim:
+def _to_wire(claim: ClaimValue) -> GroupClaim:
     finished = tuple(OffsetRange(*each) for each in claim.finished)
     return GroupClaim(
         claim.topic, claim.partition, claim.epoch, claim.offset, claim.leader_epoch, finished

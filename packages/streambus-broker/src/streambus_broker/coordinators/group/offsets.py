@@ -15,8 +15,8 @@ from operator import attrgetter
 from typing import TYPE_CHECKING
 
 from streambus_broker.coordinators.entries import (
-    LIVING,
-    NOBODY,
+    ALIVE,
+    NO_MEMBER,
     ClaimValue,
     ClassicValue,
     Entry,
@@ -143,7 +143,7 @@ def reset(group: Group | None, name: str, offsets: Sequence[NewOffset], now_ms: 
     for each in offsets:
         epoch += 1
         claim = ClaimValue(
-            each.topic, each.partition, NOBODY, epoch, each.offset, committed_ms=now_ms
+            each.topic, each.partition, NO_MEMBER, epoch, each.offset, committed_ms=now_ms
         )
         entries.append(Entry(Key(Kind.CLAIM, name, each.partition_id), claim))
     return [Entry(group_key(name), value._replace(epoch=epoch)), *entries]
@@ -163,7 +163,7 @@ def keep(group: Group | None, name: str, offsets: Sequence[Kept], now_ms: int) -
         moved = (each.offset, each.leader_epoch, each.metadata)
         if before is None:
             epoch += 1
-            before = ClaimValue(each.topic, each.partition, NOBODY, epoch)
+            before = ClaimValue(each.topic, each.partition, NO_MEMBER, epoch)
         elif (before.offset, before.leader_epoch, before.metadata) == moved:
             continue
         claim = before._replace(
@@ -177,7 +177,7 @@ def keep(group: Group | None, name: str, offsets: Sequence[Kept], now_ms: int) -
     lives = group is not None and bool(group.members)
     if not entries and known is not None and (lives or now_ms - known.emptied_ms < USE_NOTED_MS):
         return []
-    value = value._replace(epoch=epoch, emptied_ms=LIVING if lives else now_ms)
+    value = value._replace(epoch=epoch, emptied_ms=ALIVE if lives else now_ms)
     return [Entry(group_key(name), value), *entries]
 
 
@@ -223,7 +223,7 @@ def delete(group: Group) -> list[Entry]:
 def expire(group: Group, retention_ms: int, now_ms: int) -> list[Entry]:
     """Expire the offsets of a group that has long been empty, and later the group itself."""
     value = group.value
-    if value is None or group.members or group.classic or value.emptied_ms == LIVING:
+    if value is None or group.members or group.classic or value.emptied_ms == ALIVE:
         return []
     empty_ms = now_ms - value.emptied_ms
     if empty_ms < retention_ms:

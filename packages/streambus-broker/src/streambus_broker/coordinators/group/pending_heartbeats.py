@@ -84,14 +84,14 @@ class PendingHeartbeat:
         self.principal: Principal | None = None
         self.version = 0
 
-    def judged(self, call: Call, moves: int) -> None:
+    def mark_validated(self, call: Call, moves: int) -> None:
         """Record that a heartbeat was authorized and changed nothing; enables the fast path."""
         connection = call.connection
         if call.meter is None and connection.server.fast_path_generation >= 0:
             self.steady_at, self.principal = moves, connection.principal
             self.generation, self.version = connection.server.fast_path_generation, call.version
 
-    def is_judged(self, connection: Connection, version: int, moves: int) -> bool:
+    def is_validated(self, connection: Connection, version: int, moves: int) -> bool:
         """Whether the cached checks are still valid, and no heartbeat is held."""
         return (
             self.steady_at == moves
@@ -139,20 +139,24 @@ class PendingHeartbeats:
         heartbeats = self._by_group.get(group)
         return None if heartbeats is None else heartbeats.get(member_id)
 
-    def heard(
-        self, group: str, beat: GroupHeartbeatRequest, connection: Connection
+    def observe(
+        self, group: str, heartbeat: GroupHeartbeatRequest, connection: Connection
     ) -> PendingHeartbeat:
         """Record a heartbeat, and drop the member's previous heartbeat if it is still held."""
-        pending = self.find(group, beat.member_id)
+        pending = self.find(group, heartbeat.member_id)
         if pending is not None and pending.connection is connection:
             self._drop(pending)
         else:
             if pending is not None:
                 self.forget(pending)
-            pending = PendingHeartbeat(group, beat.member_id, connection)
-            self._by_group.setdefault(group, {})[beat.member_id] = pending
+            pending = PendingHeartbeat(group, heartbeat.member_id, connection)
+            self._by_group.setdefault(group, {})[heartbeat.member_id] = pending
             self._by_connection.setdefault(connection, {})[pending] = None
-        pending.held, pending.returning, pending.topics = beat.held, beat.returning, beat.topics
+        pending.held, pending.returning, pending.topics = (
+            heartbeat.held,
+            heartbeat.returning,
+            heartbeat.topics,
+        )
         pending.steady_at = -1
         return pending
 

@@ -20,7 +20,7 @@ BROKEN_S = 1.5
 """A session expires this long after its connection closes, unless the member reconnects."""
 RETURN_S = 30.0
 """How long an owner may take to finish its current record and release a revoked partition."""
-REST_S = 50e-6
+PAUSE_S = 50e-6
 """The pause after a rebalance, per member and partition: at least ten times the rebalance's cost.
 Members that join in large numbers are therefore assigned their partitions together."""
 
@@ -81,7 +81,7 @@ class MemberSession:
         self.busy_at: tuple[BusyRange, ...] = ()
         self.timeouts = DEFAULT_TIMEOUTS
 
-    def heard(
+    def observe(
         self, sequence: int, busy_ms: int, busy_at: tuple[BusyRange, ...], now_s: float
     ) -> None:
         """Record these fields of an accepted heartbeat."""
@@ -103,20 +103,20 @@ class GroupSessions:
         present: Each member's session, by member id.
         asked_back: The deadline for returning each revoked partition, by claim epoch.
         settled: Whether `place` has nothing to do until something changes.
-        rests_until_s: The earliest time of the next rebalance; larger groups wait longer.
+        paused_until_s: The earliest time of the next rebalance; larger groups wait longer.
         by_range: Whether the group uses the range assignor.
     """
 
-    __slots__ = ("asked_back", "by_range", "present", "rests_until_s", "settled")
+    __slots__ = ("asked_back", "by_range", "paused_until_s", "present", "settled")
 
     def __init__(self) -> None:
         self.present: dict[str, MemberSession] = {}
         self.asked_back: dict[int, float] = {}
         self.settled = False
-        self.rests_until_s = -math.inf
+        self.paused_until_s = -math.inf
         self.by_range = False
 
-    def meet(self, group: Group, now_s: float) -> None:
+    def sync_members(self, group: Group, now_s: float) -> None:
         """Start the session of each member known only from the log; drop members that left."""
         for member_id in group.members:
             if member_id not in self.present:
@@ -124,19 +124,21 @@ class GroupSessions:
         for member_id in [each for each in self.present if each not in group.members]:
             del self.present[member_id]
 
-    def is_overtaken(self, beat: GroupHeartbeatRequest) -> bool:
+    def is_overtaken(self, heartbeat: GroupHeartbeatRequest) -> bool:
         """Whether a newer heartbeat of this member has already arrived."""
-        session = self.present.get(beat.member_id)
-        return session is not None and beat.sequence < session.sequence
+        session = self.present.get(heartbeat.member_id)
+        return session is not None and heartbeat.sequence < session.sequence
 
-    def heard(self, beat: GroupHeartbeatRequest, now_s: float) -> None:
+    def observe(self, heartbeat: GroupHeartbeatRequest, now_s: float) -> None:
         """Record an accepted heartbeat."""
-        session = self.present.get(beat.member_id)
+        session = self.present.get(heartbeat.member_id)
         if session is None:
-            session = self.present[beat.member_id] = MemberSession(now_s)
-        session.heard(beat.sequence, beat.busy_ms, beat.busy_at[:_BUSY_RANGES_MAX], now_s)
-        if session.takes_more != beat.takes_more:
-            session.takes_more = beat.takes_more
+            session = self.present[heartbeat.member_id] = MemberSession(now_s)
+        session.observe(
+            heartbeat.sequence, heartbeat.busy_ms, heartbeat.busy_at[:_BUSY_RANGES_MAX], now_s
+        )
+        if session.takes_more != heartbeat.takes_more:
+            session.takes_more = heartbeat.takes_more
             self.settled = False
 
     def extend_sessions(self, seconds: float) -> None:
@@ -150,7 +152,7 @@ class GroupSessions:
         """Record that the decision of `place` has been stored."""
         self.asked_back = asked_back
         self.settled = True
-        self.rests_until_s = now_s + REST_S * (len(group.members) + len(group.claims))
+        self.paused_until_s = now_s + PAUSE_S * (len(group.members) + len(group.claims))
 
     def next_due(self, group: Group) -> float:
         """The next deadline: a member expires, a revocation times out, or `place` is due."""
@@ -160,5 +162,5 @@ class GroupSessions:
             if member_id in group.members
         ]
         if not self.settled:
-            times.append(self.rests_until_s)
+            times.append(self.paused_until_s)
         return min([*times, *self.asked_back.values()], default=math.inf)

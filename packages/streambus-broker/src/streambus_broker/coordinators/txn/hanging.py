@@ -37,25 +37,27 @@ if TYPE_CHECKING:
 CHECK_S = HANGING_S
 """The interval between checks for hanging transactions."""
 _TIMEOUT_S = 5.0
-_REST_S = 3600.0
-_ASKED_MAX = 1_000
+_IDLE_INTERVAL_S = 3600.0
+_REQUESTED_MAX = 1_000
 
 
-async def decide(coordinators: Coordinators, asked: Sequence[OpenTransaction]) -> tuple[str, ...]:
+async def decide(
+    coordinators: Coordinators, requested: Sequence[OpenTransaction]
+) -> tuple[str, ...]:
     """Look up or decide the outcome of transactions at a coordinator on this broker.
 
     Raises:
         RefusedError: The coordinator is on another broker, or its decision is not committed.
     """
-    if not asked:
+    if not requested:
         return ()
-    numbers = {transaction_coordinator(each.transaction_id) for each in asked}
+    numbers = {transaction_coordinator(each.transaction_id) for each in requested}
     if len(numbers) != 1:
         raise RefusedError(
             ErrorCode.INVALID_REQUEST, "the transactions have different coordinators"
         )
     coordinator = await coordinators.loaded(numbers.pop())
-    states = tuple(coordinator.transactor.recover(each).value for each in asked)
+    states = tuple(coordinator.transactor.recover(each).value for each in requested)
     await coordinator.committed()
     return states
 
@@ -75,7 +77,7 @@ class HangingTransactions:
         self._transport = transport
         self._seen: dict[OpenTransaction, object] = {}
 
-    async def look(self) -> float | None:
+    async def check(self) -> float | None:
         """Check the transactions that have not changed since the previous call.
 
         Returns:
@@ -83,7 +85,7 @@ class HangingTransactions:
         """
         topic = self._node.state.topics.get(COORDINATION_TOPIC)
         if topic is None:
-            return _REST_S
+            return _IDLE_INTERVAL_S
         before, self._seen = self._seen, {}
         for replica in self._node.replicas.values():
             self._seen |= self._open_in(replica)
@@ -94,8 +96,8 @@ class HangingTransactions:
             if may_be_lost or before.get(each) == last_write:
                 idle.setdefault(number, []).append(each)
         for number, several in idle.items():
-            for first in range(0, len(several), _ASKED_MAX):
-                await self._check(topic.partitions[number].leader, several[first:][:_ASKED_MAX])
+            for first in range(0, len(several), _REQUESTED_MAX):
+                await self._check(topic.partitions[number].leader, several[first:][:_REQUESTED_MAX])
         return None
 
     def _open_in(self, replica: Replica | None) -> dict[OpenTransaction, object]:
@@ -119,34 +121,37 @@ class HangingTransactions:
                     found[key] = (log.leader_epoch, last_batch)
         return found
 
-    async def _check(self, broker_id: int, asked: Sequence[OpenTransaction]) -> None:
+    async def _check(self, broker_id: int, requested: Sequence[OpenTransaction]) -> None:
         node, link = self._node, self._transport.link(broker_id)
         try:
             if broker_id == node.config.node_id:
-                states = await decide(self._coordinators, asked)
+                states = await decide(self._coordinators, requested)
             elif link is not None:
-                request = CheckTransactionsRequest(node.config.node_id, tuple(asked))
+                request = CheckTransactionsRequest(node.config.node_id, tuple(requested))
                 states = (await link.request(request, CheckTransactionsResponse, _TIMEOUT_S)).states
             else:
                 return
         except (RefusedError, PeerError):
             return  # the next call asks again
-        for each, state in zip(asked, states, strict=True):
+        for each, state in zip(requested, states, strict=True):
             if state != State.OPEN:
                 await self._end(each, commit=state == State.COMMITTED)
 
-    async def _end(self, asked: OpenTransaction, *, commit: bool) -> None:
+    async def _end(self, requested: OpenTransaction, *, commit: bool) -> None:
         """Write a marker, unless the transaction has ended or written since it was seen."""
         node = self._node
-        if self._open_in(node.replicas.get(asked.partition_id)).get(asked) != self._seen[asked]:
+        if (
+            self._open_in(node.replicas.get(requested.partition_id)).get(requested)
+            != self._seen[requested]
+        ):
             return
         node.cluster_logger.warning(
             "transaction", "ending a hanging transaction; its marker or its outcome was lost",
-            transaction=asked.transaction_id, topic=asked.topic, partition=asked.partition,
-            outcome="committed" if commit else "aborted",
+            transaction=requested.transaction_id, topic=requested.topic,
+            partition=requested.partition, outcome="committed" if commit else "aborted",
         )  # fmt: skip
         # With ``reused``, the marker is appended at once, before another batch can arrive.
         marker = TransactionMarker(
-            asked.partition_id, asked.transaction_id, asked.epoch, commit, reused=True
+            requested.partition_id, requested.transaction_id, requested.epoch, commit, reused=True
         )
         await write_markers(node, [marker])

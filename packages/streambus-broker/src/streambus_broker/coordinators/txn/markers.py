@@ -54,7 +54,7 @@ class _Due(NamedTuple):
 
     participant: Participant
     marker: TransactionMarker
-    told: Callable[[int], None]
+    on_marked: Callable[[int], None]
     counts: Callable[[], bool]
 
 
@@ -84,7 +84,7 @@ class Markers:
         value: TransactionValue,
         coordinator_epoch: int,
         partitions: Iterable[Participant],
-        told: Callable[[int], None],
+        on_marked: Callable[[int], None],
         counts: Callable[[], bool],
     ) -> None:
         """Queue a transaction's markers for its partitions.
@@ -94,7 +94,8 @@ class Markers:
             value: The transaction's stored state.
             coordinator_epoch: The leader epoch of the caller's log.
             partitions: The partitions that need the marker.
-            told: Called with the id of each partition that has committed the outcome, or is gone.
+            on_marked: Called with the id of each partition that has committed the outcome, or is
+                gone.
             counts: Returns whether the caller is still the coordinator.
         """
         commit = value.state is State.COMMITTED
@@ -103,7 +104,7 @@ class Markers:
                 each.partition_id, transaction_id, value.epoch, commit, value.reused,
                 coordinator_epoch,
             )  # fmt: skip
-            self._put(_Due(each, marker, told, counts))
+            self._put(_Due(each, marker, on_marked, counts))
 
     def close(self) -> None:
         """Stop sending markers."""
@@ -116,7 +117,7 @@ class Markers:
             return
         leader = _leader_of(self._node.state, due.participant)
         if leader is None:
-            due.told(due.participant.partition_id)
+            due.on_marked(due.participant.partition_id)
         elif leader == _GONE:
             self._node.loop.call_later(_PAUSE_S, self._put, due)
         else:
@@ -137,7 +138,7 @@ class Markers:
                     if response.error:
                         self._node.loop.call_later(_PAUSE_S, self._put, due)
                     else:
-                        due.told(due.participant.partition_id)
+                        due.on_marked(due.participant.partition_id)
         finally:
             del self._tasks[leader]
 

@@ -75,7 +75,7 @@ class Reservations:
         opened = TransactionValue(State.OPEN, 0, now_ms, -1, value.client, partitions, False, True)
         return [Entry(key_of(following), opened)]
 
-    def enlisted(self, transaction_id: int, partitions: Iterable[Participant]) -> None:
+    def partitions_added(self, transaction_id: int, partitions: Iterable[Participant]) -> None:
         """Record that partitions have joined a transaction, which puts its reservation in use."""
         if self.unused.pop(transaction_id, None) is not None:
             self._used[transaction_id] = set()

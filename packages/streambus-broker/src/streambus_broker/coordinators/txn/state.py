@@ -2,7 +2,8 @@
 
 Rules:
     1. A partition accepts records of a transaction only after the coordinator has added the
-       partition (`enlist`). So no partition holds a transaction that its coordinator does not know.
+       partition (`add_to_transaction`). So no partition holds a transaction that its coordinator
+       does not know.
     2. A transaction ends once. Later requests get the first outcome.
     3. An outcome goes to the partitions once it is committed here. It is kept until each of them
        has committed it, and then for `KEEP_MS`: the producer may retry.
@@ -193,7 +194,7 @@ class Transactions:
         return self._reserved.get(transaction_producer(transaction_id), -1)
 
 
-def enlist(
+def add_to_transaction(
     known: Transactions,
     transaction_id: int,
     epoch: int,
@@ -301,7 +302,9 @@ def abort(known: Transactions, transaction_id: int, now_ms: int) -> list[Entry]:
     return entries
 
 
-def told(known: Transactions, transaction_id: int, partition_ids: Collection[int]) -> list[Entry]:
+def markers_written(
+    known: Transactions, transaction_id: int, partition_ids: Collection[int]
+) -> list[Entry]:
     """Record which partitions have committed the outcome of a transaction."""
     value = known.by_id.get(transaction_id)
     if value is None or value.state is State.OPEN:

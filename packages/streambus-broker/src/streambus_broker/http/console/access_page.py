@@ -8,10 +8,10 @@ from streambus_broker.controller.grants import ROLE, held_by, is_admin
 from streambus_protocol import AlterGrantsRequest, AlterGrantsResponse
 
 if TYPE_CHECKING:
-    from streambus_broker.http.console.visit import Context, Visit
+    from streambus_broker.http.console.visit import Context, PageRequest
 
 
-async def access_page(visit: Visit) -> Context:
+async def access_page(visit: PageRequest) -> Context:
     """Build the template context; all users see their own permissions."""
     node = visit.broker.node
     state, caller = node.state, visit.caller

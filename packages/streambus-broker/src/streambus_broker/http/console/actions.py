@@ -47,7 +47,7 @@ if TYPE_CHECKING:
 
     from streambus_broker.controller.records import TopicRecord
     from streambus_broker.http.console.reading import Extent
-    from streambus_broker.http.console.visit import Visit
+    from streambus_broker.http.console.visit import PageRequest
 
 _TIMEOUT_MS = 10_000
 
@@ -94,7 +94,7 @@ class Action(NamedTuple):
 
     title: str
     fields: tuple[Field, ...]
-    act: Callable[[Visit, Mapping[str, str], bool], Awaitable[Outcome]]
+    act: Callable[[PageRequest, Mapping[str, str], bool], Awaitable[Outcome]]
     is_final: bool = False
 
 
@@ -155,7 +155,7 @@ def _check(results: tuple[object, ...]) -> None:
 # --- topics --------------------------------------------------------------------------------------
 
 
-async def _create_topic(visit: Visit, given: Mapping[str, str], sure: bool) -> Outcome:
+async def _create_topic(visit: PageRequest, given: Mapping[str, str], sure: bool) -> Outcome:
     name = given["name"].strip()
     partitions = _whole(given["partitions"], "the number of partitions")
     factor = _whole(given["replicas"], "the number of replicas")
@@ -171,11 +171,11 @@ async def _create_topic(visit: Visit, given: Mapping[str, str], sure: bool) -> O
     many = (
         "the default number of partitions" if partitions < 0 else counted(partitions, "partition")
     )
-    says = f"Creates the topic {name} with {many}."
-    return Outcome(says, " ".join(words), f"topic?{urlencode({'name': name})}")
+    summary = f"Creates the topic {name} with {many}."
+    return Outcome(summary, " ".join(words), f"topic?{urlencode({'name': name})}")
 
 
-async def _alter_topic(visit: Visit, given: Mapping[str, str], sure: bool) -> Outcome:
+async def _alter_topic(visit: PageRequest, given: Mapping[str, str], sure: bool) -> Outcome:
     name = given["name"]
     partitions = _whole(given["partitions"], "the number of partitions")
     settings: dict[str, str | None] = {
@@ -198,20 +198,20 @@ async def _alter_topic(visit: Visit, given: Mapping[str, str], sure: bool) -> Ou
             f"--config {shell_word(f'{key}={value}')}" if value else f"--unset {shell_word(key)}"
         )
         words.append(option)
-    says = f"Changes {name}: {', '.join(parts)}."
-    return Outcome(says, " ".join(words), f"topic?{urlencode({'name': name})}")
+    summary = f"Changes {name}: {', '.join(parts)}."
+    return Outcome(summary, " ".join(words), f"topic?{urlencode({'name': name})}")
 
 
-async def _delete_topic(visit: Visit, given: Mapping[str, str], sure: bool) -> Outcome:
+async def _delete_topic(visit: PageRequest, given: Mapping[str, str], sure: bool) -> Outcome:
     name = given["name"]
     topic = visit.topic_of(name)
     request = DeleteTopicsRequest((name,), _TIMEOUT_MS, not sure, (topic.topic_id,))
     _check((await visit.connection.ask(request, DeleteTopicsResponse)).topics)
-    says = f"Deletes the topic {name} with all its records, permanently."
-    return Outcome(says, f"streambus topic delete {shell_word(name)}", "./")
+    summary = f"Deletes the topic {name} with all its records, permanently."
+    return Outcome(summary, f"streambus topic delete {shell_word(name)}", "./")
 
 
-async def _write(visit: Visit, given: Mapping[str, str], sure: bool) -> Outcome:
+async def _write(visit: PageRequest, given: Mapping[str, str], sure: bool) -> Outcome:
     name = given["name"]
     topic = visit.topic_of(name)
     partition = _partition(topic, given["partition"]) or 0
@@ -227,19 +227,21 @@ async def _write(visit: Visit, given: Mapping[str, str], sure: bool) -> Outcome:
     if sure:
         visit.note(f"writes a record to {where}")
         leader = topic.partitions[partition].leader
-        response = await visit.ask_at(leader, request, ProduceResponse)
+        response = await visit.request_at(leader, request, ProduceResponse)
         _check(response.partitions)
-    says = f"Writes a record of {counted(len(value), 'byte')} to {where}, visible to all consumers."
+    summary = (
+        f"Writes a record of {counted(len(value), 'byte')} to {where}, visible to all consumers."
+    )
     flags = f"-p {partition}" + (f" --key {shell_word(given['key'])}" if key else "")
     produce = f"streambus produce {shell_word(name)} -i whole {flags}"
     command = f"printf %s {shell_word(text)} | {produce}"
-    return Outcome(says, command, f"topic?{urlencode({'name': name})}")
+    return Outcome(summary, command, f"topic?{urlencode({'name': name})}")
 
 
 # --- groups --------------------------------------------------------------------------------------
 
 
-async def _reset_group(visit: Visit, given: Mapping[str, str], sure: bool) -> Outcome:
+async def _reset_group(visit: PageRequest, given: Mapping[str, str], sure: bool) -> Outcome:
     name, to = given["name"], given["to"].strip()
     topic = visit.topic_of(given["topic"].strip())
     partition = _partition(topic, given["partition"])
@@ -274,10 +276,10 @@ async def _reset_group(visit: Visit, given: Mapping[str, str], sure: bool) -> Ou
     where, chosen = f"{counted(len(offsets), 'partition')} of {topic.name}", topic.name
     if partition is not None:
         where, chosen = f"{topic.name}[{partition}]", f"{topic.name}:{partition}"
-    says = f"Resets the group {name} to {goal} in {where}."
+    summary = f"Resets the group {name} to {goal} in {where}."
     words = ["streambus group reset", shell_word(name), "--to", shell_word(to)]
     command = " ".join((*words, "-t", shell_word(chosen)))
-    return Outcome(says, command, f"group?{urlencode({'name': name})}")
+    return Outcome(summary, command, f"group?{urlencode({'name': name})}")
 
 
 def _at_offset(topic: str, extents: Sequence[Extent], offset: int) -> dict[int, int]:
@@ -296,34 +298,34 @@ def _at_offset(topic: str, extents: Sequence[Extent], offset: int) -> dict[int, 
     return {extent.partition: offset}
 
 
-async def _delete_group(visit: Visit, given: Mapping[str, str], sure: bool) -> Outcome:
+async def _delete_group(visit: PageRequest, given: Mapping[str, str], sure: bool) -> Outcome:
     name = given["name"]
     await _alter_group(visit, AlterGroupRequest(name, (), delete=True, validate_only=not sure))
-    says = f"Deletes the group {name} and its committed offsets, permanently."
-    return Outcome(says, f"streambus group delete {shell_word(name)}", "./")
+    summary = f"Deletes the group {name} and its committed offsets, permanently."
+    return Outcome(summary, f"streambus group delete {shell_word(name)}", "./")
 
 
-async def _alter_group(visit: Visit, request: AlterGroupRequest) -> None:
+async def _alter_group(visit: PageRequest, request: AlterGroupRequest) -> None:
     shards = visit.broker.node.state.topics.get(COORDINATION_TOPIC)
     if shards is None:
         raise RefusedError(ErrorCode.UNKNOWN_GROUP, "there is no group yet")
     leader = shards.partitions[coordination_partition(request.group)].leader
-    _check((await visit.ask_at(leader, request, AlterGroupResponse),))
+    _check((await visit.request_at(leader, request, AlterGroupResponse),))
 
 
 # --- permissions ---------------------------------------------------------------------------------
 
 
-async def _grant(visit: Visit, given: Mapping[str, str], sure: bool) -> Outcome:
+async def _grant(visit: PageRequest, given: Mapping[str, str], sure: bool) -> Outcome:
     return await _alter_grants(visit, given, sure, takes=False)
 
 
-async def _revoke(visit: Visit, given: Mapping[str, str], sure: bool) -> Outcome:
+async def _revoke(visit: PageRequest, given: Mapping[str, str], sure: bool) -> Outcome:
     return await _alter_grants(visit, given, sure, takes=True)
 
 
 async def _alter_grants(
-    visit: Visit, given: Mapping[str, str], sure: bool, *, takes: bool
+    visit: PageRequest, given: Mapping[str, str], sure: bool, *, takes: bool
 ) -> Outcome:
     user, right = given["name"].strip(), given["right"].strip()
     both = ((), (right,)) if takes else ((right,), ())
@@ -334,9 +336,9 @@ async def _alter_grants(
         await visit.connection.ask(AlterGrantsRequest(user, (), ()), AlterGrantsResponse)
     parse_grant(right)  # the preview has not sent it
     words = " ".join(map(shell_word, (user, *right.split(" "))))
-    says = f"Revokes “{right}” from {user}." if takes else f"Lets {user} {right}."
+    summary = f"Revokes “{right}” from {user}." if takes else f"Lets {user} {right}."
     option = " --remove" if takes else ""
-    return Outcome(says, f"streambus grant {words}{option}", "access")
+    return Outcome(summary, f"streambus grant {words}{option}", "access")
 
 
 _LINES = "one NAME=VALUE per line, such as retention_ms=7d"

@@ -22,7 +22,7 @@ from streambus_broker.http.console.group_page import group_page
 from streambus_broker.http.console.live import live
 from streambus_broker.http.console.overview import overview
 from streambus_broker.http.console.topic_page import read_one, topic_page
-from streambus_broker.http.console.visit import NotFoundError, Visit
+from streambus_broker.http.console.visit import NotFoundError, PageRequest
 from streambus_protocol import ErrorCode, ProtocolError
 
 if TYPE_CHECKING:
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from streambus_broker.http.console.visit import Context
     from streambus_broker.http.view import BrokerView
 
-    View = Callable[[Visit], Awaitable[Context]]
+    View = Callable[[PageRequest], Awaitable[Context]]
 
 _SAFE = {
     "Content-Security-Policy": (

@@ -13,7 +13,7 @@ from streambus_protocol import ReadAuditRequest, ReadAuditResponse
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from streambus_broker.http.console.visit import Context, Visit
+    from streambus_broker.http.console.visit import Context, PageRequest
 
 _ENTRIES = 200
 _BYTES_MAX = 256 * 1024
@@ -21,7 +21,7 @@ _COLUMNS = dict.fromkeys(("broker", "time", "event", "who", "from", "what"), "")
 _SHOWN_BESIDE = frozenset({*_COLUMNS, "number", "follows", "hash"})
 
 
-async def audit_page(visit: Visit) -> Context:
+async def audit_page(visit: PageRequest) -> Context:
     """Build the template context.
 
     Raises:
@@ -33,7 +33,7 @@ async def audit_page(visit: Visit) -> Context:
     brokers = sorted(each.broker_id for each in node.state.brokers.values() if not each.fenced)
 
     async def ask(broker_id: int) -> ReadAuditResponse:
-        return await visit.ask_at(broker_id, request, ReadAuditResponse)
+        return await visit.request_at(broker_id, request, ReadAuditResponse)
 
     entries: list[dict[str, Any]] = []
     problems: list[str] = []

@@ -17,13 +17,13 @@ from streambus_protocol import (
 )
 
 if TYPE_CHECKING:
-    from streambus_broker.http.console.visit import Context, Visit
+    from streambus_broker.http.console.visit import Context, PageRequest
 
 _PARTITIONS_SHOWN, _PARTITIONS_MAX = 200, 1000
 _SECRET = ("token", "oauth_keys")
 
 
-async def broker_page(visit: Visit) -> Context:
+async def broker_page(visit: PageRequest) -> Context:
     """Build the template context."""
     visit.connection.admit(DescribeClusterRequest())
     state, mine = visit.broker.node.state, visit.broker.node.config.node_id
@@ -62,7 +62,7 @@ async def broker_page(visit: Visit) -> Context:
     }
 
 
-async def _health_of(visit: Visit, broker_id: int) -> HealthResponse:
+async def _health_of(visit: PageRequest, broker_id: int) -> HealthResponse:
     """Fetch a broker's health, for a caller who may describe the cluster.
 
     Raises:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import jinja2
 
 from streambus_broker.http.console import formatting
-from streambus_broker.http.console.visit import Visit
+from streambus_broker.http.console.visit import PageRequest
 
 if TYPE_CHECKING:
     from starlette.requests import Request
@@ -50,16 +50,17 @@ class Console:
             auto_reload=False,
         )
         self.templates.filters |= {
-            name: getattr(formatting, name) for name in ("number", "size", "lasting", "moment")
+            name: getattr(formatting, name)
+            for name in ("number", "size", "format_duration", "moment")
         }
         self.templates.globals["counted"] = formatting.counted
         self.templates.globals["file"] = self._file
 
-    def visit(self, request: Request) -> Visit:
+    def visit(self, request: Request) -> PageRequest:
         """Create the per-request state."""
-        return Visit(self.broker, request, self.searching)
+        return PageRequest(self.broker, request, self.searching)
 
-    def render(self, template: str, visit: Visit, context: Context) -> str:
+    def render(self, template: str, visit: PageRequest, context: Context) -> str:
         """Render a page or a page fragment."""
         node = self.broker.node
         took_s = node.loop.time() - visit.began_s - visit.reader.lost_s

@@ -24,7 +24,7 @@ def size(value: float | None) -> str:
     return f"{value:.{1 if unit and value < 99.95 else 0}f}\u00a0{_BYTE_UNITS[unit]}"
 
 
-def lasting(value_ms: float | None) -> str:
+def format_duration(value_ms: float | None) -> str:
     """Format a duration in its largest unit: ``3 min``."""
     if value_ms is None:
         return "–"

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
     from streambus_broker.http.console.actions import Action, Outcome
     from streambus_broker.http.console.context import Console
-    from streambus_broker.http.console.visit import Visit
+    from streambus_broker.http.console.visit import PageRequest
 
 COOKIE = "streambus_console"
 _FORM_BYTES_MAX = 2 * 1024 * 1024
@@ -46,8 +46,8 @@ async def change(console: Console, request: Request, headers: Mapping[str, str])
                 given = await _form(request)
                 _check_origin(visit, given.get("secret", ""))
             action = _action(visit, given.get("do", ""))
-            asked = dict.fromkeys(("name", "sure", *(each.name for each in action.fields)), "")
-            given = asked | given
+            requested = dict.fromkeys(("name", "sure", *(each.name for each in action.fields)), "")
+            given = requested | given
             if (request.method == "POST" and "back" not in given) or not action.fields:
                 outcome = await _go_on(visit, action, given)
                 if given["sure"] and request.method == "POST":
@@ -73,7 +73,7 @@ async def change(console: Console, request: Request, headers: Mapping[str, str])
     return response
 
 
-async def _go_on(visit: Visit, action: Action, given: Mapping[str, str]) -> Outcome:
+async def _go_on(visit: PageRequest, action: Action, given: Mapping[str, str]) -> Outcome:
     """Carry out a confirmed action, or preview an unconfirmed one.
 
     Raises:
@@ -89,7 +89,7 @@ async def _go_on(visit: Visit, action: Action, given: Mapping[str, str]) -> Outc
     return outcome
 
 
-def _action(visit: Visit, name: str) -> Action:
+def _action(visit: PageRequest, name: str) -> Action:
     """Look up an action by its name.
 
     Raises:
@@ -121,7 +121,7 @@ async def _form(request: Request) -> dict[str, str]:
         raise RefusedError(ErrorCode.INVALID_REQUEST, f"invalid form data: {error}") from None
 
 
-def _check_origin(visit: Visit, secret: str) -> None:
+def _check_origin(visit: PageRequest, secret: str) -> None:
     """Check that one of this console's pages has sent a form.
 
     Raises:

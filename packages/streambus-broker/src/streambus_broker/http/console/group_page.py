@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlencode
 
 from streambus_broker.errors import RefusedError
-from streambus_broker.http.console.formatting import counted, lasting, number, shell_word
+from streambus_broker.http.console.formatting import counted, format_duration, number, shell_word
 from streambus_broker.http.console.groups import described, with_progress
 from streambus_broker.http.console.render import preview
 from streambus_broker.http.console.topic_page import read_one
@@ -16,7 +16,7 @@ from streambus_protocol import NamedTuple
 if TYPE_CHECKING:
     from streambus_broker.http.console.groups import Group, Progress
     from streambus_broker.http.console.render import Preview
-    from streambus_broker.http.console.visit import Context, Visit
+    from streambus_broker.http.console.visit import Context, PageRequest
     from streambus_protocol import GroupMember
 
 _ROWS_SHOWN, _ROWS_MAX = 200, 1000
@@ -53,19 +53,19 @@ def _current_work(member: GroupMember) -> str:
         where = f"offset {number(offset)} of {topic}[{partition}]"
     elif count:
         where = f"one of {number(count)} records of one batch"
-    return f"has been at {where} for {lasting(member.busy_ms)}"
+    return f"has been at {where} for {format_duration(member.busy_ms)}"
 
 
 def _uncommitted(stalled: Progress) -> str:
     """Describe the first uncommitted record of a stalled partition, and its consumer."""
     missing = (
         f"has not committed offset {number(stalled.first)} of"
-        f" {stalled.known.topic}[{stalled.known.partition}] for {lasting(stalled.still_ms)}"
+        f" {stalled.known.topic}[{stalled.known.partition}] for {format_duration(stalled.still_ms)}"
     )
     if stalled.holder is not None:
         return f"{_named(stalled.holder)} is connected, but {missing}."
     return (
-        f"The group was last used {lasting(stalled.unused_ms)} ago, but {missing}:"
+        f"The group was last used {format_duration(stalled.unused_ms)} ago, but {missing}:"
         " its program may fail at that record."
     )
 
@@ -100,19 +100,19 @@ def verdict(group: Group) -> str:
         if group.lag:
             return f"The group has no members, and {waiting}."
         return "The group has no members and no lag."
-    nobody = [each for each in group.partitions if each.lag and each.holder is None]
-    if nobody:
-        return f"Records wait in {counted(len(nobody), 'partition')} without a consumer."
+    unassigned = [each for each in group.partitions if each.lag and each.holder is None]
+    if unassigned:
+        return f"Records wait in {counted(len(unassigned), 'partition')} without a consumer."
     if not group.lag:
         return "The group has read everything."
     if group.slow:
         member = max(group.slow, key=lambda each: each.busy_ms)
         return f"{_named(member)} {_current_work(member)}; {waiting}."
-    age = f", the oldest for {lasting(group.lag_ms)}" if group.lag_ms else ""
+    age = f", the oldest for {format_duration(group.lag_ms)}" if group.lag_ms else ""
     return f"The group is consuming; {waiting}{age}."
 
 
-async def group_page(visit: Visit) -> Context:
+async def group_page(visit: PageRequest) -> Context:
     """Build the template context."""
     name = visit.text("name")
     known, problems = await described(visit, name)
@@ -154,7 +154,7 @@ def _first_waiting(group: Group) -> list[tuple[str, int, int]]:
     ]
 
 
-async def _held_up(visit: Visit, records: list[tuple[str, int, int]]) -> list[HeldUp]:
+async def _held_up(visit: PageRequest, records: list[tuple[str, int, int]]) -> list[HeldUp]:
     """Read the first few of some records, each given by topic, partition and offset."""
     found = []
     for name, partition, offset in records[:_HELD_UP_MAX]:

@@ -8,7 +8,7 @@ from functools import cache, partial
 from typing import TYPE_CHECKING
 
 from streambus_broker.errors import RefusedError
-from streambus_broker.http.console.formatting import lasting
+from streambus_broker.http.console.formatting import format_duration
 from streambus_broker.network.peers import PeerError
 from streambus_broker.requests.groups import without_hidden_topics
 from streambus_protocol import (
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from streambus_broker.http.console.reading import Extent
-    from streambus_broker.http.console.visit import Visit
+    from streambus_broker.http.console.visit import PageRequest
     from streambus_protocol import GroupDescription, GroupMember, GroupPartition
 
 STALLED_MS = 60_000
@@ -141,7 +141,7 @@ class Group(NamedTuple):
         """The age of the oldest waiting record, as lists show it; a dash if it is unknown."""
         if self.shown_lag == 0:
             return "0 s"
-        return lasting(self.lag_ms if self.lag else None)
+        return format_duration(self.lag_ms if self.lag else None)
 
     @property
     def stalled(self) -> tuple[GroupMember, ...]:
@@ -169,7 +169,7 @@ class Group(NamedTuple):
 
 
 async def described(
-    visit: Visit, name: str | None = None
+    visit: PageRequest, name: str | None = None
 ) -> tuple[list[GroupDescription], list[str]]:
     """Ask the coordinators for one group, or for all that the caller may see.
 
@@ -190,26 +190,28 @@ async def described(
         leaders = {shards.partitions[coordination_partition(name)].leader}
 
     async def ask(leader: int) -> DescribeGroupsResponse:
-        return await visit.ask_at(leader, request, DescribeGroupsResponse)
+        return await visit.request_at(leader, request, DescribeGroupsResponse)
 
     problems: list[str] = []
     found: list[GroupDescription] = []
-    asked = await asyncio.gather(*map(ask, sorted(leaders)), return_exceptions=True)
-    for leader, answer in zip(sorted(leaders), asked, strict=True):
-        if isinstance(answer, PeerError) or (name is None and isinstance(answer, RefusedError)):
+    requested = await asyncio.gather(*map(ask, sorted(leaders)), return_exceptions=True)
+    for leader, response in zip(sorted(leaders), requested, strict=True):
+        if isinstance(response, PeerError) or (name is None and isinstance(response, RefusedError)):
             problem = "Some groups have no coordinator: their partition has no leader."
             if leader >= 0:
-                problem = f"Groups of broker {leader} are missing: {answer}"
+                problem = f"Groups of broker {leader} are missing: {response}"
             problems.append(problem)
-        elif isinstance(answer, BaseException):
-            raise answer
+        elif isinstance(response, BaseException):
+            raise response
         else:
-            found += [each for each in answer.groups if visit.may("describe", "group", each.group)]
+            found += [
+                each for each in response.groups if visit.may("describe", "group", each.group)
+            ]
     return sorted(found, key=lambda each: each.group), problems
 
 
 async def with_progress(
-    visit: Visit, groups: Iterable[GroupDescription], topic: str | None = None
+    visit: PageRequest, groups: Iterable[GroupDescription], topic: str | None = None
 ) -> list[Group]:
     """Compute each group's lag, in records and in time.
 
@@ -253,7 +255,7 @@ def _marker_queries(known: GroupPartition, extent: Extent) -> tuple[MarkerQuery,
 
 
 async def _markers(
-    visit: Visit, partitions: Iterable[GroupPartition], ends: dict[tuple[str, int], Extent]
+    visit: PageRequest, partitions: Iterable[GroupPartition], ends: dict[tuple[str, int], Extent]
 ) -> dict[MarkerQuery, int]:
     """Ask the leaders to count transaction markers; earlier releases do not support this."""
     by_leader: dict[int, list[MarkerQuery]] = {}
@@ -268,12 +270,12 @@ async def _markers(
     for leader, queries in by_leader.items():
         with suppress(PeerError, RefusedError):
             request = CountMarkersRequest(tuple(queries))
-            response = await visit.ask_at(leader, request, CountMarkersResponse)
+            response = await visit.request_at(leader, request, CountMarkersResponse)
             counts.update(zip(queries, response.counts, strict=True))
     return counts
 
 
-def _unused_ms(visit: Visit, group: GroupDescription, topic: str) -> int | None:
+def _unused_ms(visit: PageRequest, group: GroupDescription, topic: str) -> int | None:
     record = visit.broker.node.state.topics.get(topic)
     if group.empty_since_ms < 0 or record is None or record.read_only_copy is not None:
         return None
@@ -302,7 +304,7 @@ def _progress(
 
 
 async def _with_ages(
-    visit: Visit, groups: list[Group], ends: dict[tuple[str, int], Extent]
+    visit: PageRequest, groups: list[Group], ends: dict[tuple[str, int], Extent]
 ) -> list[Group]:
     """Read the first waiting record of the partitions that are furthest behind."""
     firsts: dict[tuple[str, int, int], tuple[int, int] | None] = {}
@@ -386,7 +388,7 @@ def _place(each: Progress) -> tuple[str, int, int]:
 
 
 async def _first_record(
-    visit: Visit, topic: str, extent: Extent, offset: int
+    visit: PageRequest, topic: str, extent: Extent, offset: int
 ) -> tuple[int, int] | None:
     """The offset and time of the first record from an offset on; None if reading fails."""
     if not visit.may("read", "topic", topic):  # a refused fetch would be audited at each refresh

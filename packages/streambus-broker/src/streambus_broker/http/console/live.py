@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from streambus_broker.http.console.query import Node
     from streambus_broker.http.console.reading import Reader
     from streambus_broker.http.console.search import Found
-    from streambus_broker.http.console.visit import Visit
+    from streambus_broker.http.console.visit import PageRequest
 
 EACH_S = 1.0
 _STREAMS_MAX = 30
@@ -44,12 +44,12 @@ _STREAMS_MAX = 30
 _LASTS_S = 600.0
 """After this time the browser reconnects, and so authenticates again."""
 _SILENCE_S = 15.0
-_REST = 10
+_PAUSE_FACTOR = 10
 """Together, streams pause ten times as long as they work; this matters with many partitions."""
-_REST_S_MAX = 15.0
+_PAUSE_S_MAX = 15.0
 _RECORDS_MAX = 100
 _BYTES_MAX = 8 * 1024 * 1024
-_LOOKS_MAX = 3
+_POLLS_MAX = 3
 """The most polls for one range of new records. The rest is skipped, so the stream catches up."""
 _SKIPPED = "Records came faster than Follow reads them, and some were skipped. Search finds them."
 _UNNAMED = "unnamed"
@@ -71,9 +71,9 @@ async def live(console: Console, request: Request, headers: Mapping[str, str]) -
     return StreamingResponse(_events(console, visit), 200, {**headers, **more}, "text/event-stream")
 
 
-def rest_s(worked_s: float, streams: int) -> float:
+def idle_s(worked_s: float, streams: int) -> float:
     """The pause after a poll, given its duration and the number of open streams."""
-    return min(max(EACH_S, worked_s * _REST * streams), _REST_S_MAX)
+    return min(max(EACH_S, worked_s * _PAUSE_FACTOR * streams), _PAUSE_S_MAX)
 
 
 class _PartialRead(NamedTuple):
@@ -120,14 +120,14 @@ class _Tail:
         is_few = len(self.seen) <= NAMED_MAX
         return write_positions(Positions(offsets=self.seen)) if is_few else _UNNAMED
 
-    async def look(self, reader: Reader, topic: TopicRecord) -> list[Subject]:
+    async def poll(self, reader: Reader, topic: TopicRecord) -> list[Subject]:
         """Return the new records, the newest first. A partition that fails keeps its position.
 
         Raises:
             RefusedError: The caller may not read the topic.
         """
         extents = await reader.extents(topic, self._partitions)
-        news: dict[int, tuple[int, int]] = {}
+        updates: dict[int, tuple[int, int]] = {}
         for each in extents:
             if not each.problem:
                 low = self.seen.get(each.partition, 0 if self._has_start else each.stop)
@@ -135,40 +135,40 @@ class _Tail:
                 begun = self._begun.get(each.partition)
                 high = each.stop if begun is None else begun.below
                 if begun is not None or low < high:
-                    news[each.partition] = (max(low, each.start), high)
+                    updates[each.partition] = (max(low, each.start), high)
         self._has_start = True
         found = await find(
             reader,
             topic.name,
-            [each for each in extents if each.partition in news or each.problem],
+            [each for each in extents if each.partition in updates or each.problem],
             self._node,
             count=_RECORDS_MAX,
             budget=Budget(_BYTES_MAX, EACH_S),
             start=Positions(),
-            bounds=news,
+            bounds=updates,
         )
-        records = self._settle(news, found)
+        records = self._settle(updates, found)
         self.trouble = self._gap
         if found.problems:
             partition, problem = min(found.problems.items())
             self.trouble = f"Follow waits for partition {partition}: {problem}"
         return records
 
-    def _settle(self, news: Mapping[int, tuple[int, int]], found: Found) -> list[Subject]:
+    def _settle(self, updates: Mapping[int, tuple[int, int]], found: Found) -> list[Subject]:
         """Advance the partitions that were read to the end; buffer the others' records."""
         ready: list[list[Subject]] = []
         of_partition: dict[int, list[Subject]] = {}
         for each in found.records:
             of_partition.setdefault(each.partition, []).append(each)
         reached = {} if found.rest is None else found.rest.offsets
-        for partition, (low, high) in news.items():
+        for partition, (low, high) in updates.items():
             stop, _, records, looks = self._begun.pop(partition, _PartialRead(high, high, [], 0))
             records += of_partition.get(partition, ())
             below = reached.get(partition, min(high, records[-1].offset) if records else high)
             is_open = partition in found.problems or (found.is_stopped and low < below)
             looks += not found.problems  # a fetch that timed out has used up the others' budget
             is_open = is_open and len(records) < _RECORDS_MAX
-            if is_open and looks < _LOOKS_MAX:
+            if is_open and looks < _POLLS_MAX:
                 self._begun[partition] = _PartialRead(stop, below, records, looks)
             else:
                 self._gap = _SKIPPED if is_open else self._gap
@@ -177,10 +177,10 @@ class _Tail:
         return list(merge(*ready, key=lambda each: -each.timestamp_ms))
 
 
-async def _events(console: Console, visit: Visit) -> AsyncIterator[str]:
+async def _events(console: Console, visit: PageRequest) -> AsyncIterator[str]:
     """Check once a second, and send the new records."""
     loop = asyncio.get_running_loop()
-    end_s = said_s = loop.time()
+    end_s = reported_s = loop.time()
     end_s += _LASTS_S
     search = read_search(visit)
     # A reconnecting browser resumes at its last event; a new stream starts after the page's rows.
@@ -191,25 +191,25 @@ async def _events(console: Console, visit: Visit) -> AsyncIterator[str]:
         async with visit.reader:
             yield "retry: 3000\n\n"
             while loop.time() < end_s:
-                began_s, trouble, topic = loop.time(), tail.trouble, visit.topic()
+                began_s, failure, topic = loop.time(), tail.trouble, visit.topic()
                 topic_id = topic_id or topic.topic_id.hex()
                 if topic_id != topic.topic_id.hex():  # the positions belong to the former topic
                     raise NotFoundError(_REPLACED)
-                if records := await tail.look(visit.reader, topic):
+                if records := await tail.poll(visit.reader, topic):
                     lines = await rows(visit, topic.name, search.text, records)
                     visit.now_ms = visit.broker.node.clock_ms()
                     text = console.render("rows", visit, {"records": lines, "opened": ""})
-                    said_s, place = loop.time(), tail.place
+                    reported_s, place = loop.time(), tail.place
                     yield f"id: {place}\ndata: {json.dumps(text)}\n\n"
                 elif place != tail.place:  # or a reconnect would search the same records again
                     place = tail.place
                     yield f"id: {place}\n\n"
-                if tail.trouble != trouble:
+                if tail.trouble != failure:
                     yield f"event: trouble\ndata: {json.dumps(tail.trouble)}\n\n"
-                if loop.time() - said_s > _SILENCE_S:  # a keepalive detects a closed browser
-                    said_s = loop.time()
+                if loop.time() - reported_s > _SILENCE_S:  # a keepalive detects a closed browser
+                    reported_s = loop.time()
                     yield ": nothing new\n\n"
-                await asyncio.sleep(rest_s(loop.time() - began_s, console.streams))
+                await asyncio.sleep(idle_s(loop.time() - began_s, console.streams))
     except (RefusedError, NotFoundError) as error:
         yield f"event: refused\ndata: {json.dumps(str(error))}\n\n"
     finally:

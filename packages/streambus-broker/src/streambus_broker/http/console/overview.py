@@ -13,7 +13,7 @@ from streambus_protocol import DescribeClusterRequest, DescribeClusterResponse, 
 if TYPE_CHECKING:
     from streambus_broker.controller.records import TopicRecord
     from streambus_broker.http.console.groups import Group
-    from streambus_broker.http.console.visit import Context, Visit
+    from streambus_broker.http.console.visit import Context, PageRequest
     from streambus_client import HealthProblem
     from streambus_protocol import ClusterMember
 
@@ -58,7 +58,7 @@ class TopicRow(NamedTuple):
     is_troubled: bool
 
 
-async def overview(visit: Visit) -> Context:
+async def overview(visit: PageRequest) -> Context:
     """Build the template context."""
     broker, state = visit.broker, visit.broker.node.state
     wanted = visit.text("find").strip().lower()
@@ -83,16 +83,16 @@ async def overview(visit: Visit) -> Context:
     known, problems = await described(visit)
     groups = await with_progress(visit, known)
     groups.sort(key=lambda each: (-each.lag, each.known.group))
-    worries = [_alert(each) for each in health.problems if sees_cluster or each.partitions]
-    worries += map(Alert, problems)
-    worries += [_stall(each) for each in groups if each.is_stalled]
+    alerts = [_alert(each) for each in health.problems if sees_cluster or each.partitions]
+    alerts += map(Alert, problems)
+    alerts += [_stall(each) for each in groups if each.is_stalled]
     members: tuple[ClusterMember, ...] = ()
     if sees_cluster:
         request = DescribeClusterRequest()
         members = (await visit.connection.ask(request, DescribeClusterResponse)).members
     return {
         "title": "Overview",
-        "worries": worries,
+        "worries": alerts,
         "answers": {
             "Can write": health.can_write,
             "Can read": health.can_read,
@@ -116,7 +116,7 @@ def _stall(group: Group) -> Alert:
     return Alert(f"Group {name} is stalled.", verdict(group), group_command(name), group=name)
 
 
-def _row(visit: Visit, topic: TopicRecord, is_troubled: bool) -> TopicRow:
+def _row(visit: PageRequest, topic: TopicRecord, is_troubled: bool) -> TopicRow:
     logs = [
         visit.broker.node.logs.get((topic.name, number)) for number in range(len(topic.partitions))
     ]
@@ -132,7 +132,7 @@ def _row(visit: Visit, topic: TopicRecord, is_troubled: bool) -> TopicRow:
     )
 
 
-def _healthy_summary(visit: Visit) -> str:
+def _healthy_summary(visit: PageRequest) -> str:
     """The sentence for a cluster without problems."""
     if not visit.may("describe", "cluster"):  # the problems of brokers are hidden
         return "No problems in the topics and groups that you may see."

@@ -44,7 +44,7 @@ if TYPE_CHECKING:
 _TIMEOUT_S = 3.0
 _RETRY_S = 10.0
 _LAST_BATCH_BYTES = 8 * 1024
-_LOOKS_AT_ONCE = 200
+_LOOKUP_BATCH_MAX = 200
 """Yield to the event loop after this many partitions: a topic may have thousands."""
 _LAST_BATCHES = 200
 _ResponseT = TypeVar("_ResponseT", bound=tuple[object, ...])
@@ -135,7 +135,7 @@ class Reader:
                 self._lost_until_s = now_s
             raise
 
-    async def ask_for_caller(
+    async def request_as_caller(
         self, broker_id: int, request: tuple[object, ...], response: type[_ResponseT]
     ) -> _ResponseT:
         """Ask another broker, with the caller's permissions and on the caller's quota.
@@ -197,7 +197,7 @@ class Reader:
         found: dict[int, Extent] = {}
         elsewhere: dict[int, list[int]] = {}
         for count, number in enumerate(numbers, 1):
-            if count % _LOOKS_AT_ONCE == 0:
+            if count % _LOOKUP_BATCH_MAX == 0:
                 await asyncio.sleep(0)
             if not 0 <= number < len(topic.partitions):
                 continue
@@ -218,8 +218,8 @@ class Reader:
                 found[number] = Extent(number, leader, problem="it has no leader")
             else:
                 elsewhere.setdefault(leader, []).append(number)
-        asked = [self._extents_at(topic.name, *each) for each in elsewhere.items()]
-        for several in await asyncio.gather(*asked):
+        requested = [self._extents_at(topic.name, *each) for each in elsewhere.items()]
+        for several in await asyncio.gather(*requested):
             found |= {each.partition: each for each in several}
         return [found[number] for number in sorted(found)]
 
@@ -309,7 +309,7 @@ class Reader:
                 several.setdefault(each.leader, []).append(each)
         found: dict[int, int] = {}
 
-        async def look(leader: int, chosen: Sequence[Extent]) -> None:
+        async def check(leader: int, chosen: Sequence[Extent]) -> None:
             for at in range(0, len(chosen), _LAST_BATCHES):
                 part = chosen[at : at + _LAST_BATCHES]
                 size_bytes = _LAST_BATCH_BYTES
@@ -319,14 +319,14 @@ class Reader:
                 )
                 request = FetchRequest(0, 0, size_bytes * len(part), wanted, committed=True)
                 try:
-                    response = await self.ask_for_caller(leader, request, FetchResponse)
+                    response = await self.request_as_caller(leader, request, FetchResponse)
                 except PeerError:
                     return  # a read of these partitions reports the error
                 for each, one in zip(part, response.partitions, strict=True):
                     for header, _ in iterate_batches(one.batches):
                         found[each.partition] = header.max_timestamp_ms
 
-        await asyncio.gather(*(look(*each) for each in several.items()))
+        await asyncio.gather(*(check(*each) for each in several.items()))
         return [
             each._replace(newest_ms=found.get(each.partition, each.newest_ms)) for each in extents
         ]
@@ -347,7 +347,7 @@ class Reader:
         else:
             try:
                 plain = request._replace(rack=None)
-                response = await self.ask_for_caller(extent.leader, plain, FetchResponse)
+                response = await self.request_as_caller(extent.leader, plain, FetchResponse)
             except PeerError as error:
                 raise RefusedError(ErrorCode.NOT_LEADER, str(error)) from error
         [found] = response.partitions

@@ -169,11 +169,11 @@ class _ReverseCursor:
             ProtocolError: A batch of it is damaged.
         """
         self.is_touched = True
-        if not await self._look(search, budget) and self.below > self._low:
+        if not await self._scan_loaded(search, budget) and self.below > self._low:
             await self._load(reader, topic, search, budget)
-            await self._look(search, budget)
+            await self._scan_loaded(search, budget)
 
-    async def _look(self, search: _Search, budget: Budget) -> bool:
+    async def _scan_loaded(self, search: _Search, budget: Budget) -> bool:
         """Test the loaded records; return whether a match or the budget ended the scan early."""
         fits, slowly = search.fits, search.slowly
         for subject in self._rows:

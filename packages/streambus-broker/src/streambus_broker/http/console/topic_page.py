@@ -38,12 +38,12 @@ if TYPE_CHECKING:
     from streambus_broker.controller.records import TopicRecord
     from streambus_broker.http.console.query import Node
     from streambus_broker.http.console.reading import Extent
-    from streambus_broker.http.console.visit import Context, Visit
+    from streambus_broker.http.console.visit import Context, PageRequest
 
 PAGE_RECORDS = 50
 _PARTITIONS_SHOWN, _PARTITIONS_MAX = 50, 1000
 _PLACE_CHARACTERS_MAX = 40
-_LOOK = (64 * 1024 * 1024, 2.0)
+_SEARCH_BUDGET = (64 * 1024 * 1024, 2.0)
 _SEARCH = (1024 * 1024 * 1024, 4.0)
 """Bytes and seconds that one page may take; a search continues with the next one."""
 
@@ -62,7 +62,7 @@ class Search(NamedTuple):
     error: QueryError | None
 
 
-def read_search(visit: Visit) -> Search:
+def read_search(visit: PageRequest) -> Search:
     """Read the search query of a request."""
     text = visit.text("q").strip()
     try:
@@ -71,7 +71,7 @@ def read_search(visit: Visit) -> Search:
         return Search(text, All(()), error)
 
 
-async def topic_page(visit: Visit) -> Context:
+async def topic_page(visit: PageRequest) -> Context:
     """Build the template context."""
     topic = visit.topic()
     search = read_search(visit)
@@ -89,7 +89,7 @@ async def topic_page(visit: Visit) -> Context:
         "refusal": "",
         "extents": extents[: _PARTITIONS_MAX if visit.text("partitions") else _PARTITIONS_SHOWN],
         "partition_count": len(extents),
-        "living": visit.broker.node.state.living,
+        "living": visit.broker.node.state.live_brokers,
         "size_bytes": _sum([each.size_bytes for each in extents]),
         "offset_count": _sum([None if e.problem else e.stop - e.start for e in extents]),
         "held_count": sum(each.held_count for each in extents),
@@ -129,7 +129,7 @@ def _sum(sizes: Sequence[int | None]) -> int | None:
 
 
 async def search_topic(
-    visit: Visit, topic: TopicRecord, extents: Sequence[Extent], node: Node
+    visit: PageRequest, topic: TopicRecord, extents: Sequence[Extent], node: Node
 ) -> Found:
     """Find one page of records.
 
@@ -150,14 +150,14 @@ async def search_topic(
             await visit.reader.dated(topic.name, chosen),
             node,
             count=PAGE_RECORDS,
-            budget=Budget(*(_LOOK if is_look else _SEARCH)),
+            budget=Budget(*(_SEARCH_BUDGET if is_look else _SEARCH)),
             start=start,
             bounds=bounds,
         )
 
 
 async def bounds_in(
-    visit: Visit, topic: TopicRecord, extents: Sequence[Extent], bounds: Bounds
+    visit: PageRequest, topic: TopicRecord, extents: Sequence[Extent], bounds: Bounds
 ) -> Mapping[int, tuple[int, int]]:
     """Turn a search's bounds into offsets per partition; omit excluded partitions."""
     chosen = [
@@ -184,7 +184,7 @@ async def bounds_in(
 
 
 async def rows(
-    visit: Visit, topic: str, search: str, subjects: Sequence[Subject]
+    visit: PageRequest, topic: str, search: str, subjects: Sequence[Subject]
 ) -> list[dict[str, Any]]:
     """Build the rows of the list, decoding all their records in one go."""
     payloads = [each.value for each in subjects] + [each.key for each in subjects]
@@ -212,7 +212,7 @@ def _row(subject: Subject, topic: str, search: str) -> dict[str, Any]:
 # --- one record ----------------------------------------------------------------------------------
 
 
-async def record_of(visit: Visit, topic: TopicRecord, extents: Sequence[Extent]) -> Context:
+async def record_of(visit: PageRequest, topic: TopicRecord, extents: Sequence[Extent]) -> Context:
     """Read the record that the URL names, and show it in full.
 
     Raises:
@@ -280,7 +280,7 @@ def _outside(extent: Extent, offset: int) -> str:
     return f"This partition has the offsets {extent.start} to {extent.stop - 1}."
 
 
-async def read_one(visit: Visit, topic: str, extent: Extent, offset: int) -> Subject | None:
+async def read_one(visit: PageRequest, topic: str, extent: Extent, offset: int) -> Subject | None:
     """Read one record; None if nothing is at its offset.
 
     Raises:

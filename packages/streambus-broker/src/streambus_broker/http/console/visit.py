@@ -25,7 +25,7 @@ class NotFoundError(Exception):
     """The resource does not exist, or is hidden from the caller; the page shows the message."""
 
 
-class Visit:
+class PageRequest:
     """One request for a console page.
 
     Args:
@@ -76,7 +76,7 @@ class Visit:
         if audit is not None:
             audit.note("console", self.caller, self.connection.address, what)
 
-    async def ask_at(
+    async def request_at(
         self, broker_id: int, request: tuple[Any, ...], response: type[_ResponseT]
     ) -> _ResponseT:
         """Send a request to the local or a remote broker, with the caller's permissions.
@@ -87,7 +87,7 @@ class Visit:
         """
         if broker_id == self.broker.node.config.node_id:
             return await self.connection.ask(request, response)
-        return await self.reader.ask_for_caller(broker_id, request, response)
+        return await self.reader.request_as_caller(broker_id, request, response)
 
     def topic(self) -> TopicRecord:
         """The topic that the URL names.

@@ -14,45 +14,45 @@ if TYPE_CHECKING:
 
 def backup_metrics(broker: BrokerView) -> Iterator[Metric]:
     """Yield the uploaded bytes, and on the controller also the backup's progress."""
-    conductor, now_ms = broker.conductor, broker.node.own_time_ms()
+    backup_coordinator, now_ms = broker.conductor, broker.node.own_time_ms()
     yield CounterMetricFamily(
         "streambus_backup_saved_bytes",
         "Bytes of batches that this broker has saved.",
-        value=conductor.saving.saved_bytes,
+        value=backup_coordinator.saving.saved_bytes,
     )
     if broker.node.state.backup is None or not broker.quorum.is_controller:
         return
     yield GaugeMetricFamily(
         "streambus_backup_failing",
         "1 while the backup is blocked, or its last check has failed.",
-        value=float(conductor.problem is not None),
+        value=float(backup_coordinator.problem is not None),
     )
     for name, text, time_ms in (
         (
             "streambus_backup_age_seconds",
             "Age of the latest restore point.",
-            conductor.last_ms,
+            backup_coordinator.last_ms,
         ),
         (
             "streambus_backup_exact_age_seconds",
             "Age of the latest exact restore point, or of the first if none is exact.",
-            conductor.exact_ms,
+            backup_coordinator.exact_ms,
         ),
         (
             "streambus_backup_verified_age_seconds",
             "Age of the latest restore point that was verified by sampling.",
-            conductor.verified_ms,
+            backup_coordinator.verified_ms,
         ),
         (
             "streambus_backup_restored_age_seconds",
             "Age of the latest restore point that passed a restore test.",
-            conductor.restored_ms,
+            backup_coordinator.restored_ms,
         ),
     ):
         if time_ms >= 0:
             yield GaugeMetricFamily(name, text, value=max(0, now_ms - time_ms) / 1000)
-    if conductor.ledger is not None:
-        missing = conductor.ledger.missing().values()
+    if backup_coordinator.ledger is not None:
+        missing = backup_coordinator.ledger.missing().values()
         yield GaugeMetricFamily(
             "streambus_backup_behind_records",
             "Committed records that are not saved yet.",

@@ -113,7 +113,7 @@ class _Kafka:
         """
         node, is_controller = self._broker.node, self._broker.quorum.is_controller
         if is_controller:
-            brokers = len(node.state.living)
+            brokers = len(node.state.live_brokers)
             yield GaugeMetricFamily("kafka_brokers", "Number of brokers.", value=brokers)
         counts = GaugeMetricFamily("kafka_topic_partitions", "Partitions.", labels=["topic"])
         labels = ["topic", "partition"]

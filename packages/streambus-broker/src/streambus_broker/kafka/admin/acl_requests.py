@@ -70,30 +70,30 @@ class _AclRequest(GroupRequest):
     ) -> Any:
         """Run ``work`` and return its response; the audit log gets the ``affected`` ACLs."""
         if self.is_disabled:
-            return self.said(*_DISABLED)
+            return self.with_error(*_DISABLED)
 
-        def tell() -> dict[str, list[str]]:
+        def describe() -> dict[str, list[str]]:
             return {"acls": [str(acl) for acl in sorted(affected())]}
 
         try:
-            return await self.pipeline.carry_out(call, self.native, work, tell)
+            return await self.pipeline.carry_out(call, self.native, work, describe)
         except RefusedError as error:
             return self.refused(ErrorCode(error.code), error.detail)
         except UncertainError as error:
-            return self.said(KafkaErrorCode.REQUEST_TIMED_OUT, str(error))
+            return self.with_error(KafkaErrorCode.REQUEST_TIMED_OUT, str(error))
 
     def refused(self, code: ErrorCode, detail: str) -> Any:
         """Refuse the whole request. In Kafka, ACL requests need a cluster permission."""
         found = kafka_code(code)
         if code == ErrorCode.NOT_ALLOWED:
             found = KafkaErrorCode.CLUSTER_AUTHORIZATION_FAILED
-        return self.said(found, detail)
+        return self.with_error(found, detail)
 
     def failed(self, code: KafkaErrorCode) -> Any:
         """Build the response for an error."""
-        return self.said(code, None)
+        return self.with_error(code, None)
 
-    def said(self, code: KafkaErrorCode, detail: str | None) -> Any:
+    def with_error(self, code: KafkaErrorCode, detail: str | None) -> Any:
         """Build a response with the same result for every item of the request."""
         raise NotImplementedError
 
@@ -107,9 +107,9 @@ class DescribeAcls(_AclRequest):
         """List the matching ACLs, grouped by resource."""
         del call
         if self.is_disabled:
-            return self.said(*_DISABLED)
-        asked = _filter(self.request)
-        found = sorted(filter(asked.matches, listed(self.node.state)))
+            return self.with_error(*_DISABLED)
+        requested = _filter(self.request)
+        found = sorted(filter(requested.matches, listed(self.node.state)))
         resources = tuple(
             describe_acls.DescribeAclsResource(
                 kind,
@@ -121,7 +121,7 @@ class DescribeAcls(_AclRequest):
         )
         return describe_acls.DescribeAclsResponse(error_message=None, resources=resources)
 
-    def said(self, code: KafkaErrorCode, detail: str | None) -> Any:
+    def with_error(self, code: KafkaErrorCode, detail: str | None) -> Any:
         """Build the response for an error."""
         return describe_acls.DescribeAclsResponse(error_code=code, error_message=detail)
 
@@ -143,16 +143,16 @@ class CreateAcls(_AclRequest):
                 raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
         if self.stores_acls:
             await self.node.propose(AlterAcls(tuple(map(tuple, acls))))
-            return self.said(KafkaErrorCode.NONE, None)
+            return self.with_error(KafkaErrorCode.NONE, None)
         grants, refused = wanted(acls)
         for place, problem in refused.items():
             detail = f"no ACL was created, because of `{acls[place]}`: {problem}; {_UPGRADE}"
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
         for user, each in grants.items():
             await self.node.propose(AlterGrants(user, tuple(map(tuple, each)), ()))
-        return self.said(KafkaErrorCode.NONE, None)
+        return self.with_error(KafkaErrorCode.NONE, None)
 
-    def said(self, code: KafkaErrorCode, detail: str | None) -> Any:
+    def with_error(self, code: KafkaErrorCode, detail: str | None) -> Any:
         """Give every ACL the same result."""
         result = create_acls.AclCreationResult(code, detail)
         return create_acls.CreateAclsResponse(results=(result,) * len(self.request.creations))
@@ -211,19 +211,19 @@ class DeleteAcls(_AclRequest):
         for holder, pairs in groupby(found.grants, key=lambda pair: pair[0]):
             await self.node.propose(AlterGrants(holder, (), tuple(tuple(g) for _, g in pairs)))
 
-    def said(self, code: KafkaErrorCode, detail: str | None) -> Any:
+    def with_error(self, code: KafkaErrorCode, detail: str | None) -> Any:
         """Give every filter the same result."""
         result = delete_acls.DeleteAclsFilterResult(code, detail)
         return delete_acls.DeleteAclsResponse(filter_results=(result,) * len(self.request.filters))
 
 
-def _filter(asked: Any) -> Filter:
+def _filter(requested: Any) -> Filter:
     return Filter(
-        asked.resource_type_filter,
-        asked.resource_name_filter,
-        asked.pattern_type_filter,
-        asked.principal_filter,
-        asked.host_filter,
-        asked.operation,
-        asked.permission_type,
+        requested.resource_type_filter,
+        requested.resource_name_filter,
+        requested.pattern_type_filter,
+        requested.principal_filter,
+        requested.host_filter,
+        requested.operation,
+        requested.permission_type,
     )

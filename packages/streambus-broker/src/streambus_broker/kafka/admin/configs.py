@@ -52,7 +52,7 @@ class DescribeConfigsTranslation(Translation):
         self.native = DescribeTopicsRequest(tuple(topics))
         self._refusal: tuple[ErrorCode, str] | None = None
 
-    def answer(self, found: Any, throttle_ms: int) -> describe_configs.DescribeConfigsResponse:
+    def to_response(self, found: Any, throttle_ms: int) -> describe_configs.DescribeConfigsResponse:
         """List the settings of each resource, under Kafka's names."""
         topics = iter(found.topics)
         return describe_configs.DescribeConfigsResponse(
@@ -64,25 +64,25 @@ class DescribeConfigsTranslation(Translation):
         )
 
     def _resource(
-        self, asked: Any, topic: TopicSettings | None
+        self, requested: Any, topic: TopicSettings | None
     ) -> describe_configs.DescribeConfigsResult:
         code, detail = KafkaErrorCode.NONE, None
         settings: Iterable[tuple[KafkaSetting, int]] = ()
         if topic is not None:
             code, detail = kafka_code(topic.error), topic.detail
-            settings = self._of_topic(asked.resource_name, topic)
+            settings = self._of_topic(requested.resource_name, topic)
         elif self._refusal is not None:
             code, detail = kafka_code(self._refusal[0]), self._refusal[1]
-        elif asked.resource_type == BROKER:
+        elif requested.resource_type == BROKER:
             settings = ((one, _SOURCES["broker"]) for one in self._of_broker())
         else:
             code, detail = KafkaErrorCode.INVALID_REQUEST, _UNSUPPORTED
-        wanted = asked.configuration_keys
+        wanted = requested.configuration_keys
         configs = tuple(
             describe_configs.DescribeConfigsResourceResult(
                 setting.name,
                 setting.value,
-                read_only=asked.resource_type == BROKER,
+                read_only=requested.resource_type == BROKER,
                 config_source=source,
                 config_type=setting.type,
                 documentation=None,
@@ -91,7 +91,7 @@ class DescribeConfigsTranslation(Translation):
             if not wanted or setting.name in wanted
         )
         return describe_configs.DescribeConfigsResult(
-            code, detail, asked.resource_type, asked.resource_name, configs
+            code, detail, requested.resource_type, requested.resource_name, configs
         )
 
     def _of_topic(self, name: str, topic: TopicSettings) -> Iterator[tuple[KafkaSetting, int]]:
@@ -182,7 +182,7 @@ class ChangeConfigsTranslation(Translation):
         items = [item for item in now.split(",") if item not in named]
         return ",".join(sorted(items + (named if change.config_operation == _APPEND else [])))
 
-    def answer(self, found: Any, throttle_ms: int) -> Any:
+    def to_response(self, found: Any, throttle_ms: int) -> Any:
         """Report the outcome for each resource."""
         outcomes = iter(found.topics)
         responses = []

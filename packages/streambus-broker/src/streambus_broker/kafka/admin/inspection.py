@@ -40,18 +40,18 @@ class DescribeTopicPartitions(Translation):
         super().__init__(request, version, node)
         names = sorted({one.name for one in request.topics})
         known = tuple(metadata.MetadataRequestTopic(name=name) for name in names)
-        asked = metadata.MetadataRequest(known or None, allow_auto_topic_creation=False)
-        self._topics = MetadataTranslation(asked, 12, node)
+        requested = metadata.MetadataRequest(known or None, allow_auto_topic_creation=False)
+        self._topics = MetadataTranslation(requested, 12, node)
         self.native, self.named = self._topics.native, self._topics.named
 
-    def answer(
+    def to_response(
         self, found: Any, throttle_ms: int
     ) -> describe_topic_partitions.DescribeTopicPartitionsResponse:
         """Build one page of partitions, with the cursor for the next page."""
         cursor = self.request.cursor
         first, number = ("", 0) if cursor is None else cursor
         room = min(max(1, self.request.response_partition_limit), _PAGE_MAX)
-        topics = sorted(self._topics.answer(found, 0).topics, key=lambda one: one.name or "")
+        topics = sorted(self._topics.to_response(found, 0).topics, key=lambda one: one.name or "")
         page, behind = [], None
         for topic in topics:
             if (topic.name or "") < first:
@@ -162,7 +162,7 @@ class ListConfigResources(Translation):
         self._types = request.resource_types or ((TOPIC, BROKER) if version else ())
         self.native = MetadataRequest(None if TOPIC in self._types else ())
 
-    def answer(self, found: Any, throttle_ms: int) -> Any:
+    def to_response(self, found: Any, throttle_ms: int) -> Any:
         """List the topics and brokers."""
         if isinstance(found, ErrorCode):
             code = KafkaErrorCode.CLUSTER_AUTHORIZATION_FAILED

@@ -24,7 +24,7 @@ class DescribeQuorum(Translation):
         super().__init__(request, version, node)
         self.native = DescribeClusterRequest()
 
-    def answer(self, found: Any, throttle_ms: int) -> describe_quorum.DescribeQuorumResponse:
+    def to_response(self, found: Any, throttle_ms: int) -> describe_quorum.DescribeQuorumResponse:
         """Describe the quorum. A member's log end offset is -1 if unknown."""
         del throttle_ms  # the response has no field for it
         if isinstance(found, describe_quorum.DescribeQuorumResponse):

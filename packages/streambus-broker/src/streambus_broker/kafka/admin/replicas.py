@@ -81,7 +81,7 @@ class AlterReassignments(Translation):
             return KafkaErrorCode.INVALID_REPLICATION_FACTOR, detail
         return None
 
-    def answer(self, found: ReassignResponse, throttle_ms: int) -> Any:
+    def to_response(self, found: ReassignResponse, throttle_ms: int) -> Any:
         """Report the outcome for each partition."""
         code = kafka_code(found.error)
         detail = found.detail if found.error else None
@@ -161,20 +161,20 @@ class ElectLeaders(Translation):
         super().__init__(request, version, node)
         self._unclean = request.election_type != _PREFERRED
         if request.topic_partitions is None:
-            self._asked = [
+            self._requested = [
                 (name, number)
                 for name, topic in node.state.topics.items()
                 for number in range(len(topic.partitions))
                 if self._is_needed(name, number)
             ]
         else:
-            self._asked = [
+            self._requested = [
                 (topic.topic, number)
                 for topic in request.topic_partitions
                 for number in topic.partitions
             ]
-        needed = [one for one in self._asked if self._is_needed(*one)]
-        self._needless = set(self._asked) - set(needed)
+        needed = [one for one in self._requested if self._is_needed(*one)]
+        self._needless = set(self._requested) - set(needed)
         chosen = tuple(TopicPartition(*one) for one in needed)
         self.native = ElectLeadersRequest(chosen, self._unclean)
 
@@ -184,12 +184,12 @@ class ElectLeaders(Translation):
             return False
         return record.leader < 0 if self._unclean else record.leader != record.replicas[0]
 
-    def answer(
+    def to_response(
         self, found: ElectLeadersResponse, throttle_ms: int
     ) -> elect_leaders.ElectLeadersResponse:
         """Report the election result for each partition."""
         topics: dict[str, list[elect_leaders.PartitionResult]] = {}
-        for topic, partition in self._asked:
+        for topic, partition in self._requested:
             code, detail = self._outcome(topic, partition, found)
             result = elect_leaders.PartitionResult(partition, code, detail)
             topics.setdefault(topic, []).append(result)
@@ -223,5 +223,5 @@ class ElectLeaders(Translation):
         """Refuse every election."""
         self._needless.clear()
         if code is ErrorCode.NOT_ALLOWED and self.request.topic_partitions is None:
-            self._asked = []  # the caller has not named these topics, and may not see them
+            self._requested = []  # the caller has not named these topics, and may not see them
         return ElectLeadersResponse(code, detail, 0, ())

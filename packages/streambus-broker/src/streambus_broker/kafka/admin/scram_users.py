@@ -52,9 +52,9 @@ class DescribeScramUsers(GroupRequest):
         """Respond immediately from the local metadata."""
         del call
         known = self.node.state.users.passwords
-        asked = [each.name for each in self.request.users or ()] or sorted(known)
+        requested = [each.name for each in self.request.users or ()] or sorted(known)
         results = []
-        for name in asked:
+        for name in requested:
             found = tuple(
                 CredentialInfo(_NUMBERS[mechanism], keys.iterations)
                 for mechanism, keys in known.get(name, {}).items()
@@ -81,8 +81,8 @@ class AlterScramUsers(GroupRequest):
 
     def __init__(self, request: Any, version: int, node: Node) -> None:
         super().__init__(request, version, node)
-        said = (*request.deletions, *request.upsertions)
-        self._names = tuple(dict.fromkeys(each.name for each in said))
+        alterations = (*request.deletions, *request.upsertions)
+        self._names = tuple(dict.fromkeys(each.name for each in alterations))
         self._given: dict[str, list[Any]] = {name: [] for name in self._names}
         self._deleted: dict[str, set[int]] = {name: set() for name in self._names}
         for upsertion in request.upsertions:

@@ -79,7 +79,7 @@ class CreateTopicsTranslation(Translation):
             and len(self.node.state.brokers) == 1
         )
 
-    def answer(self, found: Any, throttle_ms: int) -> create_topics.CreateTopicsResponse:
+    def to_response(self, found: Any, throttle_ms: int) -> create_topics.CreateTopicsResponse:
         """Report the outcome for each topic."""
         outcomes, ids = iter(found.topics), iter(self._ids)
         return create_topics.CreateTopicsResponse(
@@ -135,7 +135,9 @@ class CreatePartitionsTranslation(Translation):
         )
         self.native = AlterTopicsRequest(changes, max(0, request.timeout_ms), request.validate_only)
 
-    def answer(self, found: Any, throttle_ms: int) -> create_partitions.CreatePartitionsResponse:
+    def to_response(
+        self, found: Any, throttle_ms: int
+    ) -> create_partitions.CreatePartitionsResponse:
         """Report the outcome for each topic."""
         return create_partitions.CreatePartitionsResponse(
             throttle_ms,
@@ -175,7 +177,7 @@ class DeleteTopicsTranslation(Translation):
             topic_ids=tuple(b"" if topic_id == NO_ID else topic_id for _, topic_id in known),
         )
 
-    def answer(self, found: Any, throttle_ms: int) -> delete_topics.DeleteTopicsResponse:
+    def to_response(self, found: Any, throttle_ms: int) -> delete_topics.DeleteTopicsResponse:
         """Report the outcome for each topic."""
         outcomes = iter(found.topics)
         responses = []

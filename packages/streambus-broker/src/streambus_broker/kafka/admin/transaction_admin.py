@@ -49,7 +49,7 @@ def _state(value: TransactionValue | None) -> str:
     return phase + ("Commit" if value.state is State.COMMITTED else "Abort")
 
 
-class _Inquiry(GroupRequest):
+class _FilteredRequest(GroupRequest):
     """A request that every client may send; the response holds only what the caller may see."""
 
     api = ApiKey.METADATA
@@ -62,7 +62,7 @@ class _Inquiry(GroupRequest):
         return is_allowed(self.node.state, call.connection.principal, "describe", kind, name)
 
 
-class ListTransactions(_Inquiry):
+class ListTransactions(_FilteredRequest):
     """The transactional ids that this broker coordinates."""
 
     async def serve(self, call: Any) -> Any:
@@ -100,7 +100,7 @@ class ListTransactions(_Inquiry):
         return list_transactions.ListTransactionsResponse(0, code)
 
 
-class DescribeTransactions(_Inquiry):
+class DescribeTransactions(_FilteredRequest):
     """State, producer and partitions of transactional ids."""
 
     async def serve(self, call: Any) -> Any:

@@ -88,10 +88,10 @@ class DescribeGroups(GroupRequest):
 
 def _members(classic: ClassicGroup) -> Iterable[describe_groups.DescribedGroupMember]:
     for member_id, member in classic.members.items():
-        said = member.said
-        metadata = said.protocols.get(classic.protocol, b"")
+        declared = member.join_request
+        metadata = declared.protocols.get(classic.protocol, b"")
         yield describe_groups.DescribedGroupMember(
-            member_id, said.name, said.client_id, said.host, metadata, member.assignment
+            member_id, declared.name, declared.client_id, declared.host, metadata, member.assignment
         )
 
 

@@ -122,8 +122,8 @@ class Joining(NamedTuple):
 class Member:
     """A member: its request to join, its last contact, and its pending requests."""
 
-    def __init__(self, said: Joining, now_s: float) -> None:
-        self.said = said
+    def __init__(self, join_request: Joining, now_s: float) -> None:
+        self.join_request = join_request
         self.heard_s = now_s
         self.assignment = b""
         self.joins: Callable[[Joined], None] | None = None
@@ -132,7 +132,7 @@ class Member:
     def dies_at(self) -> float:
         """When the member expires; it does not expire while it waits for a response."""
         waits = self.joins is not None or self.syncs is not None
-        return float("inf") if waits else self.heard_s + self.said.session_s
+        return float("inf") if waits else self.heard_s + self.join_request.session_s
 
 
 class ClassicGroup:
@@ -145,7 +145,7 @@ class ClassicGroup:
         protocol: the selected assignment protocol.
         leader: the member that assigns the partitions.
         members: the members, by id.
-        has_news: whether the current generation still has to be stored.
+        has_updates: whether the current generation still has to be stored.
     """
 
     def __init__(self) -> None:
@@ -155,7 +155,7 @@ class ClassicGroup:
         self.protocol = ""
         self.leader = ""
         self.members: dict[str, Member] = {}
-        self.has_news = False
+        self.has_updates = False
         self._pending_ids: dict[str, float] = {}  # issued member ids and their expiry times
         self._deadline_s = 0.0
         self._waits_for_more = False
@@ -167,11 +167,11 @@ class ClassicGroup:
         group.state, group.kind = State.STABLE, kind
         group.generation, group.protocol, group.leader, members = last
         for member_id, name, client_id, host, session_ms, rebalance_ms, protocols, part in members:
-            said = Joining(
+            join_request = Joining(
                 member_id, name, client_id, host, session_ms / 1000, rebalance_ms / 1000, kind,
                 dict(protocols),
             )  # fmt: skip
-            group.members[member_id] = Member(said, now_s)
+            group.members[member_id] = Member(join_request, now_s)
             group.members[member_id].assignment = part
         return group
 
@@ -180,12 +180,12 @@ class ClassicGroup:
         members = tuple(
             ClassicMember(
                 member_id,
-                each.said.name,
-                each.said.client_id,
-                each.said.host,
-                round(each.said.session_s * 1000),
-                round(each.said.rebalance_s * 1000),
-                tuple(each.said.protocols.items()),
+                each.join_request.name,
+                each.join_request.client_id,
+                each.join_request.host,
+                round(each.join_request.session_s * 1000),
+                round(each.join_request.rebalance_s * 1000),
+                tuple(each.join_request.protocols.items()),
                 each.assignment,
             )
             for member_id, each in self.members.items()
@@ -198,9 +198,9 @@ class ClassicGroup:
 
     def join(
         self,
-        said: Joining,
+        join_request: Joining,
         now_s: float,
-        answer: Callable[[Joined], None],
+        response: Callable[[Joined], None],
         *,
         new_id: str,
         asks_twice: bool,
@@ -209,52 +209,54 @@ class ClassicGroup:
         """Handle JoinGroup; the response is sent once all members have joined.
 
         Args:
-            said: the member's request to join.
+            join_request: the member's request to join.
             now_s: the current time.
-            answer: called exactly once, with the result.
+            response: called exactly once, with the result.
             new_id: an unused id, for a new member.
             asks_twice: whether a new member first gets its id, and then joins with it (KIP-394). A
                 client that never reads the response then leaves no ghost member.
             can_skip: whether the client can lead without assigning partitions (KIP-814).
         """
-        member_id = said.member_id
-        problem = self._problem(said)
+        member_id = join_request.member_id
+        problem = self._problem(join_request)
         if problem:
-            answer(Joined(problem, member_id))
+            response(Joined(problem, member_id))
             return
-        duplicate = self._named(said.name)
+        duplicate = self._named(join_request.name)
         if duplicate is not None and duplicate != member_id:
             if member_id:
-                answer(Joined(Code.FENCED_INSTANCE_ID, member_id))
+                response(Joined(Code.FENCED_INSTANCE_ID, member_id))
                 return
-            self._replace(duplicate, said._replace(member_id=new_id), now_s, answer, can_skip)
+            self._replace(
+                duplicate, join_request._replace(member_id=new_id), now_s, response, can_skip
+            )
             return
         if not member_id:
-            if asks_twice and said.name is None:
-                self._pending_ids[new_id] = now_s + said.session_s
-                answer(Joined(Code.MEMBER_ID_REQUIRED, new_id))
+            if asks_twice and join_request.name is None:
+                self._pending_ids[new_id] = now_s + join_request.session_s
+                response(Joined(Code.MEMBER_ID_REQUIRED, new_id))
                 return
             member_id = new_id
         elif member_id not in self.members and self._pending_ids.pop(member_id, None) is None:
-            answer(Joined(Code.UNKNOWN_MEMBER_ID, member_id))
+            response(Joined(Code.UNKNOWN_MEMBER_ID, member_id))
             return
-        said = said._replace(member_id=member_id)
+        join_request = join_request._replace(member_id=member_id)
         known = self.members.get(member_id)
-        same = known is not None and known.said.protocols == said.protocols
+        same = known is not None and known.join_request.protocols == join_request.protocols
         if known is not None and same and member_id != self.leader and self.state is State.STABLE:
             known.heard_s = now_s  # its last response was lost; nothing has changed
-            answer(self._told(member_id))
+            response(self._reported(member_id))
             return
         if known is not None and same and self.state is State.COMPLETING:
             known.heard_s = now_s
-            answer(self._told(member_id))
+            response(self._reported(member_id))
             return
-        self.kind = said.kind
+        self.kind = join_request.kind
         if known is None:
-            known = self.members[member_id] = Member(said, now_s)
+            known = self.members[member_id] = Member(join_request, now_s)
         elif known.joins is not None:  # an unanswered request would keep its connection forever
             known.joins(Joined(Code.REBALANCE_IN_PROGRESS, member_id))
-        known.said, known.heard_s, known.joins = said, now_s, answer
+        known.join_request, known.heard_s, known.joins = join_request, now_s, response
         self._prepare(now_s)
         self._try_to_complete(now_s)
 
@@ -264,25 +266,25 @@ class ClassicGroup:
         generation: int,
         assignments: Mapping[str, bytes],
         now_s: float,
-        answer: Callable[[Synced], None],
+        response: Callable[[Synced], None],
     ) -> None:
         """Handle SyncGroup; the response is sent once the leader has sent the assignment."""
         problem = self.check(member_id, generation)
         if problem:
-            answer(Synced(problem))
+            response(Synced(problem))
             return
         member = self.members[member_id]
         member.heard_s = now_s
         if self.state is State.PREPARING:
-            answer(Synced(Code.REBALANCE_IN_PROGRESS))
+            response(Synced(Code.REBALANCE_IN_PROGRESS))
         elif self.state is State.STABLE:
-            answer(Synced(0, member.assignment))
+            response(Synced(0, member.assignment))
         else:
             if member.syncs is not None:
                 member.syncs(Synced(Code.REBALANCE_IN_PROGRESS))
-            member.syncs = answer
+            member.syncs = response
             if member_id == self.leader:
-                self.state, self.has_news = State.STABLE, True
+                self.state, self.has_updates = State.STABLE, True
                 for each_id, each in self.members.items():
                     each.assignment = assignments.get(each_id, b"")
                 self._complete_syncs(0, now_s)
@@ -309,7 +311,7 @@ class ClassicGroup:
         """All subscribed topics; None if a member does not use the consumer protocol."""
         topics: set[str] = set()
         for member in self.members.values():
-            if (found := member.said.topics()) is None:
+            if (found := member.join_request.topics()) is None:
                 return None
             topics |= found
         return topics
@@ -361,57 +363,63 @@ class ClassicGroup:
 
     # --- rebalancing ---------------------------------------------------------------------------
 
-    def _problem(self, said: Joining) -> int:
-        if not SESSION_S_MIN <= said.session_s <= SESSION_S_MAX:
+    def _problem(self, join_request: Joining) -> int:
+        if not SESSION_S_MIN <= join_request.session_s <= SESSION_S_MAX:
             return Code.INVALID_SESSION_TIMEOUT
-        others = [each for each in self.members if each != said.member_id]
+        others = [each for each in self.members if each != join_request.member_id]
         if len(others) >= MEMBERS_MAX:
             return Code.GROUP_MAX_SIZE_REACHED
-        if not said.protocols or (others and said.kind != self.kind):
+        if not join_request.protocols or (others and join_request.kind != self.kind):
             return Code.INCONSISTENT_GROUP_PROTOCOL
         shared = self._shared(others)
-        return 0 if not others or shared & set(said.protocols) else Code.INCONSISTENT_GROUP_PROTOCOL
+        return (
+            0
+            if not others or shared & set(join_request.protocols)
+            else Code.INCONSISTENT_GROUP_PROTOCOL
+        )
 
     def _shared(self, member_ids: list[str]) -> set[str]:
         """The assignment protocols that all the given members support."""
-        known = [set(self.members[each].said.protocols) for each in member_ids]
+        known = [set(self.members[each].join_request.protocols) for each in member_ids]
         return set.intersection(*known) if known else set()
 
     def _named(self, name: str | None) -> str | None:
         """The id of the static member with this instance id."""
         if name is None:
             return None
-        return next((each for each, one in self.members.items() if one.said.name == name), None)
+        return next(
+            (each for each, one in self.members.items() if one.join_request.name == name), None
+        )
 
     def _replace(
         self,
         old_id: str,
-        said: Joining,
+        join_request: Joining,
         now_s: float,
-        answer: Callable[[Joined], None],
+        response: Callable[[Joined], None],
         can_skip: bool,
     ) -> None:
         """Replace a static member with its restarted instance (KIP-345)."""
-        old, new_id = self.members.pop(old_id), said.member_id
+        old, new_id = self.members.pop(old_id), join_request.member_id
         if old.joins is not None:
             old.joins(Joined(Code.FENCED_INSTANCE_ID, old_id))
         if old.syncs is not None:
             old.syncs(Synced(Code.FENCED_INSTANCE_ID))
-        member = self.members[new_id] = Member(said, now_s)
+        member = self.members[new_id] = Member(join_request, now_s)
         member.assignment = old.assignment
         if self.leader == old_id:
             self.leader = new_id
-        if self.state is State.STABLE and said.wants_the_same(old.said):
-            self.has_news = True
+        if self.state is State.STABLE and join_request.wants_the_same(old.join_request):
+            self.has_updates = True
             # No rebalance is needed. A leader has to know its role, because it watches for added
             # partitions. An older client is told that another member leads, so that it assigns
             # nothing.
             if can_skip:
-                answer(self._told(new_id)._replace(skips_assignment=self.leader == new_id))
+                response(self._reported(new_id)._replace(skips_assignment=self.leader == new_id))
             else:
-                answer(Joined(0, new_id, self.generation, self.protocol, old_id))
+                response(Joined(0, new_id, self.generation, self.protocol, old_id))
             return
-        member.joins = answer
+        member.joins = response
         self._prepare(now_s)
         self._try_to_complete(now_s)
 
@@ -422,7 +430,9 @@ class ClassicGroup:
         if self.state is State.COMPLETING:
             self._complete_syncs(Code.REBALANCE_IN_PROGRESS, now_s)
         first = self.state is State.EMPTY
-        longest_s = max((each.said.rebalance_s for each in self.members.values()), default=0.0)
+        longest_s = max(
+            (each.join_request.rebalance_s for each in self.members.values()), default=0.0
+        )
         self._deadline_s = now_s + (FIRST_WAIT_S if first else longest_s)
         self._waits_for_more = first
         self.state = State.PREPARING
@@ -445,30 +455,31 @@ class ClassicGroup:
             self.leader = next(iter(self.members))
         self.protocol = self._chosen()
         self.state = State.COMPLETING
-        patience_s = (
-            max(one.said.rebalance_s, one.said.session_s) for one in self.members.values()
+        wait_limit_s = (
+            max(one.join_request.rebalance_s, one.join_request.session_s)
+            for one in self.members.values()
         )
-        self._deadline_s = now_s + max(patience_s)
+        self._deadline_s = now_s + max(wait_limit_s)
         for member_id, member in self.members.items():
             joins, member.joins = member.joins, None
             member.heard_s = now_s
             if joins is not None:
-                joins(self._told(member_id))
+                joins(self._reported(member_id))
 
     def _chosen(self) -> str:
         """The common assignment protocol that most members prefer."""
         shared = self._shared(list(self.members))
         votes: dict[str, int] = {}
         for member in self.members.values():
-            best = next(each for each in member.said.protocols if each in shared)
+            best = next(each for each in member.join_request.protocols if each in shared)
             votes[best] = votes.get(best, 0) + 1
         return max(votes, key=lambda each: votes[each])
 
-    def _told(self, member_id: str) -> Joined:
+    def _reported(self, member_id: str) -> Joined:
         members: tuple[tuple[str, str | None, bytes], ...] = ()
         if member_id == self.leader:
             members = tuple(
-                (each_id, each.said.name, each.said.protocols[self.protocol])
+                (each_id, each.join_request.name, each.join_request.protocols[self.protocol])
                 for each_id, each in self.members.items()
             )
         return Joined(0, member_id, self.generation, self.protocol, self.leader, members)
@@ -495,4 +506,4 @@ class ClassicGroup:
             self._become_empty()
 
     def _become_empty(self) -> None:
-        self.state, self.protocol, self.leader, self.has_news = State.EMPTY, "", "", True
+        self.state, self.protocol, self.leader, self.has_updates = State.EMPTY, "", "", True

@@ -59,7 +59,7 @@ class GroupRequest(Translation):
         """
         raise NotImplementedError
 
-    def answer(self, found: Any, throttle_ms: int) -> tuple[Any, ...]:
+    def to_response(self, found: Any, throttle_ms: int) -> tuple[Any, ...]:
         """Add the throttle time; the response needs no translation."""
         response: tuple[Any, ...] = found
         if throttle_ms:
@@ -77,11 +77,11 @@ class GroupRequest(Translation):
 
     async def described(self, names: Iterable[str], one: Callable[[str], Any]) -> tuple[Any, ...]:
         """Describe each group with ``one``, yielding to other requests in between."""
-        asked = self.request.include_authorized_operations
+        requested = self.request.include_authorized_operations
         groups, turn = [], Turn(self.node.server, self.node.steady_s)
         for name in names:
             await turn.wait_if_over()
-            operations = self.operations("group", name, asked=asked)
+            operations = self.operations("group", name, asked=requested)
             groups.append(one(name)._replace(authorized_operations=operations))
         return tuple(groups)
 
@@ -100,7 +100,7 @@ class JoinGroup(GroupRequest):
         if self.version < _REBALANCE_FROM:
             rebalance_ms = request.session_timeout_ms
         client_id = call.client_id
-        said = Joining(
+        join_request = Joining(
             request.member_id,
             request.group_instance_id,
             client_id,
@@ -112,9 +112,9 @@ class JoinGroup(GroupRequest):
         )
         later = Later(call)
         group.classic.join(
-            said,
+            join_request,
             groups.now_s,
-            partial(self._tell, later, group.classic),
+            partial(self._notify, later, group.classic),
             new_id=groups.new_member_id(client_id),
             asks_twice=self.version >= _REQUIRES_MEMBER_ID_FROM,
             can_skip=self.version >= _SKIPS_FROM,
@@ -122,18 +122,18 @@ class JoinGroup(GroupRequest):
         groups.changed(group)
         return None
 
-    def _tell(self, later: Later, classic: ClassicGroup, joined: Joined) -> None:
-        response = self._told(joined, classic.kind)
-        if joined.error or not (classic.has_news and classic.state is State.STABLE):
-            later.answer(response)
+    def _notify(self, later: Later, classic: ClassicGroup, joined: Joined) -> None:
+        response = self._build_response(joined, classic.kind)
+        if joined.error or not (classic.has_updates and classic.state is State.STABLE):
+            later.respond(response)
             return
         # A static member has a new id. A coordinator that does not know the id would fence it.
         unknown = self.failed(KafkaErrorCode.COORDINATOR_NOT_AVAILABLE)
         self.groups.respond_later(
-            lambda problem: later.answer(response if problem is None else unknown)
+            lambda problem: later.respond(response if problem is None else unknown)
         )
 
-    def _told(self, joined: Joined, kind: str) -> join_group.JoinGroupResponse:
+    def _build_response(self, joined: Joined, kind: str) -> join_group.JoinGroupResponse:
         return join_group.JoinGroupResponse(
             error_code=joined.error,
             generation_id=joined.generation,
@@ -168,12 +168,12 @@ class SyncGroup(GroupRequest):
             request.generation_id,
             {one.member_id: one.assignment for one in request.assignments},
             self.groups.now_s,
-            partial(self._tell, later, classic.kind, classic.protocol),
+            partial(self._notify, later, classic.kind, classic.protocol),
         )
         self.groups.changed(group)
         return None
 
-    def _tell(self, later: Later, kind: str, protocol: str, synced: Synced) -> None:
+    def _notify(self, later: Later, kind: str, protocol: str, synced: Synced) -> None:
         response = sync_group.SyncGroupResponse(
             error_code=synced.error,
             protocol_type=kind,
@@ -181,11 +181,11 @@ class SyncGroup(GroupRequest):
             assignment=synced.assignment,
         )
         if synced.error:
-            later.answer(response)
+            later.respond(response)
             return
         unknown = self.failed(KafkaErrorCode.COORDINATOR_NOT_AVAILABLE)
         self.groups.respond_later(
-            lambda problem: later.answer(response if problem is None else unknown)
+            lambda problem: later.respond(response if problem is None else unknown)
         )
 
     def failed(self, code: KafkaErrorCode) -> Any:

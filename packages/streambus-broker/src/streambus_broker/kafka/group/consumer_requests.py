@@ -142,10 +142,10 @@ class ConsumerHeartbeat(GroupRequest):
         )
         return tuple(dict.fromkeys((*assignment.topics, *matching))) or (_NOTHING,)
 
-    def answer(self, found: Any, throttle_ms: int) -> Any:
+    def to_response(self, found: Any, throttle_ms: int) -> Any:
         """Build the response with the member's assignment."""
         if not isinstance(found, GroupHeartbeatResponse):
-            return super().answer(found, throttle_ms)
+            return super().to_response(found, throttle_ms)
         group, epoch = self._group, self.request.member_epoch
         assert group is not None, "it was served"
         response = consumer_group_heartbeat.ConsumerGroupHeartbeatResponse(

@@ -51,8 +51,8 @@ class MemberAssignment:
         self.rebalance_s = RETURN_S
         self.is_partial = False
         self._claims: dict[int, Partition] = {}
-        self._asked: set[int] = set()
-        self._told: dict[int, Partition] | None = None
+        self._requested: set[int] = set()
+        self._reported: dict[int, Partition] | None = None
         self._may_read: set[Partition] = set()  # reported by the member, or sent to it
 
     def inherit(self, claims: Mapping[int, Partition]) -> None:
@@ -63,9 +63,9 @@ class MemberAssignment:
     def begin(self) -> None:
         """Drop all claims: the member joins or rejoins."""
         self._claims.clear()
-        self._asked.clear()
+        self._requested.clear()
         self._may_read.clear()
-        self._told = None
+        self._reported = None
 
     def epochs(self, owned: Collection[Partition] | None) -> Epochs:
         """Translate the member's partitions into claim epochs; None means unchanged.
@@ -74,30 +74,30 @@ class MemberAssignment:
         that was never sent to the member is released immediately.
         """
         if owned is not None:
-            self._may_read = {*owned, *(self._told or {}).values()}
-        held = tuple(epoch for epoch in self._claims if epoch not in self._asked)
+            self._may_read = {*owned, *(self._reported or {}).values()}
+        held = tuple(epoch for epoch in self._claims if epoch not in self._requested)
         returned = tuple(
-            epoch for epoch in self._asked if self._claims.get(epoch) not in self._may_read
+            epoch for epoch in self._requested if self._claims.get(epoch) not in self._may_read
         )
-        return Epochs(held, tuple(self._asked), returned)
+        return Epochs(held, tuple(self._requested), returned)
 
     def learn(
-        self, answer: GroupHeartbeatResponse, *, wants_all: bool
+        self, response: GroupHeartbeatResponse, *, wants_all: bool
     ) -> frozenset[Partition] | None:
         """Apply the coordinator's response; return the partitions that the member may now read.
 
         Returns None if the assignment is unchanged, unless the member ``wants_all``.
         """
-        for claim in answer.gained:
+        for claim in response.gained:
             self._claims[claim.epoch] = (claim.topic, claim.partition)
-        self._asked.update(answer.asked_back)
-        for epoch in answer.taken:
+        self._requested.update(response.asked_back)
+        for epoch in response.taken:
             self._claims.pop(epoch, None)
-            self._asked.discard(epoch)
+            self._requested.discard(epoch)
         # Claims are compared, not names: a recreated topic has another id.
-        now = {epoch: each for epoch, each in self._claims.items() if epoch not in self._asked}
-        if now == self._told and not wants_all:
+        now = {epoch: each for epoch, each in self._claims.items() if epoch not in self._requested}
+        if now == self._reported and not wants_all:
             return None
-        self._told = now
+        self._reported = now
         self._may_read.update(now.values())
         return frozenset(now.values())

@@ -53,7 +53,7 @@ class FindCoordinator(Translation):
         super().__init__(request, version, node)
         self.native = MetadataRequest((COORDINATION_TOPIC,))
 
-    def answer(self, found: Any, throttle_ms: int) -> find_coordinator.FindCoordinatorResponse:
+    def to_response(self, found: Any, throttle_ms: int) -> find_coordinator.FindCoordinatorResponse:
         """Return the coordinator of each key."""
         is_batch = self.version >= _BATCH_FROM
         keys = self.request.coordinator_keys if is_batch else (self.request.key,)
@@ -100,7 +100,7 @@ class OffsetCommit(GroupRequest):
         if problem:
             return self.failed(KafkaErrorCode(problem))
         codes, kept = self._chosen(call, known)
-        self.groups.commit(group, kept, partial(self._tell, Later(call), codes))
+        self.groups.commit(group, kept, partial(self._notify, Later(call), codes))
         return None
 
     def _chosen(self, call: Any, known: Group | None) -> tuple[list[int], list[Kept]]:
@@ -172,11 +172,11 @@ class OffsetCommit(GroupRequest):
                 return KafkaErrorCode.REBALANCE_IN_PROGRESS
         return problem
 
-    def _tell(self, later: Later, codes: list[int], problem: str | None) -> None:
+    def _notify(self, later: Later, codes: list[int], problem: str | None) -> None:
         if problem is not None:
-            later.answer(self.failed(KafkaErrorCode.COORDINATOR_NOT_AVAILABLE))
+            later.respond(self.failed(KafkaErrorCode.COORDINATOR_NOT_AVAILABLE))
         else:
-            later.answer(self._response(iter(codes)))
+            later.respond(self._response(iter(codes)))
 
     def _response(self, codes: Iterable[int]) -> offset_commit.OffsetCommitResponse:
         code = iter(codes)
@@ -234,19 +234,19 @@ class OffsetFetch(GroupRequest):
         response = self._one() if self.version < _GROUPS_FROM else self._several()
         later, missing = Later(call), len(waiting)
 
-        def told(problem: str | None) -> None:
+        def on_done(problem: str | None) -> None:
             nonlocal missing
             missing -= 1
             if problem and missing >= 0:
                 missing = -1
-                later.answer(self.failed(KafkaErrorCode.NOT_COORDINATOR))
+                later.respond(self.failed(KafkaErrorCode.NOT_COORDINATOR))
             elif missing == 0:
-                later.answer(response)
+                later.respond(response)
 
         for coordinator in waiting:
-            coordinator.when_committed(told)
+            coordinator.when_committed(on_done)
         if not waiting:
-            later.answer(response)
+            later.respond(response)
         return None
 
     def _one(self) -> offset_fetch.OffsetFetchResponse:

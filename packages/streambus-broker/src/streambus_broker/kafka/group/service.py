@@ -134,25 +134,25 @@ class KafkaGroups:
             if coordinator.is_leader:
                 yield from list(groups.items())
 
-    def respond_later(self, answer: Callable[[str | None], None]) -> None:
+    def respond_later(self, response: Callable[[str | None], None]) -> None:
         """Call back once the next change is stored: with None, or with an error message."""
-        self._responses.append(answer)
+        self._responses.append(response)
 
     def changed(self, group: KafkaGroup) -> None:
         """Store a changed group, and keep it as long as it has members."""
         coordinator, name, classic = group
         known = self._known.setdefault(coordinator, {})
-        answers, self._responses = self._responses, []
+        responses, self._responses = self._responses, []
         try:
             self._store_generation(group)
-        except RefusedError as error:  # `_look` retries
-            for answer in answers:
-                answer(error.detail)
+        except RefusedError as error:  # `_run_check` retries
+            for response in responses:
+                response(error.detail)
         else:
-            for answer in answers:
-                coordinator.when_committed(answer)
+            for response in responses:
+                coordinator.when_committed(response)
         due_s = classic.next_due()
-        if classic.members or classic.has_news or due_s != float("inf"):
+        if classic.members or classic.has_updates or due_s != float("inf"):
             known[name] = classic
             coordinator.foreign.add(name)
         else:
@@ -162,8 +162,10 @@ class KafkaGroups:
         if timer is not None:
             timer.cancel()
         if name in known:
-            look_s = min(due_s, self.now_s + 1.0)  # poll for a loss of leadership
-            self._timers[coordinator, name] = self._node.loop.call_at(look_s, self._look, group)
+            check_s = min(due_s, self.now_s + 1.0)  # poll for a loss of leadership
+            self._timers[coordinator, name] = self._node.loop.call_at(
+                check_s, self._run_check, group
+            )
 
     # --- members of KIP-848 --------------------------------------------------------------------
 
@@ -233,7 +235,7 @@ class KafkaGroups:
 
     # --- time ----------------------------------------------------------------------------------
 
-    def _look(self, group: KafkaGroup) -> None:
+    def _run_check(self, group: KafkaGroup) -> None:
         self._timers.pop((group.coordinator, group.name), None)
         if not group.coordinator.is_leader or self._node.closing:
             group.classic.end()
@@ -249,13 +251,13 @@ class KafkaGroups:
             RefusedError: It could not be stored.
         """
         coordinator, name, classic = group
-        if not classic.has_news:
+        if not classic.has_updates:
             return
         known, now_ms = coordinator.shard.groups.get(name), self._node.own_time_ms()
         coordinator.store(
             keep_generation(known, name, classic.kind, classic.last_generation(), now_ms)
         )
-        classic.has_news = False
+        classic.has_updates = False
 
     def commit(
         self, group: KafkaGroup, offsets: Sequence[Kept], done: Callable[[str | None], None]

@@ -69,7 +69,9 @@ def _read(text: str, names: _Names) -> AvroSchema:
     known_count = len(names.names)
     try:
         written = json.loads(text)
-        schema = avro.schema.make_avsc_object(_respelled(written), names, validate_names=False)
+        schema = avro.schema.make_avsc_object(
+            _normalized_spelling(written), names, validate_names=False
+        )
         defined = list(names.names.values())[known_count:]
         for each in defined:
             _write_aliases_in_full(each)
@@ -82,20 +84,22 @@ def _read(text: str, names: _Names) -> AvroSchema:
     return AvroSchema(schema, written, defined)
 
 
-def _respelled(schema: Any) -> Any:
+def _normalized_spelling(schema: Any) -> Any:
     """Rewrite two forms that Java accepts and the library does not.
 
     ``{"type": "a.Name"}`` is that name. An ``error`` is a record.
     """
     if isinstance(schema, list):
-        return [_respelled(each) for each in schema]
+        return [_normalized_spelling(each) for each in schema]
     if not isinstance(schema, dict) or not isinstance(kind := schema.get("type"), str):
         return schema
     if kind in ("record", "error") and isinstance(schema.get("fields"), list):
-        fields = [each | {"type": _respelled(each.get("type"))} for each in schema["fields"]]
+        fields = [
+            each | {"type": _normalized_spelling(each.get("type"))} for each in schema["fields"]
+        ]
         return schema | {"type": "record", "fields": fields}
     if inner := {"array": "items", "map": "values"}.get(kind):
-        return schema | {inner: _respelled(schema.get(inner))}
+        return schema | {inner: _normalized_spelling(schema.get(inner))}
     return schema if kind in avro.constants.VALID_TYPES else kind
 
 

@@ -65,9 +65,9 @@ class _Comparison:
         if reader.contents is False:
             return [(path, "nothing is allowed here any more")]
         # With empty parts removed, a schema that contains itself leads to the same pair again.
-        said = {id(each.contents): each for each in writer if not each.is_open}
-        writer = tuple(said.values())
-        pair = (id(reader.contents), *said)
+        declared = {id(each.contents): each for each in writer if not each.is_open}
+        writer = tuple(declared.values())
+        pair = (id(reader.contents), *declared)
         if pair in self._seen:
             return []
         self._seen.add(pair)
@@ -194,8 +194,8 @@ class _Comparison:
             if name not in always and "default" not in _object(properties.get(name))
         ]
         for name, needed in wanted.get("dependentRequired", {}).items():
-            said = [each.get(name, ()) for each in way.all("dependentRequired")]
-            if not any(set(needed) <= {*always, *each} for each in [*said, ()]):
+            declared = [each.get(name, ()) for each in way.all("dependentRequired")]
+            if not any(set(needed) <= {*always, *each} for each in [*declared, ()]):
                 found.append((path, f"{name!r} now requires {_text(needed)}"))
         known = {name for each in way.all("properties") for name in each}
         for name in dict.fromkeys([*properties, *sorted(known)]):

@@ -150,8 +150,8 @@ class _Scope:
         for nested in left:
             yield from self.message(nested, indent)
         for each in message.extension_range:
-            said = _ranges([(each.start, each.end - 1)], _FIELD_END)
-            yield f"{indent}extensions {said}{_listed(_options(each.options))};"
+            text = _ranges([(each.start, each.end - 1)], _FIELD_END)
+            yield f"{indent}extensions {text}{_listed(_options(each.options))};"
         if message.reserved_range:
             pairs = [(each.start, each.end - 1) for each in message.reserved_range]
             yield f"{indent}reserved {_ranges(pairs, _FIELD_END)};"

@@ -127,8 +127,8 @@ def _errors(arguments: list[bytes], file: _File) -> str:
     return os.pread(file.fd, 4000, 0).decode("utf-8", "replace")
 
 
-def _problems(said: str, names: Mapping[str, str]) -> str:
+def _problems(text: str, names: Mapping[str, str]) -> str:
     """Return the compiler's first errors, with the files' names instead of their paths."""
-    said = re.sub(r"/dev/fd/\d+", lambda found: names.get(found[0], found[0]), said)
-    lines = [each for each in said.replace(f"{MAIN}:", "").splitlines() if not _NOISE.match(each)]
+    text = re.sub(r"/dev/fd/\d+", lambda found: names.get(found[0], found[0]), text)
+    lines = [each for each in text.replace(f"{MAIN}:", "").splitlines() if not _NOISE.match(each)]
     return "; ".join(lines[:_PROBLEMS_MAX]) or "protoc rejected the schema"

@@ -96,8 +96,8 @@ def _row(entry: dict[str, Any]) -> dict[str, Any]:
     row["time"] = str(row["time"])[:19].replace("T", " ")
     left_out = {*names, "what", "follows", "hash"}
     rest = {name: value for name, value in entry.items() if name not in left_out}
-    told = json.dumps(rest, separators=(", ", ": ")) if rest else ""
-    row["what"] = f"{entry.get('what', '')} {told}".strip()
+    details = json.dumps(rest, separators=(", ", ": ")) if rest else ""
+    row["what"] = f"{entry.get('what', '')} {details}".strip()
     return row
 
 

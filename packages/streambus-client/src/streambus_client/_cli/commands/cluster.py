@@ -285,7 +285,7 @@ def add(
     """
     import time
 
-    ends_s, told, wished = time.monotonic() + timeout_s, "", False
+    ends_s, reported, desired = time.monotonic() + timeout_s, "", False
     first = brokers.split(",")[0]
     with admin_of(brokers, min(timeout_s, 30.0)) as admin:
         while True:
@@ -296,19 +296,19 @@ def add(
                 say("`streambus cluster rebalance` moves replicas to it")
                 return
             if member is None or member.role == "none":
-                news = f"broker {node} to join: start it with --node-id {node} --join {first}"
+                status = f"broker {node} to join: start it with --node-id {node} --join {first}"
             elif member.state != "alive":
-                news = f"broker {node} to be alive; it is {member.state}"
+                status = f"broker {node} to be alive; it is {member.state}"
             else:
-                if not wished:
+                if not desired:
                     admin.alter_member(node, "promote")
-                    wished = True
+                    desired = True
                     continue
-                news = f"broker {node}: {member.pending or 'to be promoted'}"
-            if news != told:
-                say(f"waiting for {news}")
-                told = news
-            if not wait and wished:
+                status = f"broker {node}: {member.pending or 'to be promoted'}"
+            if status != reported:
+                say(f"waiting for {status}")
+                reported = status
+            if not wait and desired:
                 _report_change(
                     node, output, action="add", outcome="becomes a voter once it has caught up"
                 )
@@ -378,7 +378,7 @@ def _watch(admin: Admin, old: int) -> None:
     """Report the progress of a replacement until it finishes."""
     import time
 
-    told = ""
+    reported = ""
     while True:
         found = {each.node_id: each for each in admin.describe_cluster().members}
         member = found.get(old)
@@ -388,13 +388,13 @@ def _watch(admin: Admin, old: int) -> None:
         if member.replaced_by < 0:
             say(f"broker {old} is not being replaced any more")
             raise typer.Exit(int(ExitCode.FAILED))
-        news = f"broker {old} {member.pending or 'is being replaced'}"
+        status = f"broker {old} {member.pending or 'is being replaced'}"
         progress = admin.copy_progress()
         if progress.copies:
-            news += "; " + summary(progress)
-        if news != told:
-            say(news)
-            told = news
+            status += "; " + summary(progress)
+        if status != reported:
+            say(status)
+            reported = status
         time.sleep(1.0)
 
 

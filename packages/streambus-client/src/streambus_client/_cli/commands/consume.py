@@ -124,11 +124,11 @@ def consume(
 
     A line that `produce` read without a newline at the end of its input is printed without one.
     """
-    asked = _asked(offset or [], output, from_beginning=from_beginning, tail=tail)
+    requested = _requested(offset or [], output, from_beginning=from_beginning, tail=tail)
     ending, missing = unescape(delimiter), b"NULL" if null else b""
-    writer = _writer(asked.shape, format_, ending, missing)
+    writer = _writer(requested.shape, format_, ending, missing)
     stop_at = None if until is None else _past(until)
-    start = "latest" if isinstance(asked.place, Last) else asked.place
+    start = "latest" if isinstance(requested.place, Last) else requested.place
     opened = partial(
         Consumer,
         brokers,
@@ -139,7 +139,7 @@ def consume(
         security=profile(),
     )
     if group is not None:
-        if partition or until or isinstance(asked.place, Last):
+        if partition or until or isinstance(requested.place, Last):
             problem = "cannot be combined with -p, -N, --tail or --until"
             raise typer.BadParameter(problem, param_hint="--group")
         with admin_of(brokers, timeout_s) as admin:
@@ -155,20 +155,20 @@ def consume(
         names = resolve(topics, admin)
     with contextlib.ExitStack() as stack:
         consumer = stack.enter_context(opened())
-        look = _nothing
+        on_idle = _nothing
         if partition:
             consumer.assign(TopicPartition(name, each) for name in names for each in partition)
         else:
             consumer.subscribe(names)
             if any(map(is_pattern, topics)):
-                look = _NewTopics(consumer, topics, names, brokers, timeout_s)
+                on_idle = _NewTopics(consumer, topics, names, brokers, timeout_s)
         ends = consumer.latest() if stop_at is None else consumer.offsets_at(stop_at)
-        if isinstance(asked.place, int):
-            _say_if_beyond(asked.place, ends)
-        if isinstance(asked.place, Last):
-            go_back(consumer, ends, asked.place.records)
+        if isinstance(requested.place, int):
+            _warn_if_beyond(requested.place, ends)
+        if isinstance(requested.place, Last):
+            go_back(consumer, ends, requested.place.records)
         bounded = ends if exit_at_end or stop_at is not None else None
-        batches = batches_until(consumer, bounded, look)
+        batches = batches_until(consumer, bounded, on_idle)
         if tail is not None:
             batches = tail_first(consumer, ends, tail, batches)
         batches = first_records(batches, count)
@@ -177,16 +177,16 @@ def consume(
         _print(batches, writer)
 
 
-class _Asked(NamedTuple):
+class _Requested(NamedTuple):
     """The requested start position and output format."""
 
     place: Place
     shape: Shape
 
 
-def _asked(
+def _requested(
     given: list[str], output: Shape | None, *, from_beginning: bool, tail: int | None
-) -> _Asked:
+) -> _Requested:
     """Separate the values of ``-o`` into start positions and output formats.
 
     Raises:
@@ -203,7 +203,7 @@ def _asked(
         places.append(place_of(text, "--offset"))
     if len(places) > 1:
         raise typer.BadParameter("more than one start position was given", param_hint="--offset")
-    return _Asked(places[0] if places else "earliest", shape or Shape.lines)
+    return _Requested(places[0] if places else "earliest", shape or Shape.lines)
 
 
 def _writer(shape: Shape, template: str | None, ending: bytes, missing: bytes) -> Output:
@@ -229,7 +229,7 @@ def _past(text: str) -> Timestamp:
     return found
 
 
-def _say_if_beyond(start: int, ends: dict[TopicPartition, int]) -> None:
+def _warn_if_beyond(start: int, ends: dict[TopicPartition, int]) -> None:
     """Warn of a start offset beyond the log end, which is probably a mistake."""
     for where, end in sorted(ends.items()):
         if start > end:
@@ -271,12 +271,12 @@ class _NewTopics:
         self._names = names
         self._brokers = brokers
         self._timeout_s = timeout_s
-        self._looked_at = time.monotonic()
+        self._checked_at = time.monotonic()
 
     def __call__(self) -> None:
-        if time.monotonic() - self._looked_at < _NEW_TOPICS_S:
+        if time.monotonic() - self._checked_at < _NEW_TOPICS_S:
             return
-        self._looked_at = time.monotonic()
+        self._checked_at = time.monotonic()
         try:
             with admin_of(self._brokers, self._timeout_s) as admin:
                 found = resolve(self._patterns, admin)

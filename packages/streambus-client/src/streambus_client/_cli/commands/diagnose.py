@@ -145,11 +145,11 @@ def _page(place: str, timeout_s: float) -> str:
 
 def _read(request: urllib.request.Request, timeout_s: float, tls: ssl.SSLContext | None) -> str:
     try:
-        with urllib.request.urlopen(request, timeout=timeout_s, context=tls) as answer:  # noqa: S310 - http or https
-            text: str = answer.read().decode(errors="replace")
-    except urllib.error.HTTPError as answer:  # an unhealthy broker gives the reason here
-        with answer:
-            text = answer.read().decode(errors="replace")
+        with urllib.request.urlopen(request, timeout=timeout_s, context=tls) as response:  # noqa: S310 - http or https
+            text: str = response.read().decode(errors="replace")
+    except urllib.error.HTTPError as response:  # an unhealthy broker gives the reason here
+        with response:
+            text = response.read().decode(errors="replace")
     return text
 
 

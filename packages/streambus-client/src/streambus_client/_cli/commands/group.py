@@ -21,7 +21,7 @@ from streambus_client._cli._options import (
     confirm,
     place_of,
 )
-from streambus_client._cli._output import lasting, write_one, write_rows
+from streambus_client._cli._output import format_duration, write_one, write_rows
 from streambus_client._cli._places import Last
 from streambus_client._cli._running import say
 from streambus_client._types import Timestamp
@@ -148,7 +148,7 @@ def _for_display(rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
     shown = []
     for row in rows:
         line = {key: value for key, value in row.items() if key != "committed_ms"}
-        line["lag_s"] = None if row["lag_s"] is None else lasting(row["lag_s"])
+        line["lag_s"] = None if row["lag_s"] is None else format_duration(row["lag_s"])
         at_ms = row["committed_ms"]
         line["committed"] = at_ms and dt.datetime.fromtimestamp(
             at_ms / 1000

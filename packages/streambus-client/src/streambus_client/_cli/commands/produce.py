@@ -317,8 +317,8 @@ def _conclude(topic: str, tally: Tally, stop: Exception | None, *, quiet: bool) 
     Raises:
         typer.Exit: some lines were not sent.
     """
-    for said in tally.said:
-        say(said)
+    for text in tally.said:
+        say(text)
     if stop is not None:
         say(f"{stop}; nothing after it is sent")
     if not quiet or tally.failed or stop:

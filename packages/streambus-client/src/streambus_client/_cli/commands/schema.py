@@ -231,8 +231,8 @@ def config(
             admin.schema_registry("GET", f"/{kind}{end}?defaultToGlobal=true")
             for kind in ("config", "mode")
         )
-    told = {"compatibility": rule["compatibilityLevel"].lower(), "mode": state["mode"].lower()}
-    write_one(told, output)
+    body = {"compatibility": rule["compatibilityLevel"].lower(), "mode": state["mode"].lower()}
+    write_one(body, output)
 
 
 def _path(subject: str) -> str:

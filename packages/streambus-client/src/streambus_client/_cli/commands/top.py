@@ -132,8 +132,8 @@ def _summary(now: Sample, rate: float) -> str:
     state = "nothing needs you"
     if now.problem_count:
         state = f"{now.problem_count} problem(s) need attention: streambus cluster health"
-    looked = len({topic for topic, _ in now.ends})
-    topics = f"{looked} of {now.topic_count} topics" if looked < now.topic_count else "all topics"
+    checked = len({topic for topic, _ in now.ends})
+    topics = f"{checked} of {now.topic_count} topics" if checked < now.topic_count else "all topics"
     return f"{rate:,.0f} records/s in {topics}; {state}"
 
 

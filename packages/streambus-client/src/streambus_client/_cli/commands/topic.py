@@ -328,8 +328,8 @@ f"streambus topic delete {each.topic}")  # fmt: skip
 def _leaving(admin: Admin, name: str) -> dict[int, int]:
     """Count the replicas that a reassignment is removing from each partition."""
     with suppress(NotAllowedError):  # the caller may manage topics, but not see the cluster
-        troubles = admin.describe_cluster().troubles
-        return {each.partition: len(each.removing) for each in troubles if each.topic == name}
+        problems = admin.describe_cluster().troubles
+        return {each.partition: len(each.removing) for each in problems if each.topic == name}
     return {}
 
 

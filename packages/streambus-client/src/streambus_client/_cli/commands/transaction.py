@@ -17,7 +17,7 @@ from streambus_client._cli._options import (
     Yes,
     confirm,
 )
-from streambus_client._cli._output import lasting, write_one, write_rows
+from streambus_client._cli._output import format_duration, write_one, write_rows
 from streambus_client._cli._running import say
 
 app = typer.Typer(
@@ -90,5 +90,5 @@ def _row(each: TransactionInfo, output: Output) -> dict[str, Any]:
     if output is Output.table:
         began = dt.datetime.fromtimestamp(row.pop("began_ms") / 1000).astimezone()
         row["began"] = began.isoformat(" ", "seconds")
-        row["expires_s"] = None if row["expires_s"] is None else lasting(row["expires_s"])
+        row["expires_s"] = None if row["expires_s"] is None else format_duration(row["expires_s"])
     return row

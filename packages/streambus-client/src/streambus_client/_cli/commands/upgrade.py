@@ -100,7 +100,7 @@ def _wait_until_healthy(
     admin: Admin, timeout_s: float, restarted: ClusterMember | None = None
 ) -> ClusterDescription:
     """Wait until the cluster is healthy and the restarted broker has registered again."""
-    ends_s, told, told_s = time.monotonic() + timeout_s, "", time.monotonic()
+    ends_s, reported, reported_s = time.monotonic() + timeout_s, "", time.monotonic()
     while True:
         try:
             cluster = admin.describe_cluster()
@@ -110,9 +110,9 @@ def _wait_until_healthy(
         if problem is None:
             return cluster
         now_s = time.monotonic()
-        if problem != told and now_s - told_s > 1:
+        if problem != reported and now_s - reported_s > 1:
             say(f"waiting: {problem}")
-            told, told_s = problem, now_s
+            reported, reported_s = problem, now_s
         if now_s > ends_s:
             say(f"timed out after {timeout_s:g} s: {problem}; nothing more is restarted")
             raise typer.Exit(int(ExitCode.CHECK_FAILED))
@@ -126,9 +126,9 @@ def _problem(cluster: ClusterDescription, restarted: ClusterMember | None) -> st
             return f"broker {each.node_id} has not restarted yet"
         if each.state not in _GOOD:
             return f"broker {each.node_id} is {each.state}"
-    for trouble in cluster.troubles:
-        if trouble.problem != "reassigning":
-            return f"{trouble.topic}[{trouble.partition}] is {trouble.problem.replace('_', ' ')}"
+    for failure in cluster.troubles:
+        if failure.problem != "reassigning":
+            return f"{failure.topic}[{failure.partition}] is {failure.problem.replace('_', ' ')}"
     return None
 
 
