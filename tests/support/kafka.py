@@ -165,6 +165,11 @@ class KafkaBroker:
     def __exit__(self, *_: object) -> None:
         self.kill()
 
+    @property
+    def pid(self) -> int:
+        """The process id of the started broker."""
+        return self._process.pid
+
     def start(self) -> None:
         """Start the broker, and wait until it serves.
 

@@ -1,0 +1,1 @@
+"""Production-shaped load on StreamBus and Apache Kafka."""

@@ -1,0 +1,181 @@
+"""The brokers under test.
+
+StreamBus starts anew for each turn. Kafka's JVM needs a long warm-up, so one cluster serves all
+turns and is suspended with SIGSTOP between them.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, suppress
+from importlib import import_module
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import psutil
+
+from bench.security.brokers import certify
+from bench.workloads.clients import SETUP_S_MAX, Job
+from streambus_broker.demo.cluster import local_addresses
+from tests.support.kafka import SERVER_JVM, KafkaBroker
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from bench.workloads.shapes import Shape
+
+_KAFKA = """
+offsets.topic.num.partitions=4
+offsets.topic.replication.factor={count}
+auto.create.topics.enable=false
+# A suspension must not look like a failure.
+broker.session.timeout.ms=3600000
+controller.quorum.fetch.timeout.ms=3600000
+replica.lag.time.max.ms=3600000
+replica.socket.timeout.ms=3600000
+request.timeout.ms=3600000
+# Remove a deleted topic before the next turn.
+log.initial.task.delay.ms=0
+log.segment.delete.delay.ms=50
+"""
+_FIRST_BROKER = """
+listeners=PLAINTEXT://127.0.0.1:{{port}},CONTROLLER://127.0.0.1:{{controller}},SSL://{tls}
+advertised.listeners=PLAINTEXT://127.0.0.1:{{port}},SSL://{tls}
+listener.security.protocol.map=CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT,SSL:SSL
+ssl.client.auth=required
+ssl.keystore.type=PEM
+ssl.keystore.location={keys}/broker.pem
+ssl.truststore.type=PEM
+ssl.truststore.location={keys}/ca.crt
+"""
+_OTHER_BROKER = """
+process.roles=broker
+node.id={node}
+controller.quorum.voters=1@127.0.0.1:{controller}
+listeners=PLAINTEXT://127.0.0.1:{{port}}
+"""
+
+
+class Cluster(NamedTuple):
+    """Running brokers; ``certificates`` is the directory of a client's TLS files, or empty."""
+
+    pids: list[int]
+    kafka_address: str
+    native_address: str = ""
+    certificates: str = ""
+
+    def admin(self, shape: Shape) -> Any:
+        """Return a confluent-kafka admin client, once all brokers have registered."""
+        settings = Job(shape, self.kafka_address, "", self.certificates).kafka_settings()
+        admin = import_module("confluent_kafka.admin").AdminClient(
+            settings | {"reconnect.backoff.max.ms": 100}
+        )
+
+        def complete() -> bool:
+            with suppress(import_module("confluent_kafka").KafkaException):
+                return len(admin.list_topics(timeout=1).brokers) == shape.brokers
+            return False
+
+        wait_for("the brokers to start", complete)
+        return admin
+
+
+def wait_for(what: str, holds: Callable[[], bool]) -> None:
+    """Poll until the condition holds, or raise TimeoutError."""
+    deadline = time.monotonic() + SETUP_S_MAX
+    while not holds():
+        if time.monotonic() > deadline:
+            raise TimeoutError(f"timed out waiting for {what}")
+        time.sleep(0.05)
+
+
+def family(pid: int) -> list[psutil.Process]:
+    """Return a process and its descendants."""
+    process = psutil.Process(pid)
+    return [process, *process.children(recursive=True)]
+
+
+def _kill_family(pid: int) -> None:
+    for process in family(pid):
+        with suppress(psutil.NoSuchProcess):
+            process.kill()
+
+
+@contextmanager
+def streambus(shape: Shape) -> Iterator[Cluster]:
+    """Run a new StreamBus cluster with default settings."""
+    with tempfile.TemporaryDirectory(prefix="streambus-bench-") as home, ExitStack() as stack:
+        native, kafka, http = (local_addresses(shape.brokers) for _ in range(3))
+        voters = ",".join(f"{node}@{address}" for node, address in enumerate(native, 1))
+        pids, certificates = [], ""
+        if shape.feature == "tls":
+            certify(Path(home, "0"))
+            certificates = f"{home}/0/admin"
+        for index in range(shape.brokers):
+            command = [
+                sys.executable, "-m", "streambus_client", "serve", "--node-id", str(index + 1),
+                "--data-dir", f"{home}/{index}", "--listen", native[index], "--http", http[index],
+                "--kafka-listen", kafka[index], "--log-level", "error",
+                *(["--voters", voters] if shape.brokers > 1 else []),
+            ]  # fmt: skip
+            process = stack.enter_context(subprocess.Popen(command, stdout=subprocess.DEVNULL))
+            stack.callback(_kill_family, process.pid)
+            pids.append(process.pid)
+        yield Cluster(pids, ",".join(kafka), ",".join(native), certificates)
+
+
+class Kafka:
+    """A Kafka cluster of ``count`` brokers that lives until ``stack`` closes."""
+
+    def __init__(self, count: int, stack: ExitStack) -> None:
+        home = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="streambus-bench-")))
+        certify(home)
+        keys, self._certificates = home / "security", str(home / "admin")
+        pair = (keys / "broker.key").read_bytes() + (keys / "broker.crt").read_bytes()
+        (keys / "broker.pem").write_bytes(pair)
+        [self._tls] = local_addresses(1)
+
+        def formatted(node: int, settings: str) -> KafkaBroker:
+            folder = home / str(node)
+            folder.mkdir()
+            return KafkaBroker(folder, _KAFKA.format(count=count) + settings, jvm=SERVER_JVM)
+
+        first = formatted(1, _FIRST_BROKER.format(tls=self._tls, keys=keys))
+
+        def start(node: int) -> KafkaBroker:
+            settings = _OTHER_BROKER.format(node=node, controller=first.controller_port)
+            return stack.enter_context(first if node == 1 else formatted(node, settings))
+
+        with ThreadPoolExecutor(count) as pool:
+            self._brokers = list(pool.map(start, range(1, count + 1)))
+
+    @contextmanager
+    def resumed(self, shape: Shape) -> Iterator[Cluster]:
+        """Run the brokers for one turn, then delete its topics and suspend them."""
+        pids = [broker.pid for broker in self._brokers]
+        plain = Cluster(pids, ",".join(broker.address for broker in self._brokers))
+        encrypted = Cluster(pids, self._tls, certificates=self._certificates)
+        for pid in pids:
+            os.kill(pid, signal.SIGCONT)
+        try:
+            yield encrypted if shape.feature == "tls" else plain
+            self._delete_topics(plain.admin(shape))
+        finally:
+            for pid in pids:
+                os.kill(pid, signal.SIGSTOP)
+
+    def _delete_topics(self, admin: Any) -> None:
+        topics = admin.list_topics(timeout=SETUP_S_MAX).topics
+        names = [name for name in topics if not name.startswith("__")]
+        for deleted in admin.delete_topics(names).values():
+            deleted.result()
+        wait_for(
+            "Kafka to delete the topics",
+            lambda: not any(any(b.data.glob(f"{name}-*")) for b in self._brokers for name in names),
+        )

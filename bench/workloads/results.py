@@ -1,0 +1,136 @@
+"""Compute the figures of a turn, search for the sustainable rate, and judge the targets.
+
+The results file holds measurements only. Verdicts are derived from it, so they stay correct when
+one system is measured again.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from bench.report import Row, Sample, at_least, at_most, percentile, ratio_at_least, ratio_at_most
+from bench.workloads.shapes import SHAPES, SYSTEMS, parse_shape
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator
+
+    from bench.workloads.clients import Schedule
+
+SUSTAINABLE = "sustainable rate"
+UNITS = {
+    "delivered": "records/s",
+    "p50": "ms",
+    "p99": "ms",
+    "overdue": "records",
+    "broker CPU": "cores",
+    "client CPU": "cores",
+    "memory": "MB",
+    "backlog read": "MB/s",
+    SUSTAINABLE: "records/s",
+}
+P99_MS_MAX = 100
+_SEARCH_RANGE = (1_000, 256_000)
+_DELIVERED_SHARE = 0.97
+"""Records in flight at the window's edges make the delivered rate vary by a few percent."""
+_TARGETS = (
+    ("listener", "p99", "floor", ratio_at_most(2)),
+    ("listener", "p99", "goal", ratio_at_most(1)),
+    ("listener", "memory", "floor", at_most(125)),
+    ("listener", "memory", "goal", at_most(100)),
+    ("listener", SUSTAINABLE, "goal", ratio_at_least(2)),
+    ("native", "p50", "floor", ratio_at_most(1.5)),
+    ("native", "p50", "goal", ratio_at_most(0.25)),
+    ("native", "p99", "floor", ratio_at_most(1.5)),
+    ("native", "p99", "goal", ratio_at_most(0.25)),
+    ("native", "memory", "floor", at_most(125)),
+    ("native", "memory", "goal", at_most(100)),
+    ("native", SUSTAINABLE, "goal", ratio_at_least(2)),
+)
+
+Figures = dict[str, dict[str, dict[str, float]]]
+"""Medians by shape, system and metric."""
+
+
+def delivery(groups: list[dict[str, Any]], schedule: Schedule) -> dict[str, float]:
+    """Summarise the consumers' reports.
+
+    Records that missed the deadline count with the lowest latencies that they could have had.
+    """
+    window_s, drain_s = schedule.end - schedule.begin, schedule.deadline - schedule.end
+    overdue = [
+        drain_s + n * window_s / schedule.expected
+        for group in groups
+        for n in range(int(schedule.expected) - len(group["latencies"]))
+    ]
+    latencies = sorted([each for group in groups for each in group["latencies"]] + overdue)
+    return {
+        "delivered": sum(group["received"] for group in groups) / len(groups) / window_s,
+        "p50": percentile(latencies, 0.5) * 1e3,
+        "p99": percentile(latencies, 0.99) * 1e3,
+        "overdue": len(overdue),
+    }
+
+
+def sustainable_rate(p99_ms_at: Callable[[int], float], steps: int) -> int:
+    """Bisect on a logarithmic scale; return the highest rate that passed, or 0 if none did."""
+    (low, high), best = _SEARCH_RANGE, 0
+    for _ in range(steps):
+        rate = round(math.isqrt(low * high), -2)
+        if p99_ms_at(rate) < P99_MS_MAX:
+            low = best = rate
+        else:
+            high = rate
+    return best
+
+
+def as_rows(shape: str, system: str, rounds: list[dict[str, float]]) -> Iterator[Row]:
+    """Yield one part of the report: a row for each metric of these rounds."""
+    part = f"{shape}: {system}" + (": search" if SUSTAINABLE in rounds[0] else "")
+    for metric in rounds[0]:
+        sample = Sample(tuple(round(figures[metric], 3) for figures in rounds))
+        what = f"{shape}: {system}: {metric}"
+        yield Row(what, sample.median, UNITS[metric], sample=sample, part=part)
+
+
+def from_rows(rows: Iterable[dict[str, Any]]) -> Figures:
+    """Index stored rows, in the order of `SHAPES` and `SYSTEMS`."""
+    found: Figures = {name: {} for name in SHAPES}
+    for row in rows:
+        shape, system, metric = row["what"].split(": ")
+        found.setdefault(shape, {}).setdefault(system, {})[metric] = row["figure"]
+    return {
+        shape: {name: systems[name] for name in SYSTEMS if name in systems}
+        for shape, systems in found.items()
+        if systems
+    }
+
+
+class Verdict(NamedTuple):
+    """Whether a metric meets its ``level``, floor or goal; None without Kafka's figure."""
+
+    shape: str
+    system: str
+    metric: str
+    level: str
+    met: bool | None
+
+
+def judge(figures: Figures) -> Iterator[Verdict]:
+    """Compare StreamBus's figures with their targets; the baseline is default Kafka."""
+    for shape, systems in figures.items():
+        kafka, targets = systems.get("kafka", {}), list(_TARGETS)
+        offered = at_least(parse_shape(shape).rate * _DELIVERED_SHARE)
+        if offered.met_by(kafka.get("delivered", math.inf)):
+            targets += [(name, "delivered", "floor", offered) for name in ("listener", "native")]
+        for system, metric, level, target in targets:
+            if metric in (ours := systems.get(system, {})):
+                met = Row(metric, ours[metric], "", baseline=kafka.get(metric), target=target).met
+                yield Verdict(
+                    shape, system, metric, level, not is_lower_bound(ours, metric) and met
+                )
+
+
+def is_lower_bound(figures: dict[str, float], metric: str) -> bool:
+    """Whether the true value may be higher, because records missed the deadline."""
+    return UNITS[metric] == "ms" and figures["overdue"] > 0
