@@ -10,6 +10,10 @@ import math
 from typing import TYPE_CHECKING, Any, NamedTuple
 from xml.sax.saxutils import escape
 
+from bench.workloads.results import from_rows, offered_rate
+from bench.workloads.shapes import SHAPES, SYSTEMS
+from bench.workloads.tables import shown
+
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
@@ -21,6 +25,9 @@ _PARTS = {
     "produce, batched, acks=1": "Records written per second",
     "consume, as columns": "Records read per second",
 }
+_COLOURS = dict(zip(SYSTEMS, ("#8795a5", "#4c78a8", "#d9a21b", "#e8590c"), strict=True))
+_DECADE, _THIN_ROW = 85, 12
+"""The length of a factor of ten in latency, and the height of one system's row; in pixels."""
 _STYLE = """\
   <style>
     text { font: 500 13px system-ui, sans-serif; fill: #747c85 }
@@ -110,6 +117,57 @@ def beside_kafka(content: dict[str, Any]) -> str:
         f" {content['machine']['cores']} cores; logarithmic"
     )
     return _picture("StreamBus beside Apache Kafka", lines, y + _GAP, note)
+
+
+def workloads(content: dict[str, Any]) -> str:
+    """Draw the latency of every system in every named shape.
+
+    Args:
+        content: the workloads suite's JSON.
+    """
+    title = "End-to-end latency in ms: p50 (solid) / p99 (pale). Shorter is better."
+    lines = [f'  <text class="title" x="0" y="{_GAP}">{title}</text>']
+    x, y = 0, 2 * _GAP + 4
+    for system, label in SYSTEMS.items():
+        lines += [
+            f'  <rect fill="{_COLOURS[system]}" x="{x}" y="{y - 10}" width="10" height="10"/>',
+            f'  <text x="{x + 15}" y="{y}">{label}</text>',
+        ]
+        x += 7 * len(label) + 40
+    for name, systems in from_rows(content["rows"]).items():
+        if name not in SHAPES:
+            continue
+        y += _THIN_ROW
+        lines += [
+            f'  <text class="title" x="0" y="{y + 14}">{name}</text>',
+            _small(0, y + 28, f"{SHAPES[name].rate:,} records/s"),
+        ]
+        for system, figures in systems.items():
+            if "p99" in figures:
+                y += _THIN_ROW
+                lines += _latency_bar(name, system, figures, y)
+    note = (
+        f"Logarithmic from 1 ms. Clients and brokers share {content['machine']['cores']} cores."
+        " StreamBus fsyncs; default Kafka does not."
+    )
+    return _picture(title, lines, y + _GAP, note)
+
+
+def _latency_bar(shape: str, system: str, figures: dict[str, float], y: int) -> list[str]:
+    p50, p99 = (max(2, round(_DECADE * math.log10(figures[name]))) for name in ("p50", "p99"))
+    label = f"{shown(figures, 'p50')} / {shown(figures, 'p99')}"
+    if not offered_rate(shape).met_by(figures["delivered"]):
+        label += f", delivers {shown(figures, 'delivered')}/s"
+    bar = f'  <rect fill="{_COLOURS[system]}" x="{_LABEL}" y="{y - 9}" height="10"'
+    return [
+        f'{bar} width="{p99}" opacity="0.4"/>',
+        f'{bar} width="{p50}"/>',
+        _small(_LABEL + p99 + 6, y, label),
+    ]
+
+
+def _small(x: int, y: int, text: str) -> str:
+    return f'  <text x="{x}" y="{y}" style="font-size: 11px">{text}</text>'
 
 
 def _picture(title: str, lines: list[str], y: int, note: str) -> str:

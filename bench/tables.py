@@ -18,6 +18,8 @@ from typing import TYPE_CHECKING, Any
 from bench.capacity import answer
 from bench.chart import beside_kafka, throughput
 from bench.report import BENCH, PLOTS, RESULTS, number
+from bench.workloads.results import from_rows
+from bench.workloads.tables import markdown
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -89,6 +91,8 @@ def _summary(suite: str, *, targets_only: bool) -> str:
         f"{machine}, load {' to '.join(map(str, sorted({min(each), max(each)})))}."
         for machine, each in loads.items()
     ]
+    if suite == "workloads":  # four systems side by side, not a figure and its baseline
+        return "\n".join([*machines, "", markdown(from_rows(content["rows"]))])
     return "\n".join([*machines, "", _table(content["rows"], targets_only=targets_only)])
 
 

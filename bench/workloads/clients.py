@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 STAMP = struct.Struct("<d")
 """The prefix of each value: its scheduled time, or 0 for a record sent during setup."""
-SETUP_S_MAX = 90
+SETUP_S_MAX = 60
 _BACKLOG_BYTES = 200_000_000
 _HEADERS = [("type", b"order")]
 _VALUES, _KEYS = 997, 10_007  # primes, so that keys, values and producers combine evenly

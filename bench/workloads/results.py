@@ -9,7 +9,16 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from bench.report import Row, Sample, at_least, at_most, percentile, ratio_at_least, ratio_at_most
+from bench.report import (
+    Row,
+    Sample,
+    Target,
+    at_least,
+    at_most,
+    percentile,
+    ratio_at_least,
+    ratio_at_most,
+)
 from bench.workloads.shapes import SHAPES, SYSTEMS, parse_shape
 
 if TYPE_CHECKING:
@@ -116,11 +125,16 @@ class Verdict(NamedTuple):
     met: bool | None
 
 
+def offered_rate(shape: str) -> Target:
+    """Return the delivered rate that counts as keeping up with a shape."""
+    return at_least(parse_shape(shape).rate * _DELIVERED_SHARE)
+
+
 def judge(figures: Figures) -> Iterator[Verdict]:
     """Compare StreamBus's figures with their targets; the baseline is default Kafka."""
     for shape, systems in figures.items():
         kafka, targets = systems.get("kafka", {}), list(_TARGETS)
-        offered = at_least(parse_shape(shape).rate * _DELIVERED_SHARE)
+        offered = offered_rate(shape)
         if offered.met_by(kafka.get("delivered", math.inf)):
             targets += [(name, "delivered", "floor", offered) for name in ("listener", "native")]
         for system, metric, level, target in targets:

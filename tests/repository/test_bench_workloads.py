@@ -1,0 +1,72 @@
+"""The arithmetic and verdicts of the workloads benchmark."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from bench.chart import workloads
+from bench.report import BENCH, Report
+from bench.workloads.clients import Schedule
+from bench.workloads.results import as_rows, delivery, from_rows, judge, sustainable_rate
+from bench.workloads.shapes import SHAPES, Shape, parse_shape
+from bench.workloads.tables import markdown
+
+TURN = {"delivered": 2000, "p50": 4, "p99": 10, "overdue": 0, "memory": 90}
+
+
+def missed_floors(figures):
+    return {each.metric for each in judge(figures) if each.level == "floor" and each.met is False}
+
+
+def test_missing_records_count_towards_latency():
+    found = delivery([{"received": 90, "latencies": [0.001] * 90}], Schedule(0, 1, 2, 6, 100))
+    assert found == pytest.approx({"delivered": 90, "p50": 1, "p99": 4080, "overdue": 10})
+
+
+@pytest.mark.parametrize("limit", [0, 1_500, 16_000, 70_000])
+def test_search_ends_just_below_the_limit(limit):
+    assert limit / 1.2 <= sustainable_rate(lambda rate: 5 if rate <= limit else 100, 5) <= limit
+
+
+@pytest.mark.parametrize(
+    ("kafka", "native", "missed"),
+    [
+        ({}, {"p99": 15}, set()),
+        ({}, {"p99": 16, "memory": 126}, {"p99", "memory"}),
+        ({}, {"delivered": 1500}, {"delivered"}),
+        ({"delivered": 1800}, {"delivered": 1500}, set()),
+        ({}, {"overdue": 1}, {"p50", "p99"}),
+    ],
+)
+def test_floors_are_judged_against_default_kafka(kafka, native, missed):
+    assert missed_floors({"service": {"kafka": TURN | kafka, "native": TURN | native}}) == missed
+
+
+def test_partial_run_is_merged_and_its_losses_are_shown(tmp_path):
+    slow = TURN | {"p99": 900, "delivered": 1500}
+    for system, turn in (("kafka", TURN), ("native", TURN), ("native", slow)):
+        path = Report("workloads", rows=list(as_rows("service", system, [turn]))).save(tmp_path)
+    content = json.loads(path.read_bytes())
+    figures = from_rows(content["rows"])
+    assert figures == {"service": {"kafka": TURN, "native": slow}}
+    assert "4 / **900** ✗" in markdown(figures)
+    assert "4 / 900, delivers 1,500/s" in workloads(content)
+
+
+def test_custom_shape_is_parsed():
+    assert parse_shape("3,48,8,2,5000,300,zstd") == Shape(3, 48, 8, 2, 5000, 300, "zstd")
+
+
+@pytest.mark.parametrize("text", ["", "huge", "1,2,3", "1,1,1,1,0,1", "1,1,1,1,1,1,gzip"])
+def test_invalid_shape_is_rejected(text):
+    with pytest.raises(ValueError, match="is not a shape"):
+        parse_shape(text)
+
+
+def test_documented_shapes_match_the_code():
+    page = (BENCH.parent / "docs/benchmarks/workloads.md").read_text(encoding="utf-8")
+    for name, shape in SHAPES.items():
+        row = " | ".join([name, *(f"{field:,}" for field in shape[:6])])
+        assert (f"- *{name}*:" if shape.feature else row) in page
