@@ -7,7 +7,7 @@ import json
 from streambus_broker import __version__
 from streambus_broker.kubernetes.documents import documents
 from streambus_broker.kubernetes.values import CHOICES, TOO_FEW_REPLICAS, type_of
-from streambus_broker.kubernetes.writing import write
+from streambus_broker.kubernetes.yaml_writer import write
 from tools import ROOT
 
 FOLDER = ROOT / "deploy" / "kubernetes"

@@ -43,7 +43,7 @@ MUTANTS = (
     Mutant("not-drained", "links.reconciler", "Reconciliation._is_drained", "end.closed and",
            "True or",
            "the last records stay behind", "test_a_promotion_waits_for_open_transactions"),
-    Mutant("wrong-side", "links.planning", "_conflict", "former.generation > source.generation",
+    Mutant("wrong-side", "links.planner", "_conflict", "former.generation > source.generation",
            "former.generation == 1", "the newer side is cut",
            "test_repeated_failover_and_failback_loses_nothing"),
     Mutant("tail-unsynced", "partitions.truncated_records", "CutRecords.save",

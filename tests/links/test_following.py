@@ -10,7 +10,7 @@ import pytest
 
 from streambus_broker.config.addresses import split_address
 from streambus_broker.errors import RefusedError
-from streambus_broker.links.planning import check_patterns, matches
+from streambus_broker.links.planner import check_patterns, matches
 from streambus_broker.network.peers import connect
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer, TopicPartition
 from streambus_client.errors import BrokerError, LinkNotFoundError

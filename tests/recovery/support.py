@@ -8,10 +8,10 @@ from typer.testing import CliRunner
 
 from streambus_broker.commands.recover import recover
 from streambus_broker.environment import Environment
+from streambus_broker.recovery.directory_reader import read_survivor
 from streambus_broker.recovery.plan import make_plan
-from streambus_broker.recovery.reading import read_survivor
 from streambus_broker.recovery.report import describe
-from streambus_broker.recovery.rewriting import rewrite
+from streambus_broker.recovery.rewrite import rewrite
 from streambus_storage.testing import SimulatedScheduler
 
 

@@ -12,7 +12,7 @@ from streambus_broker.controller.schemas import SchemaRecord
 from streambus_broker.errors import DataDirectoryError, RecoveryError
 from streambus_broker.quorum.identity import load_identity, note_damage
 from streambus_broker.recovery.plan import make_plan
-from streambus_broker.recovery.rewriting import rewrite
+from streambus_broker.recovery.rewrite import rewrite
 from streambus_client import AsyncAdmin, AsyncConsumer, AsyncProducer
 from streambus_storage.testing import SimulatedFileSystem
 from tests.cluster.calm import CalmCluster, calm

@@ -14,7 +14,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 import streambus_protocol as protocol
 from streambus_broker import Broker, BrokerConfig, ConfigError, EmbeddedBroker
-from streambus_broker.config.loading import load_config
+from streambus_broker.config.loader import load_config
 from streambus_client import Admin, AsyncConsumer, Producer
 from streambus_raft import MemberStatus, ServerMetrics, Status
 from streambus_storage import ClosedError, LSMTree

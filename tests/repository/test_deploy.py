@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from streambus_broker.config.loading import load_config
+from streambus_broker.config.loader import load_config
 from tests.repository.conftest import ROOT
 from tests.repository.test_distributions import UV, run, wheel_of
 from tests.support.ports import free_ports

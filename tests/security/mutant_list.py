@@ -214,7 +214,7 @@ MUTANTS = (
            "a link reads any folder", "test_a_links_profile_is_no_path"),
     Mutant("49-token-mounted", "kubernetes.documents", "_brokers", "Token': False", "Token': True",
            "a pod may call Kubernetes", "test_pods_of_the_chart_cannot_ask_kubernetes_for_secrets"),
-    Mutant("50-not-renewed", "security.loading", "load_credentials", "_renew(folder)",
+    Mutant("50-not-renewed", "security.loader", "load_credentials", "_renew(folder)",
            "False",
            "a broker never starts again",
            "test_after_four_years_broker_with_ca_starts_and_others_report_remedy"),

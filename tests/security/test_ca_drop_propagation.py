@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.commands.certificates import rotate
 from streambus_broker.security.authority import write_files
-from streambus_broker.security.loading import RELOAD_S
+from streambus_broker.security.loader import RELOAD_S
 from streambus_protocol import MetadataRequest
 from tests.broker.raw import RawClient
 from tests.broker.secured import Certificates

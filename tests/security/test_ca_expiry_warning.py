@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_broker.security.authority import AUTHORITY_DAYS, Authority, AuthorityError
-from streambus_broker.security.checking import check_folder
 from streambus_broker.security.credentials import Credentials
+from streambus_broker.security.local_check import check_folder
 from tests.broker.secured import Certificates
 
 if TYPE_CHECKING:

@@ -14,7 +14,7 @@ from streambus_broker.commands.certificates import rotate
 from streambus_broker.commands.security import init
 from streambus_broker.security.authority import Authority, write_files
 from streambus_broker.security.credentials import Credentials
-from streambus_broker.security.loading import load_credentials
+from streambus_broker.security.loader import load_credentials
 from tests.broker.conftest import config_for
 from tests.broker.security.test_certificates import profile_in
 

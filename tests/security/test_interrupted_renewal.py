@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from streambus_broker.security.credentials import CredentialsError
-from streambus_broker.security.loading import load_credentials
+from streambus_broker.security.loader import load_credentials
 from tests.broker.conftest import config_for
 from tests.broker.secured import Certificates
 

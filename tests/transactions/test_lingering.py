@@ -7,7 +7,12 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from streambus_broker.partitions.lingering import BACKOFF_MARKERS, LINGER_S, LINGER_S_MAX, Lingering
+from streambus_broker.partitions.marker_linger import (
+    BACKOFF_MARKERS,
+    LINGER_S,
+    LINGER_S_MAX,
+    Lingering,
+)
 from streambus_broker.testing import Simulation
 
 if TYPE_CHECKING:

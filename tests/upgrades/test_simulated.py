@@ -28,7 +28,7 @@ MUTANTS = [
         "each.level_max < level", "each.level_max < level and not each.fenced", "rose early",
     ),
     Mutant(
-        "finalised-without-waiting", "liveness.finalizing", "Finalizing.check",
+        "finalised-without-waiting", "liveness.upgrade_finalizer", "Finalizing.check",
         "now_s - self._since_s < after_ms / 1000", "False", "rose early",
     ),
     Mutant(

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from streambus_broker.http.console.matching import (
+from streambus_broker.http.console.predicates import (
     Bounds,
     Subject,
     bounds_of,

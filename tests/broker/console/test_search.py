@@ -17,9 +17,9 @@ import pytest
 from streambus_broker import Broker
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_broker.http.console.live import idle_s
+from streambus_broker.http.console.partition_reader import Reader
 from streambus_broker.http.console.positions import Positions, read_positions, write_positions
 from streambus_broker.http.console.query import parse
-from streambus_broker.http.console.reading import Reader
 from streambus_broker.http.console.search import Budget, Found, find
 from streambus_broker.http.local_connection import LocalConnection
 from streambus_client import Admin, Consumer, Producer

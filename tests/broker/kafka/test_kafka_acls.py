@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from streambus_broker.controller import state_machine
+from streambus_broker.controller.acl_checks import is_allowed
 from streambus_broker.controller.acls import Acl
-from streambus_broker.controller.authorizer import is_allowed
 from streambus_broker.controller.commands import (
     AlterAcls,
     AlterGrants,

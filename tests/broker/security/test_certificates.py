@@ -24,7 +24,7 @@ from streambus_broker.security.authority import (
     write_files,
 )
 from streambus_broker.security.credentials import Credentials, CredentialsError
-from streambus_broker.security.loading import load_credentials
+from streambus_broker.security.loader import load_credentials
 from streambus_client import Admin, Security
 from streambus_client.errors import ClientError, NotAllowedError
 from streambus_protocol import MetadataRequest, RenewCertificateRequest

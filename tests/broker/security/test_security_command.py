@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from streambus_broker.config.loading import load_config
+from streambus_broker.config.loader import load_config
 from streambus_broker.embedded import EmbeddedBroker
-from streambus_broker.security.checking import check_folder
 from streambus_broker.security.credentials import Credentials
+from streambus_broker.security.local_check import check_folder
 from tests.client.cli.test_command_line import streambus as run_here
 
 if TYPE_CHECKING:

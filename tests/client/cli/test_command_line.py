@@ -18,7 +18,7 @@ from typing import IO, NamedTuple
 import pytest
 
 from streambus_client._cli import BUILT_IN, run
-from streambus_client._cli._running import ExitCode, exit_code_for
+from streambus_client._cli._runner import ExitCode, exit_code_for
 from streambus_client.errors import error_for
 from streambus_protocol import ErrorCode
 

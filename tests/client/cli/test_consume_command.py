@@ -15,7 +15,7 @@ import pytest
 
 from streambus_broker import BrokerConfig, EmbeddedBroker
 from streambus_client import Admin, Consumer, Producer
-from streambus_client._cli._reading import batches_until
+from streambus_client._cli._record_reader import batches_until
 from streambus_client.errors import TopicNotFoundError
 from tests.client.cli.test_command_line import TIMEOUT_S, Done, end, start, streambus
 

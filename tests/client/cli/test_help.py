@@ -10,7 +10,7 @@ import pytest
 
 from streambus_client._cli import BUILT_IN, elsewhere
 from streambus_client._cli._help import subcommands
-from streambus_client._cli._running import load_command
+from streambus_client._cli._runner import load_command
 from tests.client.cli.test_command_line import streambus
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from streambus_client._cli._places import Last, parse_place, parse_time
+from streambus_client._cli._positions import Last, parse_place, parse_time
 from streambus_client._types import Timestamp
 
 if TYPE_CHECKING:

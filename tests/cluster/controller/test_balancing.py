@@ -7,7 +7,7 @@ from collections import Counter
 from hypothesis import given
 from hypothesis import strategies as st
 
-from streambus_broker.controller.balancing import Where, rebalance
+from streambus_broker.controller.balancer import Where, rebalance
 from streambus_broker.controller.placement import Load
 from streambus_broker.partitions.rate import WINDOW_S, Rate
 

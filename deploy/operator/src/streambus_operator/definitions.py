@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Any
 
 from streambus_broker.kubernetes.values import CHOICES
-from streambus_broker.kubernetes.writing import write
+from streambus_broker.kubernetes.yaml_writer import write
 from streambus_operator.resources import (
     CLUSTER,
     GRANT,

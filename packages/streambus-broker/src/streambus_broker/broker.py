@@ -34,6 +34,7 @@ from streambus_broker.errors import DataDirectoryError, RefusedError, StoredStat
 from streambus_broker.http.history import History
 from streambus_broker.jobs import Jobs
 from streambus_broker.liveness.control import Control
+from streambus_broker.liveness.defaults_reporter import REPORT_S, DefaultsReporter
 from streambus_broker.liveness.level_2 import stamp_periodically
 from streambus_broker.liveness.log_comparison import CHECK_INTERVAL_S as COMPARE_S
 from streambus_broker.liveness.log_comparison import LogComparison
@@ -41,12 +42,11 @@ from streambus_broker.liveness.losses import note_clean_stop
 from streambus_broker.liveness.outage import CHECK_INTERVAL_S as OUTAGE_CHECK_S
 from streambus_broker.liveness.outage import Outage, why_apart
 from streambus_broker.liveness.registration import IncompatibleReleaseError, Registration
-from streambus_broker.liveness.reporting import REPORT_S, DefaultsReporter
 from streambus_broker.liveness.storage_watch import CHECK_INTERVAL_S, StorageWatch
 from streambus_broker.log.store import LogStore
 from streambus_broker.network.listener import bind
 from streambus_broker.network.server import DataServer
-from streambus_broker.partitions.compacting import Compactor
+from streambus_broker.partitions.compaction_scheduler import Compactor
 from streambus_broker.partitions.fetch_sessions import FetchSessions
 from streambus_broker.partitions.fetcher import Fetchers
 from streambus_broker.partitions.housekeeping import CHECKPOINT_S, Housekeeping
@@ -55,20 +55,20 @@ from streambus_broker.partitions.node import Node
 from streambus_broker.partitions.stamps import CHECK_INTERVAL_S as STAMP_S
 from streambus_broker.partitions.throttle import Throttle
 from streambus_broker.quorum.bootstrap import find_origin
+from streambus_broker.quorum.directory_check import identify, inspect
 from streambus_broker.quorum.identity import keep_group, note_damage, note_repair
-from streambus_broker.quorum.joining import be_taken_in, seeds, withdraw
+from streambus_broker.quorum.join import be_taken_in, seeds, withdraw
 from streambus_broker.quorum.metadata import MetadataQuorum
-from streambus_broker.quorum.opening import identify, inspect
 from streambus_broker.quorum.raft_log import LogGapError
-from streambus_broker.requests.guarding import problems, set_rules, start_maintenance
 from streambus_broker.requests.links import LinksApi
 from streambus_broker.requests.logins import Logins
 from streambus_broker.requests.pipeline import Pipeline
+from streambus_broker.requests.security_setup import problems, set_rules, start_maintenance
 from streambus_broker.requests.table import Handlers, link_rows, make_handlers, make_table
 from streambus_broker.requests.tracing import trace_requests
 from streambus_broker.schemas.registry import Registry
 from streambus_broker.scrubbing.scrubber import Scrubber, scrub
-from streambus_broker.security.loading import load_credentials
+from streambus_broker.security.loader import load_credentials
 from streambus_broker.status.reporter import StatusReporter
 from streambus_broker.status.stalls import CHECK_INTERVAL_S as STALLS_S
 from streambus_broker.status.stalls import Stalls
@@ -217,7 +217,7 @@ class Broker(BrokerAliases):
         await self._open_trees(stack)
         server = DataServer(config, self.logger("network"))
         if config.token:
-            from streambus_broker.quorum.enrolling import enrol  # ssl is slow to import
+            from streambus_broker.quorum.enrollment import enrol  # ssl is slow to import
 
             await enrol(config, self._logger)
         server.credentials = load_credentials(config)

@@ -53,7 +53,7 @@ if TYPE_CHECKING:
     from streambus_client._blocking._producer import Producer
     from streambus_client._blocking._transactions import Transaction
     from streambus_client._cli._json_records import record_as_json
-    from streambus_client._cli._places import parse_time
+    from streambus_client._cli._positions import parse_time
     from streambus_client._group.options import ConsumerHealth, Retry
     from streambus_client._health.assessment import assess_cluster
     from streambus_client._health.report import ClusterFacts, ClusterHealth, HealthProblem
@@ -212,7 +212,7 @@ _HOMES = {
     "TopicListing": "streambus_client._types",
     "TopicPartition": "streambus_client._types",
     "Waiting": "streambus_client._waits",
-    "parse_time": "streambus_client._cli._places",
+    "parse_time": "streambus_client._cli._positions",
 }
 
 

@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from streambus_broker.backup.repository import Repository
-    from streambus_broker.coordinators.pausing import Commits
+    from streambus_broker.coordinators.commit_pause import Commits
     from streambus_broker.environment import ObjectStore
     from streambus_broker.jobs import Jobs
     from streambus_broker.partitions.node import Node

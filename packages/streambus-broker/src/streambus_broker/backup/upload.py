@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 
     from streambus_broker.backup.format import Sealing
     from streambus_broker.backup.repository import Repository
-    from streambus_broker.coordinators.pausing import Commits
+    from streambus_broker.coordinators.commit_pause import Commits
     from streambus_broker.partitions.node import Node
     from streambus_broker.partitions.replica import Replica
     from streambus_protocol import BackupSpan

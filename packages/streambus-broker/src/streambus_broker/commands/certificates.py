@@ -145,7 +145,7 @@ def _check_renewed(authority: Authority, servers: str, timeout_s: float) -> None
         typer.Exit: A broker has an old certificate or does not respond, and would be cut off.
         ClientError: No broker is reachable.
     """
-    from streambus_broker.security.presented import is_accepted
+    from streambus_broker.security.broker_certificates import is_accepted
 
     with Admin(servers, security=Security.chosen(), request_timeout_ms=timeout_s * 1000) as admin:
         known = admin.describe_cluster().members  # also the brokers that are down

@@ -11,16 +11,16 @@ from streambus_broker.commands.confirmation import confirm
 from streambus_broker.commands.output import Output, OutputOption, write_json
 from streambus_broker.environment import Environment
 from streambus_broker.errors import BrokerError, RecoveryError
+from streambus_broker.recovery.directory_reader import read_survivor
 from streambus_broker.recovery.plan import make_plan
-from streambus_broker.recovery.reading import read_survivor
 from streambus_broker.recovery.report import describe, lines_of
-from streambus_broker.recovery.rewriting import rewrite
+from streambus_broker.recovery.rewrite import rewrite
 from streambus_broker.recovery.survey import MAGIC, decode_surveys, encode_surveys
 from streambus_broker.system import require_supported_system
 
 if TYPE_CHECKING:
+    from streambus_broker.recovery.directory_reader import Survivor
     from streambus_broker.recovery.plan import Plan
-    from streambus_broker.recovery.reading import Survivor
     from streambus_broker.recovery.survey import Survey
 
 

@@ -182,8 +182,8 @@ def check(
     Checks certificates, keys and files. Reports brokers that admit anonymous clients, and users
     with unusually broad permissions. Exits with 8 if something is wrong.
     """
-    from streambus_broker.commands.checking import check_cluster
-    from streambus_broker.security.checking import check_data, check_folder, check_password
+    from streambus_broker.commands.security_check import check_cluster
+    from streambus_broker.security.local_check import check_data, check_folder, check_password
 
     folders = [
         each for each in (data_dir / "security", Security.folder_of(profile)) if each.exists()

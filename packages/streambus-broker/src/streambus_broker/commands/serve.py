@@ -18,7 +18,7 @@ from streambus_broker._compat import RENAMED_SETTINGS
 from streambus_broker.commands.flags import FlagParser
 from streambus_broker.commands.supervision import notify, reexec, stop_on_signals
 from streambus_broker.config.broker import BrokerConfig
-from streambus_broker.config.loading import load_config
+from streambus_broker.config.loader import load_config
 from streambus_broker.config.table import setting_text, settings_of
 from streambus_broker.environment import wall_clock_ms
 from streambus_broker.errors import BrokerError, BrokerFailedError, ConfigError

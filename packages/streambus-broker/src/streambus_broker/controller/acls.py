@@ -1,7 +1,7 @@
 """Kafka's ACLs, stored as written. Pure.
 
-`authorizer` evaluates them together with the grants. As in Kafka, an ACL outlives its topic or
-group, and the password of its user.
+`acl_checks` evaluates them together with the grants. As in Kafka, an ACL outlives its
+topic or group, and the password of its user.
 """
 
 from __future__ import annotations

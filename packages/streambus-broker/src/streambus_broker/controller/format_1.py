@@ -18,15 +18,15 @@ from typing import TYPE_CHECKING, Any
 
 import msgpack
 
-from streambus_broker.controller import commands as c
 from streambus_broker.controller import (
+    broker_replacement,
     election,
     placement,
     reassignment,
-    replacing,
     state_machine,
     topics,
 )
+from streambus_broker.controller import commands as c
 from streambus_broker.controller.brokers import NO_BROKER
 from streambus_broker.controller.state import Changes, with_partitions
 from streambus_broker.errors import RefusedError
@@ -324,7 +324,9 @@ def _set_factor(state: ClusterState, command: c.SetReplicationFactor) -> Changes
 
 def _replace_broker(state: ClusterState, command: c.ReplaceBroker) -> Changes:
     changed: dict[str, dict[int, PartitionRecord]] = {}
-    for name, number, record, target in replacing.plan(state, command.old_id, command.new_id):
+    for name, number, record, target in broker_replacement.plan(
+        state, command.old_id, command.new_id
+    ):
         changed.setdefault(name, {})[number] = _move(state, name, record, target)
     old = state.broker(command.old_id)._replace(replaced_by=command.new_id)
     return Changes(_with_changed(state, changed), brokers=(old,))
@@ -332,7 +334,7 @@ def _replace_broker(state: ClusterState, command: c.ReplaceBroker) -> Changes:
 
 def _cancel_replace(state: ClusterState, command: c.CancelReplace) -> Changes:
     changed: dict[str, dict[int, PartitionRecord]] = {}
-    for name, number, record, before in replacing.cancelled(state, command.old_id):
+    for name, number, record, before in broker_replacement.cancelled(state, command.old_id):
         ordered = record._replace(replicas=(*before, *record.adding))
         ordered = election.with_in_sync(ordered, record.in_sync)
         changed.setdefault(name, {})[number] = _move(state, name, ordered, None)

@@ -2,7 +2,7 @@
 
 Rules:
 
-- A grant only allows. `authorizer` combines grants with ACLs, which can also deny.
+- A grant only allows. `acl_checks` combines grants with ACLs, which can also deny.
 - A grant is a right and, for ``read``, ``write`` and ``manage``, a resource. A resource names one
   topic, group, transaction, user or schema subject. A final ``*`` matches all names with that
   prefix.

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller import (
     backup,
+    broker_replacement,
     cluster_version,
     election,
     isr_changes,
@@ -19,7 +20,6 @@ from streambus_broker.controller import (
     quotas,
     reassignment,
     registration,
-    replacing,
     security,
     topics,
 )
@@ -224,8 +224,8 @@ _HANDLERS: dict[type, Callable[..., Changes]] = {
     c.AddJoinToken: join_tokens.add,
     c.UseJoinToken: join_tokens.use,
     c.ChangeSchemas: _change_schemas,
-    c.ReplaceBroker: replacing.begin,
-    c.CancelReplace: replacing.cancel,
+    c.ReplaceBroker: broker_replacement.begin,
+    c.CancelReplace: broker_replacement.cancel,
     c.CreateTopic: topics.create,
     c.AlterTopic: links.alter_topic,
     c.DeleteTopic: topics.delete,

@@ -25,9 +25,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller import commands as c
+from streambus_broker.controller.broker_replacement import held_by
 from streambus_broker.controller.brokers import NO_BROKER
 from streambus_broker.controller.election import NO_LEADER
-from streambus_broker.controller.replacing import held_by
 from streambus_protocol import NamedTuple
 from streambus_raft import Change, ChangeKind, NodeId
 

@@ -6,11 +6,11 @@ import asyncio
 import contextlib
 from typing import TYPE_CHECKING
 
+from streambus_broker.coordinators.commit_pause import Commits
 from streambus_broker.coordinators.coordinator import Coordinator
 from streambus_broker.coordinators.entries import State
 from streambus_broker.coordinators.group.assignor import Placed
 from streambus_broker.coordinators.group.membership import Catalogue
-from streambus_broker.coordinators.pausing import Commits
 from streambus_broker.coordinators.replay import Replay
 from streambus_broker.errors import RefusedError
 from streambus_protocol import COORDINATION_TOPIC, ErrorCode, coordination_partition

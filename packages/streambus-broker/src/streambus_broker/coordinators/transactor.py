@@ -12,7 +12,7 @@ import math
 from functools import partial
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.authorizer import is_allowed
+from streambus_broker.controller.acl_checks import is_allowed
 from streambus_broker.controller.grants import SOME_TOPIC
 from streambus_broker.coordinators import recovery
 from streambus_broker.coordinators.entries import (

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, cast
 
 from starlette.responses import PlainTextResponse
 
-from streambus_broker.controller.authorizer import is_allowed
+from streambus_broker.controller.acl_checks import is_allowed
 from streambus_broker.http.protocol import FREE, HttpProtocol
 
 if TYPE_CHECKING:

@@ -12,8 +12,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller import acls as a
+from streambus_broker.controller.acl_checks import OPERATIONS, is_allowed
 from streambus_broker.controller.acls import Acl
-from streambus_broker.controller.authorizer import OPERATIONS, is_allowed
 from streambus_broker.controller.grants import ADMIN, ROLE, Grant, is_holder
 from streambus_protocol import NamedTuple
 

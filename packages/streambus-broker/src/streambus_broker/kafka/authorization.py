@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_broker.kafka.admin.configs import TOPIC
 from streambus_broker.kafka.topic_ids import UNKNOWN, names_by_id
-from streambus_broker.network.repeats import refuse_repeats
+from streambus_broker.network.duplicate_entries import refuse_repeats
 from streambus_broker.requests.authorizer import CLUSTER, Resource
 from streambus_protocol import NamedTuple
 

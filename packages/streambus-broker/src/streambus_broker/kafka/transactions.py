@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.config.table import DAY_MS
-from streambus_broker.controller.authorizer import is_allowed
+from streambus_broker.controller.acl_checks import is_allowed
 from streambus_broker.coordinators.entries import Participant
 from streambus_broker.coordinators.txn.limits import owner_of
 from streambus_broker.coordinators.txn.state import EPOCHS_END

@@ -1,5 +1,5 @@
 """A cluster's Kubernetes resources: one description, written as manifests or a Helm chart.
 
-Start here: `documents` has the resources, `values` has the options, and `writing` writes both
+Start here: `documents` has the resources, `values` has the options, and `yaml_writer` writes both
 forms. The chart in ``deploy/kubernetes`` is generated from this description.
 """

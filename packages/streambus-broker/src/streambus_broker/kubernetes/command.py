@@ -9,7 +9,7 @@ import typer
 from streambus_broker.errors import BrokerError
 from streambus_broker.kubernetes.documents import documents
 from streambus_broker.kubernetes.values import chosen
-from streambus_broker.kubernetes.writing import Only, resolve, write
+from streambus_broker.kubernetes.yaml_writer import Only, resolve, write
 from streambus_client.errors import InputError
 from streambus_client.inputs import options
 from streambus_client.inputs.documents import check_depth, parse_json

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from streambus_broker.kubernetes.writing import NAME, NAMESPACE, Either, Only, Text, Value
+from streambus_broker.kubernetes.yaml_writer import NAME, NAMESPACE, Either, Only, Text, Value
 
 CLIENTS, HTTP = 9092, 9192
 DATA = "/var/lib/streambus"

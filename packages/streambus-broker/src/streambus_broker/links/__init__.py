@@ -15,6 +15,6 @@ Rules:
     3. A copy stops permanently if the source's log does not continue it (`continuity`).
     4. A reversal syncs the records that it removes to a file before it truncates (`truncation`).
 
-Start here: `planning` decides what the controller does. ``controller/link_records.py`` has the
+Start here: `planner` decides what the controller does. ``controller/link_records.py`` has the
 states. A broker imports this package only once it has a link, or receives a request from one.
 """

@@ -17,7 +17,7 @@ from streambus_broker.controller.link_records import (
 )
 from streambus_broker.errors import RefusedError, UncertainError
 from streambus_broker.links.lag import UNKNOWN
-from streambus_broker.links.planning import Link, check_patterns, matches
+from streambus_broker.links.planner import Link, check_patterns, matches
 from streambus_broker.links.reconciler import finish_all, plan_for, promotion_blocker
 from streambus_broker.links.schemas import PROBLEM
 from streambus_broker.links.source import Listing, open_source

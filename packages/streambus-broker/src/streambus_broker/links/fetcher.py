@@ -17,7 +17,7 @@ from streambus_broker.jobs import set_or_later
 from streambus_broker.links.continuity import detached, why_broken
 from streambus_broker.links.lag import Lag
 from streambus_broker.links.source import FAILURES, TIMEOUT_S, open_source
-from streambus_broker.partitions.importing import append_imported
+from streambus_broker.partitions.import_path import append_imported
 from streambus_broker.partitions.node import call_when_committed
 from streambus_protocol import (
     ErrorCode,
@@ -33,7 +33,7 @@ from streambus_storage import StorageError
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from streambus_broker.links.planning import Link
+    from streambus_broker.links.planner import Link
     from streambus_broker.partitions.node import Node
     from streambus_broker.partitions.replica import Replica
     from streambus_client import AsyncLinkClient

@@ -16,7 +16,7 @@ from streambus_broker.controller.link_records import DRAINING, FOLLOWING, REWIND
 from streambus_broker.errors import RefusedError
 from streambus_broker.links.fetcher import RETRY_S, LedCopy, LinkFetcher
 from streambus_broker.links.offsets import OffsetBarrier
-from streambus_broker.links.planning import MISSING, Link
+from streambus_broker.links.planner import MISSING, Link
 from streambus_broker.links.reconciler import Reconciliation, moved_elsewhere, plan_for
 from streambus_broker.links.schemas import SchemaCopier
 from streambus_broker.links.source import FAILURES, TIMEOUT_S, Listing, open_source, profile_stamp

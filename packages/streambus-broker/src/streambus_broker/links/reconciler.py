@@ -28,7 +28,7 @@ from streambus_broker.controller.link_records import (
 from streambus_broker.coordinators.topic import creation
 from streambus_broker.errors import RefusedError
 from streambus_broker.links.offsets import within
-from streambus_broker.links.planning import MISSING, plan
+from streambus_broker.links.planner import MISSING, plan
 from streambus_broker.links.source import FAILURES, TIMEOUT_S, address_text
 from streambus_protocol import (
     COORDINATION_TOPIC,
@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from streambus_broker.controller.records import TopicRecord
     from streambus_broker.links.local import Local, Survey
     from streambus_broker.links.offsets import OffsetBarrier
-    from streambus_broker.links.planning import Link, Plan
+    from streambus_broker.links.planner import Link, Plan
     from streambus_broker.links.schemas import SchemaCopier
     from streambus_broker.links.source import Listing
     from streambus_broker.partitions.node import Node

@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller.schemas import ID_MAX
-from streambus_broker.links.planning import matches
+from streambus_broker.links.planner import matches
 from streambus_broker.schemas.permissions import topic_of
 
 if TYPE_CHECKING:

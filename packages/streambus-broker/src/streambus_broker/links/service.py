@@ -11,7 +11,7 @@ from streambus_broker.links.admin import alter_link, describe_link
 from streambus_broker.links.link import RunningLink
 from streambus_broker.links.local import Local
 from streambus_broker.links.offsets import follow, set_back
-from streambus_broker.links.planning import Link
+from streambus_broker.links.planner import Link
 from streambus_broker.links.source_handlers import SourceHandlers, catch_up
 from streambus_protocol import (
     AlterLinkRequest,

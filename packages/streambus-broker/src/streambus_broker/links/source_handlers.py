@@ -8,15 +8,15 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.config.table import MIB, setting_text, settings_of
 from streambus_broker.config.topics import TopicSettings
-from streambus_broker.controller.authorizer import is_allowed
+from streambus_broker.controller.acl_checks import is_allowed
 from streambus_broker.controller.link_records import PROMOTED
 from streambus_broker.errors import RefusedError
 from streambus_broker.jobs import set_or_later
 from streambus_broker.links.continuity import common_offset
-from streambus_broker.links.planning import check_patterns, matches
+from streambus_broker.links.planner import check_patterns, matches
 from streambus_broker.log.delayed_fetch import Wait
 from streambus_broker.log.transactions import committed_only
-from streambus_broker.network.repeats import refuse_repeated_partitions
+from streambus_broker.network.duplicate_entries import refuse_repeated_partitions
 from streambus_broker.partitions.append import leading_of
 from streambus_broker.partitions.node import committed
 from streambus_protocol import (

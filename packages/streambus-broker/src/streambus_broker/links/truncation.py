@@ -23,7 +23,7 @@ from streambus_protocol import ErrorCode, iterate_batches
 
 if TYPE_CHECKING:
     from streambus_broker.links.fetcher import LedCopy
-    from streambus_broker.links.planning import Link
+    from streambus_broker.links.planner import Link
     from streambus_broker.partitions.node import Node
     from streambus_protocol import LinkData
 

@@ -17,7 +17,7 @@ from streambus_broker.controller.replication_growth import more_replicas
 from streambus_broker.controller.votes import answers, strangers
 from streambus_broker.errors import BrokerError, RefusedError, UncertainError
 from streambus_broker.jobs import set_or_later
-from streambus_broker.liveness.finalizing import Finalizing
+from streambus_broker.liveness.upgrade_finalizer import Finalizing
 from streambus_protocol import ErrorCode, KeepaliveRequest, KeepaliveResponse
 from streambus_raft.errors import RaftError
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from streambus_broker.errors import RefusedError
 from streambus_broker.log.transactions import encode_marker
 from streambus_broker.partitions.append import append_own
-from streambus_broker.partitions.lingering import Lingering
+from streambus_broker.partitions.marker_linger import Lingering
 from streambus_broker.partitions.node import when_committed
 from streambus_protocol import COORDINATION_TOPIC, ErrorCode, PartitionAnswer
 from streambus_storage import StorageError
@@ -44,7 +44,7 @@ async def write_markers(
 def _write_soon(
     node: Node, markers: Sequence[TransactionMarker]
 ) -> asyncio.Future[PartitionAnswer]:
-    """Write one partition's markers, now or after a moment (`lingering`)."""
+    """Write one partition's markers, now or after a moment (`marker_linger`)."""
     response: asyncio.Future[PartitionAnswer] = node.loop.create_future()
     replica = node.replicas.get(markers[0].partition_id)
     leading = None if replica is None else replica.leading

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from streambus_broker.controller.records import PartitionRecord
-    from streambus_broker.partitions.lingering import Lingering
+    from streambus_broker.partitions.marker_linger import Lingering
     from streambus_broker.partitions.replica_log import ReplicaLog
 
 NO_BROKER = -1

@@ -9,7 +9,7 @@ from __future__ import annotations
 from enum import IntEnum, StrEnum
 from typing import TYPE_CHECKING, Protocol
 
-from streambus_broker.controller.authorizer import denying_acl, is_allowed, right_for
+from streambus_broker.controller.acl_checks import denying_acl, is_allowed, right_for
 from streambus_broker.controller.grants import ADMIN, SOME_TOPIC, Grant
 from streambus_broker.errors import RefusedError
 from streambus_broker.requests.meters import Meters

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from streambus_broker.controller.commands import RevokeCertificates
 from streambus_broker.errors import BrokerError, RefusedError
 from streambus_broker.network.peers import PeerError
-from streambus_broker.quorum.current import check_current
+from streambus_broker.quorum.staleness import check_current
 from streambus_broker.security.principal import Principal, parse_uri, principal_of
 from streambus_protocol import (
     ErrorCode,

@@ -19,7 +19,7 @@ from streambus_broker.log.delayed_fetch import Wait
 from streambus_broker.log.transactions import committed_only
 from streambus_broker.network.calls import Later
 from streambus_broker.network.connection import response_frame
-from streambus_broker.network.repeats import refuse_repeated_partitions
+from streambus_broker.network.duplicate_entries import refuse_repeated_partitions
 from streambus_broker.partitions.replica_selector import InSyncReplica, closest_replica
 from streambus_broker.requests.fast_path import remember_fetch
 from streambus_protocol import (

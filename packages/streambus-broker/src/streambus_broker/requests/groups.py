@@ -8,7 +8,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.authorizer import is_allowed
+from streambus_broker.controller.acl_checks import is_allowed
 from streambus_broker.coordinators.coordinator import unknown_group
 from streambus_broker.coordinators.group.classic import assigned_partitions, classic_members
 from streambus_broker.coordinators.group.membership import check_name

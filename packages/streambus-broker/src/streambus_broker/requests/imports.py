@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from streambus_broker.controller.links import refuse_copy
 from streambus_broker.coordinators.topic import refuse_clients
 from streambus_broker.errors import RefusedError
-from streambus_broker.partitions.importing import import_batches
+from streambus_broker.partitions.import_path import import_batches
 from streambus_protocol import ErrorCode, ImportResponse, ProtocolError
 from streambus_storage import StorageError
 

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.connection import NEVER_TICK
 from streambus_broker.security.attempts import Attempts
-from streambus_broker.security.loading import load_tokens
+from streambus_broker.security.loader import load_tokens
 from streambus_broker.security.login import Channel, Checks, Passed, Slow, begin
 from streambus_broker.security.principal import USER, Principal
 from streambus_protocol import ErrorCode, NamedTuple

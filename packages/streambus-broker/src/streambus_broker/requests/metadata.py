@@ -6,11 +6,11 @@ import asyncio
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker._version import __version__
-from streambus_broker.controller.authorizer import is_allowed
+from streambus_broker.controller.acl_checks import is_allowed
 from streambus_broker.errors import RefusedError
+from streambus_broker.network.duplicate_entries import refuse_repeats
 from streambus_broker.network.lineage import succeeds
 from streambus_broker.network.peers import BROKER_NAME
-from streambus_broker.network.repeats import refuse_repeats
 from streambus_broker.security.principal import BROKER
 from streambus_protocol import (
     COORDINATION_TOPIC,

@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
+from streambus_broker.controller import broker_replacement, replication_growth, state_machine
 from streambus_broker.controller import commands as c
-from streambus_broker.controller import replacing, replication_growth, state_machine
-from streambus_broker.controller.balancing import rebalance
+from streambus_broker.controller.balancer import rebalance
 from streambus_broker.controller.commands import level_of_field
 from streambus_broker.controller.settings import (
     LEVEL,
@@ -153,10 +153,10 @@ class OperationsApi:
         state, old_id, new_id = self._node.state, request.old_id, request.new_id
         command: c.ReplaceBroker | c.CancelReplace
         if request.action == "cancel":
-            moves = replacing.cancelled(state, old_id)
+            moves = broker_replacement.cancelled(state, old_id)
             command = c.CancelReplace(old_id)
         elif request.action in ("begin", "plan"):
-            moves = replacing.plan(state, old_id, new_id)
+            moves = broker_replacement.plan(state, old_id, new_id)
             command = c.ReplaceBroker(old_id, new_id)
         else:
             problem = f"action {request.action[:40]!r} is unknown"

@@ -24,11 +24,11 @@ from streambus_broker.requests.authorizer import (
 )
 from streambus_broker.requests.backup import BackupApi
 from streambus_broker.requests.certificates import CertificatesApi
+from streambus_broker.requests.enrollment import JoiningApi
 from streambus_broker.requests.fetch import FetchApi, encode_fetched
 from streambus_broker.requests.grants import GrantsApi
 from streambus_broker.requests.groups import GroupsApi, without_hidden_topics
 from streambus_broker.requests.imports import ImportsApi
-from streambus_broker.requests.joining import JoiningApi
 from streambus_broker.requests.metadata import MetadataApi
 from streambus_broker.requests.offsets import OffsetsApi
 from streambus_broker.requests.operations import OperationsApi

@@ -18,7 +18,7 @@ from streambus_broker.controller.replication_growth import will_grow
 from streambus_broker.coordinators.topic import creation, refuse_clients
 from streambus_broker.errors import RefusedError, UncertainError
 from streambus_broker.network.calls import Turn
-from streambus_broker.network.repeats import refuse_repeats
+from streambus_broker.network.duplicate_entries import refuse_repeats
 from streambus_protocol import (
     AlterTopicsRequest,
     AlterTopicsResponse,

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.controller.authorizer import is_allowed
+from streambus_broker.controller.acl_checks import is_allowed
 from streambus_broker.errors import SchemaError
 
 if TYPE_CHECKING:

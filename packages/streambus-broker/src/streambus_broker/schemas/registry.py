@@ -11,7 +11,7 @@ import asyncio
 from typing import TYPE_CHECKING, TypeVar
 
 from streambus_broker.errors import RefusedError, SchemaError, UncertainError
-from streambus_broker.quorum.current import check_current
+from streambus_broker.quorum.staleness import check_current
 from streambus_broker.schemas import changes, contents, inheritance
 from streambus_broker.schemas.worker_client import WorkerClient
 from streambus_protocol import ErrorCode, NamedTuple

@@ -2,4 +2,5 @@
 
 Start here: `principal` reads a name out of a certificate, `credentials` makes the contexts of a
 running broker, `authority` signs certificates for the ``streambus security`` command.
+ACLs and grants are evaluated in `controller.acl_checks`, and enforced by `requests.authorizer`.
 """

@@ -143,7 +143,7 @@ def _command(name: str, arguments: list[str]) -> int:
 
         code: int = getattr(import_module(module_name), PLAIN)(arguments)
         return code
-    from streambus_client._cli._running import run_target
+    from streambus_client._cli._runner import run_target
 
     return run_target(name, target, arguments)
 

@@ -1,6 +1,6 @@
 """Reports a command's activity on standard error, once it takes longer than a second.
 
-Clients report their own waits: see ``_StderrHandler`` in ``_running``.
+Clients report their own waits: see ``_StderrHandler`` in ``_runner``.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ import threading
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
-from streambus_client._cli._running import say
+from streambus_client._cli._runner import say
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

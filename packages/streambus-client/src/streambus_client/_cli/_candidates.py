@@ -82,7 +82,7 @@ def _of_command(before: list[str], unfinished: str) -> Iterable[Candidate]:
     if target.endswith(f":{PLAIN}"):
         return _flags_of(target) if unfinished.startswith("-") else []
     from streambus_client._cli._help import parameters, subcommands
-    from streambus_client._cli._running import load_command
+    from streambus_client._cli._runner import load_command
 
     command: Any = load_command(target)
     while given and given[0] in subcommands(command):

@@ -10,7 +10,7 @@ from streambus_client._cli._activity import told
 from streambus_client._cli._admin import admin_of
 from streambus_client._cli._options import DEFAULT_BROKERS, Brokers, Output, OutputOption, TimeoutS
 from streambus_client._cli._output import sized, write_one, write_rows
-from streambus_client._cli._running import ExitCode, say
+from streambus_client._cli._runner import ExitCode, say
 
 _CONTACT_S = 10.0
 """How long `check` waits for any broker; its long timeout is for comparing records."""

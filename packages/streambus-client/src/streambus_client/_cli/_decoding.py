@@ -6,7 +6,7 @@ import base64
 from typing import TYPE_CHECKING
 
 from streambus_client._cli._json_records import Json
-from streambus_client._cli._running import say
+from streambus_client._cli._runner import say
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence

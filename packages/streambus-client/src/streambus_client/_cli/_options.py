@@ -9,7 +9,7 @@ from typing import Annotated, TypeAlias
 
 import typer
 
-from streambus_client._cli._places import Place, parse_place
+from streambus_client._cli._positions import Place, parse_place
 from streambus_client._cli._registry import BROKERS_VARIABLE
 from streambus_client._types import Timestamp
 from streambus_client.inputs import options

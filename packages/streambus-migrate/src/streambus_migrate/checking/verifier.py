@@ -16,7 +16,7 @@ from streambus_migrate.comparison import (
     piece_of_kafka,
 )
 from streambus_migrate.errors import SourceError
-from streambus_migrate.source.fetching import fetch_committed
+from streambus_migrate.source.fetcher import fetch_committed
 from streambus_migrate.source.inventory import EARLIEST, LATEST, offsets_at
 from streambus_migrate.target import State, read_batches, state_of
 from streambus_protocol.errors import ProtocolError

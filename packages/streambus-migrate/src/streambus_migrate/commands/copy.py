@@ -197,7 +197,7 @@ async def _others(cluster: KafkaCluster) -> list[str]:
 
 def _schemas(url: str) -> str:
     """Say how many schemas a registry has, and which command moves them."""
-    from streambus_migrate.schemas.copying import read_versions
+    from streambus_migrate.schemas.copier import read_versions
     from streambus_migrate.schemas.registry import Registry
 
     found = "schemas are not counted without --registry"

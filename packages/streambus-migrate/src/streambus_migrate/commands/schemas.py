@@ -21,7 +21,7 @@ def schemas(
     compared. The command is safe to repeat. Nothing is written if an id belongs to a different
     schema in the target.
     """
-    from streambus_migrate.schemas.copying import copy_schemas
+    from streambus_migrate.schemas.copier import copy_schemas
     from streambus_migrate.schemas.registry import Registry
 
     try:

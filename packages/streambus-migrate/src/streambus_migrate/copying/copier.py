@@ -15,7 +15,7 @@ from streambus_migrate.checking.verifier import verify_tail
 from streambus_migrate.copying.partition import Chunk, PartitionCopy
 from streambus_migrate.copying.throttle import Throttle
 from streambus_migrate.errors import SourceLostError, SourceRefusalError, StoppedError
-from streambus_migrate.source.fetching import MOVED
+from streambus_migrate.source.fetcher import MOVED
 from streambus_migrate.source.inventory import EARLIEST, LATEST, offsets_at
 from streambus_migrate.target import State, state_of
 from streambus_protocol import ProtocolError

@@ -11,7 +11,7 @@ import contextlib
 from typing import TYPE_CHECKING
 
 from streambus_migrate.errors import SourceError
-from streambus_migrate.source.fetching import MOVED
+from streambus_migrate.source.fetcher import MOVED
 from streambus_protocol.errors import BatchError
 from streambus_protocol.kafka import (
     KafkaErrorCode,

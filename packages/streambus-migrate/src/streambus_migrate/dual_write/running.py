@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from streambus_client.errors import ClientError
 from streambus_migrate.clusters import open_clusters
-from streambus_migrate.dual_write.following import Follower, together
 from streambus_migrate.dual_write.gateway import Gateway
+from streambus_migrate.dual_write.replication import Follower, together
 from streambus_migrate.dual_write.routing import Router
 from streambus_migrate.errors import StoppedError
 from streambus_migrate.plan import read_plan

@@ -1,4 +1,4 @@
 """Copy schemas between registries that implement Confluent's REST API.
 
-Start here: ``copying`` plans and runs the copy; ``registry`` is the HTTP client.
+Start here: ``copier`` plans and runs the copy; ``registry`` is the HTTP client.
 """

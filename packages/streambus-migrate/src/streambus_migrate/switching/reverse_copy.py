@@ -16,9 +16,9 @@ from xxhash import xxh3_128_hexdigest
 from streambus_migrate.checkpoints import Checkpoint
 from streambus_migrate.comparison import Record, records_of
 from streambus_migrate.errors import SourceRefusalError, StoppedError
-from streambus_migrate.source.fetching import fetch_committed
+from streambus_migrate.source.fetcher import fetch_committed
 from streambus_migrate.source.inventory import EARLIEST, offsets_at
-from streambus_migrate.source.producing import new_producer_id, produce
+from streambus_migrate.source.producer import new_producer_id, produce
 from streambus_migrate.target import read_batches
 from streambus_protocol import ProducerStamp, decode_columns, iterate_batches, kafka
 

@@ -8,7 +8,7 @@ from streambus_broker.controller.grants import ROLE, held_by, is_admin
 from streambus_protocol import AlterGrantsRequest, AlterGrantsResponse
 
 if TYPE_CHECKING:
-    from streambus_broker.http.console.visit import Context, PageRequest
+    from streambus_broker.http.console.page_request import Context, PageRequest
 
 
 async def access_page(visit: PageRequest) -> Context:

@@ -46,8 +46,8 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping, Sequence
 
     from streambus_broker.controller.records import TopicRecord
-    from streambus_broker.http.console.reading import Extent
-    from streambus_broker.http.console.visit import PageRequest
+    from streambus_broker.http.console.page_request import PageRequest
+    from streambus_broker.http.console.partition_reader import Extent
 
 _TIMEOUT_MS = 10_000
 

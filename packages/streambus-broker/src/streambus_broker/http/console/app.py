@@ -21,8 +21,8 @@ from streambus_broker.http.console.forms import change
 from streambus_broker.http.console.group_page import group_page
 from streambus_broker.http.console.live import live
 from streambus_broker.http.console.overview import overview
+from streambus_broker.http.console.page_request import NotFoundError, PageRequest
 from streambus_broker.http.console.topic_page import read_one, topic_page
-from streambus_broker.http.console.visit import NotFoundError, PageRequest
 from streambus_protocol import ErrorCode, ProtocolError
 
 if TYPE_CHECKING:
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
     from starlette.requests import Request
 
-    from streambus_broker.http.console.visit import Context
+    from streambus_broker.http.console.page_request import Context
     from streambus_broker.http.view import BrokerView
 
     View = Callable[[PageRequest], Awaitable[Context]]

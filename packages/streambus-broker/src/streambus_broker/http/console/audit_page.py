@@ -13,7 +13,7 @@ from streambus_protocol import ReadAuditRequest, ReadAuditResponse
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from streambus_broker.http.console.visit import Context, PageRequest
+    from streambus_broker.http.console.page_request import Context, PageRequest
 
 _ENTRIES = 200
 _BYTES_MAX = 256 * 1024

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from streambus_broker.config.broker import BrokerConfig
 from streambus_broker.config.table import setting_text, settings_of
 from streambus_broker.controller.describe import member_state
-from streambus_broker.http.console.visit import NotFoundError
+from streambus_broker.http.console.page_request import NotFoundError
 from streambus_broker.network.peers import PeerError
 from streambus_protocol import (
     DescribeClusterRequest,
@@ -17,7 +17,7 @@ from streambus_protocol import (
 )
 
 if TYPE_CHECKING:
-    from streambus_broker.http.console.visit import Context, PageRequest
+    from streambus_broker.http.console.page_request import Context, PageRequest
 
 _PARTITIONS_SHOWN, _PARTITIONS_MAX = 200, 1000
 _SECRET = ("token", "oauth_keys")

@@ -5,14 +5,14 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streambus_broker.http.console.formatting import shell_word
-from streambus_broker.http.console.matching import Bounds, bounds_of
+from streambus_broker.http.console.predicates import Bounds, bounds_of
 from streambus_broker.http.console.query import All
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from streambus_broker.http.console.partition_reader import Extent
     from streambus_broker.http.console.query import Node
-    from streambus_broker.http.console.reading import Extent
 
 
 def consume_command(

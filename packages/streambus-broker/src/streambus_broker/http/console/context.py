@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Any
 import jinja2
 
 from streambus_broker.http.console import formatting
-from streambus_broker.http.console.visit import PageRequest
+from streambus_broker.http.console.page_request import PageRequest
 
 if TYPE_CHECKING:
     from starlette.requests import Request
 
-    from streambus_broker.http.console.visit import Context
+    from streambus_broker.http.console.page_request import Context
     from streambus_broker.http.view import BrokerView
 
 _HERE = os.path.dirname(__file__)

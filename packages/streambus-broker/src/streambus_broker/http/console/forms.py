@@ -15,7 +15,7 @@ from starlette.responses import HTMLResponse, Response
 
 from streambus_broker.errors import RefusedError, UncertainError
 from streambus_broker.http.console.actions import ACTIONS
-from streambus_broker.http.console.visit import NotFoundError
+from streambus_broker.http.console.page_request import NotFoundError
 from streambus_broker.http.cross_site import host_of, is_address
 from streambus_broker.http.view import is_open
 from streambus_broker.network.peers import PeerError
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
     from streambus_broker.http.console.actions import Action, Outcome
     from streambus_broker.http.console.context import Console
-    from streambus_broker.http.console.visit import PageRequest
+    from streambus_broker.http.console.page_request import PageRequest
 
 COOKIE = "streambus_console"
 _FORM_BYTES_MAX = 2 * 1024 * 1024

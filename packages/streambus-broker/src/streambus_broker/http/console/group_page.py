@@ -8,15 +8,15 @@ from urllib.parse import urlencode
 from streambus_broker.errors import RefusedError
 from streambus_broker.http.console.formatting import counted, format_duration, number, shell_word
 from streambus_broker.http.console.groups import described, with_progress
+from streambus_broker.http.console.page_request import NotFoundError
 from streambus_broker.http.console.render import preview
 from streambus_broker.http.console.topic_page import read_one
-from streambus_broker.http.console.visit import NotFoundError
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from streambus_broker.http.console.groups import Group, Progress
+    from streambus_broker.http.console.page_request import Context, PageRequest
     from streambus_broker.http.console.render import Preview
-    from streambus_broker.http.console.visit import Context, PageRequest
     from streambus_protocol import GroupMember
 
 _ROWS_SHOWN, _ROWS_MAX = 200, 1000

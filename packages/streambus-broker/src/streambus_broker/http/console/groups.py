@@ -31,8 +31,8 @@ from streambus_protocol import (
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from streambus_broker.http.console.reading import Extent
-    from streambus_broker.http.console.visit import PageRequest
+    from streambus_broker.http.console.page_request import PageRequest
+    from streambus_broker.http.console.partition_reader import Extent
     from streambus_protocol import GroupDescription, GroupMember, GroupPartition
 
 STALLED_MS = 60_000

@@ -13,16 +13,16 @@ from typing import TYPE_CHECKING
 from starlette.responses import Response, StreamingResponse
 
 from streambus_broker.errors import RefusedError
-from streambus_broker.http.console.matching import bounds_of
+from streambus_broker.http.console.page_request import NotFoundError
 from streambus_broker.http.console.positions import (
     NAMED_MAX,
     Positions,
     read_positions,
     write_positions,
 )
+from streambus_broker.http.console.predicates import bounds_of
 from streambus_broker.http.console.search import Budget, find
 from streambus_broker.http.console.topic_page import read_search, rows
-from streambus_broker.http.console.visit import NotFoundError
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
@@ -32,11 +32,11 @@ if TYPE_CHECKING:
 
     from streambus_broker.controller.records import TopicRecord
     from streambus_broker.http.console.context import Console
-    from streambus_broker.http.console.matching import Subject
+    from streambus_broker.http.console.page_request import PageRequest
+    from streambus_broker.http.console.partition_reader import Reader
+    from streambus_broker.http.console.predicates import Subject
     from streambus_broker.http.console.query import Node
-    from streambus_broker.http.console.reading import Reader
     from streambus_broker.http.console.search import Found
-    from streambus_broker.http.console.visit import PageRequest
 
 EACH_S = 1.0
 _STREAMS_MAX = 30

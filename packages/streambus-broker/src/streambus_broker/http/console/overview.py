@@ -13,7 +13,7 @@ from streambus_protocol import DescribeClusterRequest, DescribeClusterResponse, 
 if TYPE_CHECKING:
     from streambus_broker.controller.records import TopicRecord
     from streambus_broker.http.console.groups import Group
-    from streambus_broker.http.console.visit import Context, PageRequest
+    from streambus_broker.http.console.page_request import Context, PageRequest
     from streambus_client import HealthProblem
     from streambus_protocol import ClusterMember
 

@@ -17,8 +17,14 @@ from time import perf_counter
 from typing import TYPE_CHECKING
 
 from streambus_broker.errors import RefusedError
-from streambus_broker.http.console.matching import Subject, is_encoded, may_fit, needles_of, test_of
 from streambus_broker.http.console.positions import NAMED_MAX, Positions
+from streambus_broker.http.console.predicates import (
+    Subject,
+    is_encoded,
+    may_fit,
+    needles_of,
+    test_of,
+)
 from streambus_broker.http.console.query import All, Not, Some
 from streambus_protocol import (
     BatchFlags,
@@ -32,8 +38,8 @@ from streambus_protocol import (
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 
+    from streambus_broker.http.console.partition_reader import Extent, Meanings, Reader
     from streambus_broker.http.console.query import Node
-    from streambus_broker.http.console.reading import Extent, Meanings, Reader
     from streambus_protocol import Columns
 
     _SlowTest = Callable[[Subject], Awaitable[bool]]

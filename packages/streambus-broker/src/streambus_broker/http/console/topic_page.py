@@ -12,7 +12,6 @@ from streambus_broker.errors import RefusedError
 from streambus_broker.http.console.consume_command import consume_command
 from streambus_broker.http.console.formatting import shell_word
 from streambus_broker.http.console.groups import described, with_progress
-from streambus_broker.http.console.matching import Bounds, Subject, bounds_of
 from streambus_broker.http.console.positions import (
     LENGTH_MAX,
     NAMED_MAX,
@@ -20,6 +19,7 @@ from streambus_broker.http.console.positions import (
     read_positions,
     write_positions,
 )
+from streambus_broker.http.console.predicates import Bounds, Subject, bounds_of
 from streambus_broker.http.console.query import All, QueryError, parse
 from streambus_broker.http.console.render import Form, plain, preview, show
 from streambus_broker.http.console.search import Budget, Found, find
@@ -36,9 +36,9 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from streambus_broker.controller.records import TopicRecord
+    from streambus_broker.http.console.page_request import Context, PageRequest
+    from streambus_broker.http.console.partition_reader import Extent
     from streambus_broker.http.console.query import Node
-    from streambus_broker.http.console.reading import Extent
-    from streambus_broker.http.console.visit import Context, PageRequest
 
 PAGE_RECORDS = 50
 _PARTITIONS_SHOWN, _PARTITIONS_MAX = 50, 1000

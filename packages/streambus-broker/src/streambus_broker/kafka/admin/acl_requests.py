@@ -10,8 +10,8 @@ from functools import partial
 from itertools import groupby
 from typing import TYPE_CHECKING, Any
 
+from streambus_broker.controller.acl_checks import is_allowed
 from streambus_broker.controller.acls import Acl
-from streambus_broker.controller.authorizer import is_allowed
 from streambus_broker.controller.commands import AlterAcls, AlterGrants
 from streambus_broker.controller.grants import ADMIN
 from streambus_broker.errors import RefusedError, UncertainError

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.controller.authorizer import is_allowed
+from streambus_broker.controller.acl_checks import is_allowed
 from streambus_broker.coordinators.entries import State
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.group.classic_requests import GroupRequest

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.controller.authorizer import is_allowed
+from streambus_broker.controller.acl_checks import is_allowed
 from streambus_broker.coordinators.entries import Kept
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.group.classic import ClassicGroup, State

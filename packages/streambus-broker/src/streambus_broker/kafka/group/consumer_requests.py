@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.controller.authorizer import is_allowed
+from streambus_broker.controller.acl_checks import is_allowed
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.group.classic import State
 from streambus_broker.kafka.group.classic_requests import GroupRequest, NamedGroups

@@ -11,7 +11,7 @@ from streambus_client._cli._admin import admin_of
 from streambus_client._cli._lines import LINE_BYTES_MAX
 from streambus_client._cli._options import DEFAULT_BROKERS, Brokers, Output, OutputOption, TimeoutS
 from streambus_client._cli._output import write_rows
-from streambus_client._cli._running import say
+from streambus_client._cli._runner import say
 from streambus_client.inputs import options
 from streambus_client.inputs.paths import read_chunks, source_name, too_large
 from streambus_protocol import AuditReader

@@ -10,7 +10,7 @@ from streambus_client import Admin, Consumer, Producer
 from streambus_client._cli._options import DEFAULT_BROKERS, Brokers, Output, OutputOption
 from streambus_client._cli._output import write_rows
 from streambus_client._cli._profile import profile
-from streambus_client._cli._running import say
+from streambus_client._cli._runner import say
 from streambus_client._options import Acks
 from streambus_client.inputs import options
 

@@ -29,7 +29,7 @@ from streambus_client._cli._output import (
     write_one,
     write_rows,
 )
-from streambus_client._cli._running import ExitCode, say
+from streambus_client._cli._runner import ExitCode, say
 from streambus_client._cli.commands import upgrade as upgrading
 from streambus_client.inputs import options
 

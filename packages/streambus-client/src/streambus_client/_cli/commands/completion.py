@@ -10,7 +10,7 @@ from typing import Annotated
 
 import typer
 
-from streambus_client._cli._running import say
+from streambus_client._cli._runner import say
 
 _BASH = r"""# Tab completion of streambus for bash
 _streambus() {

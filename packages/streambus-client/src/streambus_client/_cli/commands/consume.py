@@ -22,19 +22,25 @@ from streambus_client._cli._options import (
     time_of,
     unescape,
 )
-from streambus_client._cli._places import Last, Place
+from streambus_client._cli._positions import Last, Place
 from streambus_client._cli._profile import profile
-from streambus_client._cli._reading import (
+from streambus_client._cli._record_reader import (
     as_member,
     batches_until,
     first_records,
     go_back,
     tail_first,
 )
-from streambus_client._cli._running import say
+from streambus_client._cli._record_writer import (
+    FormatOutput,
+    JsonOutput,
+    Output,
+    Shape,
+    ValueOutput,
+)
+from streambus_client._cli._runner import say
 from streambus_client._cli._signals import delaying_interrupts, interrupted_by_sigterm
 from streambus_client._cli._topics import is_pattern, resolve
-from streambus_client._cli._writing import FormatOutput, JsonOutput, Output, Shape, ValueOutput
 from streambus_client._types import Timestamp
 from streambus_client.errors import ClientError
 

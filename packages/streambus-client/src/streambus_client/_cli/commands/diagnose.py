@@ -21,8 +21,8 @@ import typer
 from streambus_client._cli._admin import admin_of
 from streambus_client._cli._options import DEFAULT_BROKERS, Brokers, TimeoutS
 from streambus_client._cli._profile import profile
-from streambus_client._cli._redacting import redact
-from streambus_client._cli._running import say
+from streambus_client._cli._redaction import redact
+from streambus_client._cli._runner import say
 from streambus_client._security import authorization_of
 from streambus_client._version import __version__
 from streambus_client.errors import ClientError

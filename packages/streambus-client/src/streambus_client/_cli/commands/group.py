@@ -22,8 +22,8 @@ from streambus_client._cli._options import (
     place_of,
 )
 from streambus_client._cli._output import format_duration, write_one, write_rows
-from streambus_client._cli._places import Last
-from streambus_client._cli._running import say
+from streambus_client._cli._positions import Last
+from streambus_client._cli._runner import say
 from streambus_client._types import Timestamp
 from streambus_client.errors import GroupNotFoundError
 from streambus_client.inputs import options

@@ -17,7 +17,7 @@ from streambus_client._cli._options import (
     confirm,
 )
 from streambus_client._cli._output import sized, write_one, write_rows
-from streambus_client._cli._running import ExitCode, say
+from streambus_client._cli._runner import ExitCode, say
 from streambus_client.errors import RequestTimedOutError
 
 app = typer.Typer(

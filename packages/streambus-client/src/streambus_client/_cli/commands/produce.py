@@ -11,6 +11,7 @@ import typer
 from streambus_client import Producer
 from streambus_client._cli._admin import admin_of
 from streambus_client._cli._csv_rows import QuoteError, RowSplitter, split_row
+from streambus_client._cli._line_sender import BadLineError, Sender, Tally
 from streambus_client._cli._lines import (
     LINE_BYTES_MAX,
     Lines,
@@ -23,8 +24,7 @@ from streambus_client._cli._options import (
     unescape,
 )
 from streambus_client._cli._profile import profile
-from streambus_client._cli._running import ExitCode, exit_code_for, say
-from streambus_client._cli._sending import BadLineError, Sender, Tally
+from streambus_client._cli._runner import ExitCode, exit_code_for, say
 from streambus_client.errors import BrokerError, ClientError, InputError
 from streambus_client.inputs import options
 from streambus_client.inputs.paths import (

@@ -19,7 +19,7 @@ from streambus_client._cli._options import (
     confirm,
 )
 from streambus_client._cli._output import write_one, write_rows
-from streambus_client._cli._running import say
+from streambus_client._cli._runner import say
 from streambus_client.errors import SchemaNotFoundError
 from streambus_client.inputs import options
 from streambus_client.inputs.text import read_text

@@ -24,7 +24,7 @@ from streambus_client._cli._options import (
     time_of,
 )
 from streambus_client._cli._output import explained, typed, write_one, write_rows
-from streambus_client._cli._running import ExitCode, exit_code_for, say
+from streambus_client._cli._runner import ExitCode, exit_code_for, say
 from streambus_client._cli._topics import resolve
 from streambus_client.errors import (
     ClientError,

@@ -18,7 +18,7 @@ from streambus_client._cli._options import (
     confirm,
 )
 from streambus_client._cli._output import format_duration, write_one, write_rows
-from streambus_client._cli._running import say
+from streambus_client._cli._runner import say
 
 app = typer.Typer(
     help="List, describe and abort transactions.",

@@ -19,7 +19,7 @@ from streambus_client._cli._options import (
     confirm,
 )
 from streambus_client._cli._output import write_one, write_rows
-from streambus_client._cli._running import ExitCode, say
+from streambus_client._cli._runner import ExitCode, say
 from streambus_client.errors import ClientError
 from streambus_client.inputs import options
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.quorum.current import check_current
+from streambus_broker.quorum.staleness import check_current
 from streambus_broker.requests.audit import NOTE_S, note_head
 from streambus_broker.requests.authorizer import GrantRules
 from streambus_broker.requests.certificates import Renewal
 from streambus_broker.security.audit import MAINTENANCE_INTERVAL_S
-from streambus_broker.security.loading import RELOAD_S
+from streambus_broker.security.loader import RELOAD_S
 from streambus_broker.security.principal import BROKER
 from streambus_protocol import AlterMemberRequest
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from streambus_broker.controller.authorizer import is_allowed
-from streambus_broker.http.console.reading import Reader
+from streambus_broker.controller.acl_checks import is_allowed
+from streambus_broker.http.console.partition_reader import Reader
 from streambus_broker.http.local_connection import LocalConnection
 from streambus_broker.http.view import is_open
 

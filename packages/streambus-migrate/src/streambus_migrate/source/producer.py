@@ -6,7 +6,7 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from streambus_migrate.errors import SourceLostError, SourceRefusalError
-from streambus_migrate.source.fetching import MOVED
+from streambus_migrate.source.fetcher import MOVED
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages.init_producer_id import InitProducerIdRequest
 from streambus_protocol.kafka.messages.produce import (

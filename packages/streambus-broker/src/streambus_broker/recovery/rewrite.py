@@ -17,7 +17,7 @@ from streambus_broker.log.keys import ALL_PARTITIONS, METADATA_END_KEY, repaired
 from streambus_broker.log.store import LogStore
 from streambus_broker.quorum.identity import RECOVERING_KEY, replace_identity
 from streambus_broker.quorum.raft_log import begin_with_snapshot
-from streambus_broker.recovery.reading import (
+from streambus_broker.recovery.directory_reader import (
     SURVEYS_KEY,
     open_log,
     read_shard,
@@ -33,8 +33,8 @@ from streambus_storage import WriteBatch
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
+    from streambus_broker.recovery.directory_reader import Survivor
     from streambus_broker.recovery.plan import Plan
-    from streambus_broker.recovery.reading import Survivor
     from streambus_storage import LSMTree
 
 _FAILED = ("was not recovered", "remove the cause, and run the same command again")

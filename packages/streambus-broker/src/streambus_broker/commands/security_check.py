@@ -6,7 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from streambus_broker.security.checking import Checked, check_backup
+from streambus_broker.security.local_check import Checked, check_backup
 from streambus_client import Admin
 from streambus_client.errors import ClientError
 

@@ -6,7 +6,7 @@ import os
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from streambus_broker.config.loading import find_security
+from streambus_broker.config.loader import find_security
 from streambus_broker.errors import BrokerError
 
 if TYPE_CHECKING:
