@@ -44,8 +44,13 @@ def members(value: object) -> set[str]:
     }
 
 
-@pytest.mark.parametrize("name", MODULES)
-def test_every_public_name_is_documented(name: str, indexed: set[str]) -> None:
+@pytest.mark.timeout(900)  # the build takes 30 CPU seconds
+def test_every_public_name_is_documented(indexed: set[str]) -> None:
+    for name in MODULES:  # one test, so that only one worker builds the site
+        assert_documented(name, indexed)
+
+
+def assert_documented(name: str, indexed: set[str]) -> None:
     module = importlib.import_module(name)
     public = getattr(module, "__all__", None) or [
         each
