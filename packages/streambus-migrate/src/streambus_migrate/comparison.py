@@ -176,7 +176,10 @@ class Comparison:
                     side.open_next(self._stop)
 
     def check_compacted(self) -> None:
-        """Count removed records with no successor; both logs must end at ``stop``."""
+        """Report missing records that compaction cannot explain: no later record has their key.
+
+        Both logs must end at ``stop``.
+        """
         for side in (self._source, self._copy):
             for offset in side.unexplained.values():
                 self.compacted_count -= 1

@@ -86,7 +86,7 @@ def quorum_risk(status: Status, changes: Iterable[Change]) -> str | None:
 
 
 def pending(state: ClusterState, status: Status, broker: BrokerRecord) -> str | None:
-    """Describe a pending change of a broker's role and what it waits for; None for none."""
+    """Describe any pending change of a broker's role, and what it waits for."""
     number = NodeId(broker.broker_id)
     if broker.replaced_by != NO_BROKER:
         leaders = [record.leader for _, _, record in held_by(state, number)]

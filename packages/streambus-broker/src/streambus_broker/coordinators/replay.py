@@ -39,7 +39,7 @@ class Replay:
     def is_of(self) -> PartitionLog | None:
         """The log that this state reflects; None if the state no longer matches it.
 
-        That happens when committed records were truncated, or the log start passed the replay.
+        That happens when committed records were truncated, or deleted before being replayed.
         """
         log, played_to = self._log, self.shard.next_offset
         missed = played_to < log.log_start_offset and played_to > 0

@@ -59,7 +59,7 @@ class Reading:
 
 
 def read_along(address: str, topic: str, expected: list[int]) -> Reading:
-    """Read until the record count from ``expected`` is reached, and no more records follow."""
+    """Consume until ``expected[0]`` records have been read and no more arrive."""
     reading = Reading()
     reported_s = 0.0
     with Consumer(address, topic, start="earliest", fetch_wait_ms=100) as consumer:

@@ -235,7 +235,7 @@ class Registration:
         """Whether the cluster has removed this broker since it registered with this directory.
 
         The response counts only if the other broker has applied the metadata at least up to that
-        registration. A broker that has never registered was not removed: it joins only now.
+        registration. A broker that has never registered is new, not removed.
         """
         number = self._node.config.node_id
         mine = self.own_record()

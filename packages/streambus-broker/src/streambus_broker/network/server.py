@@ -336,7 +336,7 @@ class DataServer:
         )
 
     def hold(self, connection: Connection, size_bytes: int) -> None:
-        """Account for a connection's unfinished frame; pause the connection over the budget.
+        """Account for a connection's unfinished frame; pause the connection if over budget.
 
         The oldest frame is never paused: only a finished frame makes room. Other brokers are not
         counted: a pause would let their registrations expire.

@@ -56,7 +56,7 @@ def read_single(meta: LSMTree, config: BrokerConfig) -> ClusterState:
     """Read the metadata of a single broker as the state of a cluster with this broker alone.
 
     Raises:
-        StoredStateError: The metadata is of another format or invalid, or the settings name other
+        StoredStateError: The metadata is invalid or in another format, or the settings name other
             brokers or another node id.
         StorageError: The tree cannot be read.
     """

@@ -329,7 +329,7 @@ class _Call:
         return await self._registry.change(author, decide)
 
     async def _rules(self, method: str, kind: str, subject: str | None) -> dict[str, str]:
-        """``/config`` and ``/mode``: of all subjects, or of one."""
+        """``/config`` and ``/mode``, globally or for one subject."""
         if method == "GET":
             if subject is not None:
                 self._permissions.check("describe", subject)

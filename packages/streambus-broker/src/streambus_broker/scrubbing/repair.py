@@ -80,7 +80,7 @@ class NotRepairedError(Exception):
 
 
 def span_of(damage: Damage, partition_id: int) -> Span | None:
-    """The part of a damaged range that belongs to one partition's log; None for none. Pure."""
+    """The part of a damaged range that belongs to one partition's log, if any. Pure."""
     lower, upper = partition_prefix(partition_id), partition_prefix(partition_id + 1)
     start, stop = max(damage.start, lower), min(damage.stop, upper)
     if start >= stop:
@@ -150,7 +150,7 @@ class Repairer:
                 await self.repair_span(replica, span, source)
 
     def _write_marks(self, damage: Damage) -> None:
-        """Rewrite the marks beside the logs from memory."""
+        """Rebuild damaged bookkeeping keys, such as log start offsets, from in-memory state."""
         start, stop = damage.start, min(damage.stop, partition_prefix(1))
         if start >= stop:
             return

@@ -119,7 +119,7 @@ class Scrubber:
 
     @property
     def problem(self) -> str | None:
-        """Describe the damage that could not be repaired, and the remedy; None for none."""
+        """Describe any damage that could not be repaired, and its remedy."""
         reasons = [
             f"{each.damage.path} is damaged at byte {each.damage.offset}: {each.reason}"
             for each in self.findings.values()

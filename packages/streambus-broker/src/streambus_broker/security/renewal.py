@@ -52,7 +52,7 @@ def renew_folder(authority: Authority, folder: Path, *, is_new: bool = False) ->
         is_new: Whether the CA replaces the folder's own one, in the same write.
 
     Raises:
-        AuthorityError: A certificate is damaged, or of another cluster.
+        AuthorityError: A certificate is damaged, or belongs to another cluster.
         OSError: The folder cannot be written.
     """
     renewed = []

@@ -165,7 +165,7 @@ class FetchBuffer:
     Attributes:
         undo: readers with their positions before the present call. If an exception interrupts the
             call, its records are taken again.
-        run: records that are being delivered one by one; None for none.
+        run: records that are being delivered one by one, if any.
     """
 
     def __init__(self) -> None:

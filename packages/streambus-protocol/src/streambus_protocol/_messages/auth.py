@@ -63,7 +63,7 @@ class AlterUserRequest(NamedTuple):
 
 
 class UserInfo(NamedTuple):
-    """A user with a password or a grant. ``mechanisms``: of the password; empty without one."""
+    """A user with a password or a grant. ``mechanisms`` is empty if there is no password."""
 
     name: str
     mechanisms: tuple[str, ...]

@@ -155,7 +155,7 @@ def encode_batch(
         keys: as many as values, or None for no keys at all.
         base_timestamp_ms: milliseconds since 1970-01-01 UTC.
         timestamp_deltas: each record's timestamp minus the base timestamp; None for all 0.
-        flat_headers: as many as values, each from ``flatten_headers`` or None; None for none.
+        flat_headers: optional; for each value, the result of ``flatten_headers`` or None.
         offset_deltas: ascending from 0, for a batch with gaps; None for no gaps.
         codec: a Codec number; the batch stays uncompressed if compression would enlarge it.
         flags: BatchFlags bits.

@@ -56,7 +56,7 @@ class Listing(NamedTuple):
 
 
 def sort_names(names: list[str]) -> Listing:
-    """Sort the names of a directory by kind."""
+    """Group a directory's file names by file type."""
     listing = Listing([], [], [], [], CURRENT in names, RESERVE in names, [])
     for name in sorted(names):
         if segment := _SEGMENT.fullmatch(name):

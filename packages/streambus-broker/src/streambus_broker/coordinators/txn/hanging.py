@@ -138,7 +138,7 @@ class HangingTransactions:
                 await self._end(each, commit=state == State.COMMITTED)
 
     async def _end(self, requested: OpenTransaction, *, commit: bool) -> None:
-        """Write a marker, unless the transaction has ended or written since it was seen."""
+        """Write a marker, unless the transaction ended or got new records in the meantime."""
         node = self._node
         if (
             self._open_in(node.replicas.get(requested.partition_id)).get(requested)

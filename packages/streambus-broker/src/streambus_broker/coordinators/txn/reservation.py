@@ -36,7 +36,7 @@ PARTITIONS_MAX = 16
 
 
 def next_transaction(transaction_id: int) -> int | None:
-    """The id of the same producer's next transaction at the same coordinator; None for none."""
+    """The id of the same producer's next transaction at the same coordinator, if any."""
     following = transaction_id + COORDINATION_PARTITIONS
     is_own = transaction_producer(following) == transaction_producer(transaction_id)
     return following if is_own else None

@@ -47,7 +47,7 @@ class Conditions:
                 yield key
 
     def _alike(self, reader: Node, writers: list[Node], key: str) -> list[Node]:
-        """The parts that have the reader's schema under a keyword."""
+        """Return the writer schemas whose subschema at ``key`` equals the reader's."""
         return [each for each in writers if self._is_same(_under(reader, key), _under(each, key))]
 
     def _excludes_less(self, reader: Node, writers: list[Node]) -> bool:
