@@ -37,7 +37,7 @@ STRETCH_MS = 30_000
 
 
 class History(NamedTuple):
-    """A manifest, and whether its restore points can still be restored."""
+    """One manifest of a backup; ``counts`` is True if its restore points are still usable."""
 
     manifest: Manifest
     counts: bool

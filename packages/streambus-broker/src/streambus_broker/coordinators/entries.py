@@ -214,7 +214,7 @@ class ProducerValue(NamedTuple):
         previous: Id and epoch that the same producer had before; None after a takeover.
         committed: Whether the previous epoch ended with a commit.
         repeats_epoch: Whether a transaction has ended in this epoch, as before transactions v2. A
-            late batch then looks like one of the next transaction.
+            late batch then seems to belong to the next transaction.
         owner: The writer whose limit it counts against; empty in entries of version 1.
     """
 

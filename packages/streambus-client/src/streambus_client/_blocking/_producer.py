@@ -247,14 +247,14 @@ class Producer(SendingClient):
         """Begin a transaction, for a ``with`` block: its records are written atomically.
 
         It is committed at the end of the block, and aborted by an exception. Readers see its
-        records once it is committed; a program that dies leaves none. Only the transaction's own
-        ``send`` adds records: a send of the producer inside the block logs a warning.
+        records only after the commit, even if the program crashes. Only the transaction's own
+        ``send`` adds records: calling the producer's ``send`` inside the block logs a warning.
 
         Args:
             consumer: a member of a group. The records that it delivers within the block are
                 committed with the transaction, and delivered again if the transaction is aborted.
-                This gives exactly-once processing. Failures that reading again can fix are not
-                raised then: the next block gets the same records.
+                This gives exactly-once processing. Errors that reprocessing can fix are
+                suppressed: the next block gets the same records.
             records: the consumer's records to commit, if they were read before the block. By
                 default, a block inside a loop over a poll commits the records that the loop has
                 reached, and any other block the whole last poll; several records log a warning.

@@ -178,9 +178,8 @@ class ProducerCore:
     def gives_way(self, where: TopicPartition) -> bool:
         """Whether ``submit`` should wait for a batch to complete, for `GIVE_WAY_S` at most.
 
-        A program that never waits lets the background run once in 5 ms, in a thread or on an event
-        loop. Each batch needs several such turns. The records would pile up in the buffer, while
-        the broker idles.
+        If the caller never blocks, the background sender runs only once every 5 ms, and it needs
+        several runs per batch. Without this wait, records would pile up while the broker idles.
         """
         if not self.accumulator.is_behind(where) or self.session.clock() < self._gives_way_at:
             return False
