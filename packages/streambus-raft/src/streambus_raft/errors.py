@@ -79,7 +79,7 @@ class ProposalTooLargeError(RaftError):
     def __init__(self, command_bytes: int, bytes_max: int) -> None:
         self.command_bytes = command_bytes
         self.bytes_max = bytes_max
-        super().__init__(f"a command of {command_bytes} bytes; the limit is {bytes_max}")
+        super().__init__(f"a command of {command_bytes} bytes exceeds the limit of {bytes_max}")
 
 
 class MembershipError(RaftError):
@@ -340,7 +340,7 @@ class MessageTooLargeError(MessageError):
     def __init__(self, message_bytes: int, bytes_max: int) -> None:
         self.message_bytes = message_bytes
         self.bytes_max = bytes_max
-        super().__init__(f"a message of {message_bytes} bytes; the limit is {bytes_max}")
+        super().__init__(f"a message of {message_bytes} bytes exceeds the limit of {bytes_max}")
 
 
 class MessageMisdirectedError(MessageError):

@@ -46,7 +46,7 @@ def sampled(plan: Plan, bytes_max: int, random: Random) -> Plan:
 
 
 def _windows(plan: Plan, bytes_max: int, random: Random) -> dict[int, tuple[int, int]]:
-    """Choose the range of each partition's saved bytes that is restored."""
+    """Choose which byte range of each partition's backup to restore as a sample."""
     sizes: Counter[int] = Counter()
     for saved in plan.objects:
         for piece in saved.pieces:

@@ -90,7 +90,7 @@ def read_again(address: str, topic: str, total: int) -> float:
 
 
 def main() -> None:
-    """Run the second process."""
+    """Run the demo's consumer process."""
     address, topic = sys.argv[1:]
     expected: list[int] = []
     notifier = threading.Thread(

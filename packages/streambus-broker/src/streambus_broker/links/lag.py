@@ -47,7 +47,7 @@ class Lag:
             self.measured = True
 
     def records(self, high_watermark: int) -> int:
-        """Offsets that the copy lacked at the source's last response; UNKNOWN before one."""
+        """The lag in offsets as of the source's last response; UNKNOWN until it responds."""
         return UNKNOWN if self._source_end == UNKNOWN else max(0, self._source_end - high_watermark)
 
     def time_ms(self, high_watermark: int, now_s: float) -> int:

@@ -9,7 +9,7 @@ says whether it may be in the log:
   overlaps another.
 - ``DUPLICATE_SEQUENCE``: the batch is in the log, but its offset is no longer known.
 - ``UNKNOWN_PRODUCER_ID``: the outcome is unknown; the producer's state was evicted or expired, or
-  never wrote here.
+  the producer never wrote here.
 - ``INVALID_PRODUCER_EPOCH``: the outcome is unknown; a newer epoch of this id has written since.
 
 Everything here follows from the headers of the batches in the log. So followers have it, too, and a

@@ -1,8 +1,8 @@
 """Log compaction: the leader schedules each compaction, and every replica runs it.
 
 One log is cleaned at a time, in slices of less than a millisecond. The event loop serves clients
-between them, and for longer under load. A damaged batch stops one log; the others are cleaned, and
-the broker's health check reports it.
+between slices; these pauses grow under load. A damaged batch stops only its own log's compaction,
+and the broker's health check reports it.
 """
 
 from __future__ import annotations

@@ -5,8 +5,8 @@ bits make it hard to guess, so a batch with a forged id cannot block the produce
 later. Brokers take the numbers in blocks. A block is durable before its first id is given out, and
 a broker that stops leaves the rest of its block unused.
 
-The next epoch of an id is the one after the epoch that the request names; the broker stores no
-state for it. Only the one producer that was given the id asks, and the partitions learn the epoch
+An epoch bump returns the epoch in the request plus one; the broker stores no
+state for it. Only the id's owner requests a bump, and the partitions learn the epoch
 from the batches they see.
 
 Source: KIP-98, KIP-360.

@@ -304,7 +304,7 @@ class GroupCore:
                 claim.progress.hand(reader.position, reader.position)
 
     def check_seek(self, where: TopicPartition) -> None:
-        """Reject a seek that would commit an open transaction's records without it.
+        """Reject a seek that would commit an open transaction's offsets outside it.
 
         Raises:
             TransactionStateError: the transaction has read from the partition.

@@ -387,9 +387,9 @@ class Sender:
         return error_for(ErrorCode.LEADER_NOT_AVAILABLE, str(where))
 
     def expire(self, now: float) -> Callbacks | None:
-        """Fail the batches whose deadline has passed; None if there are none.
+        """Fail the batches whose deadline has passed; return None if no batch expired.
 
-        Otherwise the I/O layer has to wake its waiters, even if no batch has a callback.
+        If any expired, the I/O layer has to wake its waiters, even if none has a callback.
         """
         overdue = self._accumulator.expired(now)
         callbacks: Callbacks = []

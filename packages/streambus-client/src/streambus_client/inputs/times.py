@@ -51,7 +51,7 @@ class Moment(NamedTuple):
 
     Attributes:
         ms: Milliseconds since 1970; an earlier time gives 0.
-        note: The interpretation, for a user who might expect another one; else empty.
+        note: Tells the user how an ambiguous input was interpreted; otherwise empty.
     """
 
     ms: int

@@ -169,7 +169,7 @@ def plan(
         minutes = size_mb / 100 / 60
         say(
             f"{output}: {len(made.moving)} topics with {size_mb:,.0f} MB and {len(made.groups)}"
-            f" groups move: about {minutes:,.1f} minutes at 100 MB/s"
+            f" groups to migrate: about {minutes:,.1f} minutes at 100 MB/s"
         )
         for line in others:
             say(line)

@@ -85,7 +85,7 @@ def _walk(data: bytes, *, verify: bool) -> list[tuple[int, int, _Message]]:
             if magic not in (0, 1):
                 raise UnsupportedBatchError(f"a message of magic {magic} among older ones")
             if stop > len(data) or stop < at + _START.size:
-                raise CorruptBatchError(f"a message declares {length} bytes")
+                raise CorruptBatchError(f"a message has an invalid length of {length} bytes")
             if verify and crc32(data[at + _CHECKED_FROM : stop]) != checksum:
                 raise CorruptBatchError(f"checksum of the message at {offset} does not match")
             at += _START.size

@@ -235,7 +235,7 @@ def _read_bytes(data: bytes, at: int) -> tuple[bytes | None, int]:
     size, at = read_zigzag(data, at)
     if size < 0:
         if size != -1:
-            raise CorruptBatchError(f"a length of {size} in a record")
+            raise CorruptBatchError(f"a record has an invalid field length of {size}")
         return None, at
     if size > len(data) - at:
         raise IndexError
@@ -246,7 +246,7 @@ def read_headers(data: bytes, at: int) -> tuple[FlatHeaders, int]:
     """Read a record's headers; a name that is not UTF-8 is repaired as Kafka's own clients do."""
     count, at = read_zigzag(data, at)
     if not 0 <= count <= len(data) - at:
-        raise CorruptBatchError(f"a record declares {count} headers")
+        raise CorruptBatchError(f"a record has an invalid header count of {count}")
     flat: FlatHeaders = []
     for _ in range(count):
         name, at = _read_bytes(data, at)

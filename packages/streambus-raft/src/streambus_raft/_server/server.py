@@ -218,8 +218,8 @@ class RaftServer:
     async def propose(self, command: BytesLike, *, request: SessionRequest | None = None) -> Any:
         """Replicate ``command``, and return its result once this node has applied it.
 
-        The proposals of one turn of the event loop share a log entry and a sync. So many tasks
-        that propose at once cost little more than one. Cancelling ends the waiting, not the
+        The proposals of one turn of the event loop share a log entry and a sync. Concurrent
+        proposals therefore cost little more than one. Cancelling ends the waiting, not the
         proposal.
 
         Args:

@@ -52,7 +52,7 @@ class ObservedNode(Protocol):
 
 
 class Oracle:
-    """The rules, and the global knowledge that they need."""
+    """Checks Raft's invariants, using a global view of all nodes."""
 
     def __init__(self) -> None:
         self.leaders: dict[Term, NodeId] = {}

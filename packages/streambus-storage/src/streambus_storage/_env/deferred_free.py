@@ -14,10 +14,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 ENTRIES_AT_ONCE = 32
-"""Freeing a value of 64 KiB takes about 7 µs, and a small one 0.1 µs."""
+"""Entries freed per step. Freeing a value of 64 KiB takes about 7 µs, and a small one 0.1 µs."""
 
 BLOCKS_AT_ONCE = 4
-"""A decoded block has about a hundred entries."""
+"""Blocks freed per step. A decoded block has about a hundred entries."""
 
 
 class DeferredFree:

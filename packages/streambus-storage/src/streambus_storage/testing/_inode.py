@@ -173,7 +173,7 @@ class NameChange:
         )
 
     def mapped(self, copy: Callable[[Node], Node]) -> NameChange:
-        """The same change on the copies of its directories and of its node."""
+        """Return this change with its directories and inode replaced by their copies."""
 
         def place(at: tuple[Directory, str] | None) -> tuple[Directory, str] | None:
             return None if at is None else (copy(at[0]), at[1])  # type: ignore[return-value] # a directory's copy is one
