@@ -217,8 +217,11 @@ class Credentials:
             code = getattr(exc, "verify_code", 0)
             if code == _NOT_YET_VALID:
                 raise CredentialsError(self.folder, "they are not valid yet", _SET_CLOCK) from exc
-            problem = f"verification failed: {exc}"
-            raise CredentialsError(self.folder, problem, has_ended=code == _EXPIRED) from exc
+            if code == _EXPIRED:
+                problem = f"{CERTIFICATE} or its CA has expired"
+                remedy = f"`streambus security check` shows the dates; {_RENEW}"
+                raise CredentialsError(self.folder, problem, remedy, has_ended=True) from exc
+            raise CredentialsError(self.folder, f"verification failed: {exc}") from exc
         own = principal_of(certificate)
         if own is None or (own.kind, own.name) != (BROKER, str(self._node_id)):
             whose = "names no broker" if own is None else f"belongs to {own}"
