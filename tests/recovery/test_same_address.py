@@ -31,7 +31,6 @@ class KafkaPrograms:
         common = {"bootstrap.servers": broker.kafka_address, "log_level": 0}
         common |= {"reconnect.backoff.max.ms": 100, "topic.metadata.refresh.interval.ms": 500}
         self.producer = kafka.Producer(common | {"enable.idempotence": True})
-        common["auto.offset.reset"] = "earliest"  # "latest" asks to skip after an invalid offset
         self.consumer = kafka.Consumer(common | {"group.id": "g", "heartbeat.interval.ms": 200})
         self.consumer.subscribe(["t"])
 
@@ -48,15 +47,24 @@ class KafkaPrograms:
         with Producer(broker.address) as producer:
             for value in NEW:
                 producer.send("t", value)
-        # The member may fetch from its old position first; it rewinds when it has rejoined.
-        assert self.read_to(*NEW)[-len(NEW) :] == NEW
+        assert set(self.read_to(NEW[-1])) >= set(NEW)  # a rejoin may repeat records
+        # librdkafka may commit its old position after it has rejoined, and then resume from it.
+        late = kafka.Consumer({"bootstrap.servers": broker.kafka_address, "group.id": "late"})
+        with closing(late):
+            late.commit(offsets=self.lost_position, asynchronous=False)
+            assert late.committed([kafka.TopicPartition("t", 0)], WAIT_S_MAX)[0].offset == 1
 
-    def read_to(self, *last):
+    def read_to(self, last):
         values = []
 
         def has_come():
-            values.extend(one.value() for one in self.consumer.consume(100, 0.1) if not one.error())
-            return tuple(values[-len(last) :]) == last
+            for one in self.consumer.consume(100, 0.1):
+                if not one.error():
+                    values.append(one.value())
+                if one.value() == LOST[-1]:
+                    offset, epoch = one.offset() + 1, one.leader_epoch()
+                    self.lost_position = [kafka.TopicPartition("t", 0, offset, leader_epoch=epoch)]
+            return last in values
 
         wait_until(has_come, "the last record", WAIT_S_MAX)
         return values

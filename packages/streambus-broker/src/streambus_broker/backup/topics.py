@@ -13,7 +13,7 @@ from streambus_broker.backup.restore import restore_records
 from streambus_broker.backup.restored_metadata import narrow_access, returning_access, skip_ids
 from streambus_broker.config.table import parse_setting, setting_text
 from streambus_broker.config.topics import TopicSettings
-from streambus_broker.controller.backup import marked, other_moment, source_of
+from streambus_broker.controller.backup import marked, other_moment, restored_epoch, source_of
 from streambus_broker.controller.state import ClusterState
 from streambus_broker.controller.topic_defaults import (
     AT_CREATION,
@@ -21,7 +21,9 @@ from streambus_broker.controller.topic_defaults import (
     of_topics,
     restored_value,
 )
+from streambus_broker.controller.truncations import TRUNCATIONS_LEVEL, with_truncations
 from streambus_broker.errors import BackupError
+from streambus_protocol import COORDINATION_TOPIC
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -109,6 +111,15 @@ async def restore_cluster(
     saved.load(plan.metadata)
     newest, newest_ms = await _latest_restore_point(repository, plan)
     skip_ids(saved, newest, (await admin.cluster()).cluster_id, (now_ms - newest_ms) // 1000)
+    if saved.cluster.level >= TRUNCATIONS_LEVEL:  # running consumers may commit lost offsets
+        ends = {
+            partition_id: part.end.end_offset
+            for partition_id, part in plan.parts.items()
+            if part.topic != COORDINATION_TOPIC  # `backup.groups` corrects that log
+        }
+        saved.truncations = with_truncations(
+            saved.truncations, saved.topics.values(), ends, restored_epoch(saved)
+        )
     await admin.begin_restore(marked(saved, plan.time_ms))
     names = {part.topic: part.topic for part in plan.parts.values()}
     await restore_records(repository, plan, importer, names, whole=True, on_progress=on_progress)

@@ -101,6 +101,11 @@ def marked(state: ClusterState, time_ms: int) -> bytes:
     return marked.encode()
 
 
+def restored_epoch(saved: ClusterState) -> int:
+    """The first leader epoch of the partitions that are restored from this metadata."""
+    return saved.index + saved.cluster.epochs_from + EPOCHS_AHEAD
+
+
 def is_restoring(state: ClusterState) -> bool:
     """Whether a cluster that had groups is being restored; its logs are still incomplete."""
     topic = state.topics.get(COORDINATION_TOPIC)
@@ -164,7 +169,7 @@ def restore(state: ClusterState, command: c.Restore) -> Changes:
     loads = [each for each in state.loads() if each.able]
     if not loads:
         raise RefusedError(ErrorCode.NOT_ENOUGH_REPLICAS, "no broker is available for partitions")
-    epoch = saved.index + saved.cluster.epochs_from + EPOCHS_AHEAD
+    epoch = restored_epoch(saved)
     topics = tuple(_restored(topic, epoch, loads) for topic in saved.topics.values())
     # All other saved state is restored too, including fields that later releases add.
     saved.topics = {topic.name: topic for topic in topics}

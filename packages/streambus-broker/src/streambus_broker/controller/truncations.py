@@ -1,4 +1,4 @@
-"""Where partitions may have lost committed records: unclean elections and repairs. Pure.
+"""Where partitions may have lost committed records: unclean elections, repairs, restores. Pure.
 
 New records reuse the offsets of the lost ones. So every user of offsets must handle the loss:
 
@@ -43,7 +43,7 @@ def lost_from(known: Truncations, partition_id: int, leader_epoch: int) -> int |
 
 
 def with_truncations(
-    known: Truncations, topics: Iterable[TopicRecord], ends: Mapping[int, int]
+    known: Truncations, topics: Iterable[TopicRecord], ends: Mapping[int, int], epoch_min: int = 0
 ) -> Truncations:
     """Add truncations that take effect with the next leader epoch; drop those of deleted topics.
 
@@ -51,13 +51,14 @@ def with_truncations(
         known: The truncations so far.
         topics: All topics, before their leaders change.
         ends: The end of each surviving log, by partition id.
+        epoch_min: A lower bound of the next leader epochs.
     """
     found = {}
     for record in (each for topic in topics for each in topic.partitions):
         kept = known.get(record.partition_id, ())
         if (end := ends.get(record.partition_id)) is not None:
             earlier = (each for each in kept if each.offset < end)
-            kept = (*earlier, Truncation(record.leader_epoch + 1, end))
+            kept = (*earlier, Truncation(max(record.leader_epoch + 1, epoch_min), end))
         if kept:
             found[record.partition_id] = kept
     return found

@@ -2,8 +2,8 @@
 
 Rules:
     1. A group's offset goes back to the end of the surviving log, so that it skips no new record.
-       The same applies to a native member's late commit that names a leader epoch from before the
-       loss. Kafka clients validate the epochs that they commit themselves.
+       The same applies to a late commit that names a leader epoch from before the loss.
+       librdkafka may send one after it has rejoined, and resumes from it without validation.
     2. An open transaction that has written to such a partition is aborted.
     3. If the coordinator's own log has lost records, all its transactions are aborted, and all its
        transactional ids are fenced.
@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from streambus_broker.controller.truncations import Truncations
+    from streambus_broker.coordinators.entries import Kept
     from streambus_broker.coordinators.shard import Shard
     from streambus_broker.coordinators.txn.state import Transactions
 
@@ -55,6 +56,14 @@ def _without_lost(entry: Entry, known: Truncations) -> Entry:
         return entry
     end = lost_from(known, int(key.part), claim.leader_epoch)
     return entry if end is None else Entry(key, claim.within(end))
+
+
+def surviving_offset(kept: Kept, known: Truncations) -> Kept:
+    """Limit a Kafka client's commit to the surviving records of its leader epoch."""
+    end = lost_from(known, kept.partition_id, kept.leader_epoch)
+    if kept.leader_epoch < 0 or end is None or kept.offset <= end:
+        return kept
+    return kept._replace(offset=end, leader_epoch=-1)
 
 
 def aborts(

@@ -6,7 +6,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller.acl_checks import is_allowed
+from streambus_broker.controller.truncations import lost_from
 from streambus_broker.coordinators.entries import Kept
+from streambus_broker.coordinators.recovery import surviving_offset
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.group.classic import State
 from streambus_broker.kafka.group.classic_requests import GroupRequest, NamedGroups
@@ -141,7 +143,7 @@ class OffsetCommit(GroupRequest):
                         metadata,
                     )
                 )
-        return codes, kept
+        return codes, [surviving_offset(each, state.truncations) for each in kept]
 
     def _is_stale(self, group: Group, partition_id: int) -> bool:
         """Whether the partition has changed its owner since the sender's epoch (KIP-1251)."""
@@ -280,6 +282,10 @@ class OffsetFetch(GroupRequest):
             )
         )
 
+    def _reported_epoch(self, partition_id: int, epoch: int) -> int:
+        """Hide an epoch from before a truncation: a client may repeat it in all later commits."""
+        return epoch if lost_from(self.node.state.truncations, partition_id, epoch) is None else -1
+
     def _offsets(
         self, name: str, topics: Any
     ) -> list[tuple[str, bytes, list[tuple[int, int, int, str, int]]]]:
@@ -320,8 +326,8 @@ class OffsetFetch(GroupRequest):
                     continue
                 claim = claims.get(placed[partition].partition_id) if there else None
                 if claim is not None and claim.offset >= 0:
-                    row = (partition, claim.offset, claim.leader_epoch, claim.metadata, 0)
-                    rows.append(row)
+                    epoch = self._reported_epoch(placed[partition].partition_id, claim.leader_epoch)
+                    rows.append((partition, claim.offset, epoch, claim.metadata, 0))
                 elif claim is not None and claim.leader_epoch == _EARLIEST:
                     rows.append((partition, _EARLIEST, -1, claim.metadata, 0))
                 elif topics is not None:
