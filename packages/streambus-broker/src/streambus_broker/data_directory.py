@@ -41,6 +41,7 @@ _FOREIGN_REMEDY = "nothing was changed; name an empty directory, or one that hol
 _FOREIGN_FILES = {"meta.properties": "a log directory of Kafka", "CURRENT": "a storage tree"}
 _META_MEMTABLE_BYTES = 1024 * 1024
 _META_CACHE_BYTES = 1024 * 1024
+_RESERVE_BYTES_MAX = 4 * 1024 * 1024
 
 
 class DataDirectory:
@@ -77,6 +78,20 @@ class DataDirectory:
                 files.sync_directory(os.path.dirname(new))
             if missing and self._environment.file_system is None:
                 os.chmod(self.path, 0o700)  # file access would bypass authentication
+
+    def renew_reserve(self) -> None:
+        """Release the space kept for this start, and keep at most half the free space for the next.
+
+        The trees spend their own reserves while the broker runs, and another program may take that
+        space. Opening a tree needs a little, and only a running broker can delete topics.
+        """
+        files, path = self._environment.file_system or RealFileSystem(), f"{self.path}/RESERVE"
+        with contextlib.suppress(OSError):  # a broker can run without a reserve
+            if files.exists(path):
+                files.unlink(path)
+            if space := self._environment.measure_disk(self.path):
+                with contextlib.closing(files.create(path)) as file:
+                    file.reserve(min(_RESERVE_BYTES_MAX, space[0] // 2))
 
     def open_meta(self) -> LSMTree:
         """Open the metadata tree; see `errors` for exceptions."""
