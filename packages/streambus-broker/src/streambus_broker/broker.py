@@ -214,6 +214,7 @@ class Broker(BrokerAliases):
             check_tracing()
         self._directory.make()
         await inspect(self._directory, config)
+        self._directory.renew_reserve()
         await self._open_trees(stack)
         server = DataServer(config, self.logger("network"))
         if config.token:
@@ -260,6 +261,10 @@ class Broker(BrokerAliases):
             partitions=len(self.node.logs),
             took_ms=round((time.perf_counter() - began_s) * 1000, 1),
         )
+        if self.kafka_address is not None:
+            from streambus_broker.kafka.growth import announce_growth  # imported only if used
+
+            self.jobs.keep("announce_growth", lambda: announce_growth(self.node))
         if listener is not None:
             self.history = History(self, self.jobs)
             self.jobs.keep("http", lambda: self._serve_http(listener))

@@ -185,6 +185,7 @@ class KafkaConnection(Connection):
         "_order",
         "_pipeline",
         "fast_paths",
+        "sends_without_acks",
         "speaks_tokens",
     )
     offers_binding = False
@@ -202,6 +203,7 @@ class KafkaConnection(Connection):
         self.fast_paths: dict[bytes, FastPath | None] = {}  # by the bytes of API and version
         self._crowded = False
         self._mechanism = ""  # selected by SaslHandshake
+        self.sends_without_acks = False
         self.speaks_tokens = False  # the login's messages come without headers
 
     def data_received(self, data: bytes) -> None:
@@ -344,6 +346,7 @@ class KafkaConnection(Connection):
                 refused = error
         translation = served.translation(request, version, self._node)
         translation.caller = self.principal
+        self.sends_without_acks |= translation.is_silent
         if isinstance(translation, SaslAuthenticate):
             translation.use_mechanism(self._mechanism)
         make = TokenCall if header is TOKEN_HEADER else KafkaCall

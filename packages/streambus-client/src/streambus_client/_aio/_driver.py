@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import os
 import warnings
@@ -13,6 +14,8 @@ import anyio
 
 from streambus_client._aio._pool import AsyncConnectionPool
 from streambus_client._aio._tasks import Tasks, current_loop, start_in
+from streambus_client._network.discovery import discover_brokers, knows_few_brokers
+from streambus_client._network.metadata import SMALL_CLUSTER_AGE_S_MAX
 from streambus_client._network.operations import Call, LeaderCheck, Operation, Parallel, Session
 from streambus_client.errors import ClientClosedError, ClientError, OtherProcessError, unpicklable
 
@@ -35,6 +38,7 @@ class AsyncRunner:
         name: the client's class name, for messages.
         session: the client's session.
         pool: the connections that operations use by default.
+        tasks: the client's background tasks.
 
     Attributes:
         closed: whether the client is closed.
@@ -42,13 +46,16 @@ class AsyncRunner:
         process: the process id of the first call; None before it.
     """
 
-    def __init__(self, name: str, session: Session, pool: AsyncConnectionPool) -> None:
+    def __init__(
+        self, name: str, session: Session, pool: AsyncConnectionPool, tasks: Tasks
+    ) -> None:
         self.closed = False
         self.home: object = None
         self.process: int | None = None
         self._name = name
         self._session = session
         self._pool = pool
+        self._tasks = tasks
 
     def check_open(self) -> None:
         """Bind to the loop on first use; reject calls if closed or from another loop or process."""
@@ -100,10 +107,21 @@ class AsyncRunner:
                     )
                 except ClientError as error:
                     failure = error
+                else:
+                    if knows_few_brokers(self._session) and not self.closed:
+                        self._tasks.keep("discovery", self._discover)
             elif isinstance(effect, Parallel):
                 reply = await self._run_all(effect.operations, pool)
             else:
                 await anyio.sleep(effect.seconds)
+
+    async def _discover(self) -> None:
+        """Watch for new brokers while the client is idle."""
+        with contextlib.suppress(ClientError):  # the program's next call gets the same error
+            while knows_few_brokers(self._session):
+                changes = self._session.cluster.changes
+                await anyio.sleep(SMALL_CLUSTER_AGE_S_MAX)
+                await self.run(discover_brokers(self._session, changes))
 
     async def _run_all(
         self, operations: list[Operation[T]], pool: AsyncConnectionPool
@@ -136,7 +154,7 @@ class AsyncClient:
         self._session = Session(options, anyio.current_time, _log.warning)
         self._tasks = Tasks()
         self._pool = AsyncConnectionPool(self._session, self._tasks)
-        self._runner = AsyncRunner(type(self).__name__, self._session, self._pool)
+        self._runner = AsyncRunner(type(self).__name__, self._session, self._pool, self._tasks)
         self._check_open, self._run = self._runner.check_open, self._runner.run
 
     @property

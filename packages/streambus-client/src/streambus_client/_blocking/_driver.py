@@ -9,6 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn, Self, TypeVar
 
 from streambus_client._blocking import _finalizers
+from streambus_client._blocking._discovery import Discovery
 from streambus_client._blocking._pool import ConnectionPool
 from streambus_client._network.operations import Call, LeaderCheck, Operation, Parallel, Session
 from streambus_client.errors import ClientClosedError, ClientError, unpicklable
@@ -29,12 +30,14 @@ class Runner:
         session: The client's session.
         lock: Guards the session and all client state that depends on it.
         pool: Its connections.
+        discovery: Watches for new brokers while the client is idle.
     """
 
     def __init__(self, options: ClientOptions) -> None:
         self.session = Session(options, time.monotonic, _log.warning)
         self.lock = threading.RLock()
         self.pool = ConnectionPool(self.session)
+        self.discovery = Discovery(self.session, self.run)
 
     def run(self, operation: Operation[T]) -> T:
         """Execute each step that an operation yields, until the operation returns.
@@ -73,6 +76,8 @@ class Runner:
                     )
                 except ClientError as error:
                     failure = error
+                else:
+                    self.discovery.start()
             elif isinstance(effect, Parallel):
                 reply = self._run_all(effect.operations)
             else:
@@ -154,6 +159,7 @@ class Client:
         """Close the connections. Idempotent. Later calls raise ``ClientClosedError``."""
         self._closed = True
         self._pool.close()
+        self._runner.discovery.stop()
 
     def _run(self, operation: Operation[T]) -> T:
         """Execute an operation in the calling thread."""

@@ -1,0 +1,50 @@
+"""Makes Kafka clients refresh their metadata when the cluster has grown to three brokers.
+
+From then on the cluster survives this broker's death, but its clients do only if they know the
+others. Kafka's protocol has no notification; clients refresh when they lose a connection.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from streambus_broker.kafka.connection import KafkaConnection
+
+if TYPE_CHECKING:
+    from streambus_broker.partitions.node import Node
+
+_BROKERS_MIN = 3
+_CHECK_S = 1.0
+
+
+async def announce_growth(node: Node) -> None:
+    """Disconnect the Kafka clients each time that the cluster stops being small."""
+    was_small = False
+    while True:
+        brokers = node.state.brokers.values()
+        if len(brokers) < _BROKERS_MIN:
+            was_small |= node.me is not None  # before that, the metadata may be incomplete
+        elif was_small and sum(not each.fenced for each in brokers) >= _BROKERS_MIN:
+            was_small = False
+            await _disconnect(node)
+        await asyncio.sleep(_CHECK_S)
+
+
+async def _disconnect(node: Node) -> None:
+    """Close each connection after its responses, so that no retry writes a record twice.
+
+    A producer with ``acks=0`` would lose its unread requests, and so keeps its connection.
+    """
+    left = [
+        each
+        for each in node.server.connections
+        if isinstance(each, KafkaConnection) and not each.sends_without_acks
+    ]
+    for connection in left:
+        connection.hold_requests()
+    while left := [each for each in left if not each.transport.is_closing()]:
+        answered = [each for each in left if not each.pending]
+        await asyncio.sleep(_CHECK_S / 4)  # closing with unread requests may discard responses
+        for connection in answered:
+            connection.close()

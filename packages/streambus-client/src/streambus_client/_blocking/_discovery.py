@@ -1,0 +1,84 @@
+"""The thread that runs `_network.discovery` for a blocking client.
+
+It stops before a fork, so that a program without threads of its own can still fork safely. The
+client's next operation starts it again.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import threading
+import weakref
+from queue import Empty, SimpleQueue
+from typing import TYPE_CHECKING
+
+from streambus_client._network.discovery import discover_brokers, knows_few_brokers
+from streambus_client._network.metadata import SMALL_CLUSTER_AGE_S_MAX
+from streambus_client.errors import ClientError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from streambus_client._network.operations import Operation, Session
+
+_JOIN_S = 1.0
+_running: dict[threading.Thread, SimpleQueue[None]] = {}
+
+
+class Discovery:
+    """Watches for new brokers until the client knows enough, is closed, or is dropped.
+
+    Args:
+        session: the client's session.
+        run: the method that runs the client's operations; it is held weakly.
+    """
+
+    def __init__(self, session: Session, run: Callable[[Operation[None]], None]) -> None:
+        stops: SimpleQueue[None] = SimpleQueue()  # unlike an event, safe in signal handlers
+        self._session = session
+        self._stops = stops
+        self._run = weakref.WeakMethod(run, lambda _: stops.put(None))
+        self._started = threading.Lock()  # held while the thread runs
+
+    def start(self) -> None:
+        """Start the thread, if it is needed and does not run."""
+        if knows_few_brokers(self._session) and self._started.acquire(blocking=False):
+            thread = threading.Thread(target=self._watch, name="streambus-discovery", daemon=True)
+            _running[thread] = self._stops
+            with contextlib.suppress(RuntimeError):  # the interpreter is exiting, or at its limit
+                thread.start()
+
+    def stop(self) -> None:
+        """End the thread, without waiting for it."""
+        self._stops.put(None)
+
+    def _watch(self) -> None:
+        try:
+            with contextlib.suppress(ClientError):  # the program's next call gets the same error
+                while knows_few_brokers(self._session) and self._step():
+                    pass
+        finally:
+            del _running[threading.current_thread()]
+            self._started.release()
+
+    def _step(self) -> bool:
+        """Wait for one interval and refresh; return False if the thread has to end."""
+        changes = self._session.cluster.changes
+        with contextlib.suppress(Empty):
+            self._stops.get(timeout=SMALL_CLUSTER_AGE_S_MAX)
+            return False
+        if (run := self._run()) is not None:
+            run(discover_brokers(self._session, changes))
+        return run is not None
+
+
+def _stop_all() -> None:
+    for thread, stops in _running.copy().items():
+        if thread.is_alive() and thread is not threading.current_thread():
+            stops.put(None)
+            thread.join(_JOIN_S)
+
+
+if hasattr(os, "register_at_fork"):  # pragma: no branch - missing where nothing can fork
+    os.register_at_fork(before=_stop_all, after_in_child=_running.clear)

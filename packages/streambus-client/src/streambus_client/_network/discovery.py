@@ -1,0 +1,44 @@
+"""Lets an idle client learn that a small cluster has grown. Pure.
+
+A client that knows only the first broker could not find the others after that broker's death.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_client._network.metadata import SMALL_CLUSTER_BROKERS
+from streambus_client._network.operations import Call
+from streambus_client.errors import ClientError
+from streambus_protocol import MetadataRequest
+
+if TYPE_CHECKING:
+    from streambus_client._network.operations import Operation, Session
+
+
+def knows_few_brokers(session: Session) -> bool:
+    """Whether the client has to watch for new brokers."""
+    return max(len(session.cluster.brokers), len(session.options.addresses)) < SMALL_CLUSTER_BROKERS
+
+
+def discover_brokers(session: Session, changes: int) -> Operation[None]:
+    """Ask one broker for the others, unless the client's own requests keep its metadata fresh.
+
+    Args:
+        session: the client's session.
+        changes: `ClusterView.changes` at the start of the interval.
+
+    Raises:
+        ClientError: a retry would fail too, as with a wrong password.
+    """
+    cluster = session.cluster
+    if cluster.changes != changes:
+        return
+    address = cluster.candidates()[0]
+    try:
+        response = yield Call(address, MetadataRequest(()), session.options.request_timeout_s)
+    except ClientError as error:
+        if not error.retriable:
+            raise
+    else:
+        cluster.apply(response, (), address, session.clock())
