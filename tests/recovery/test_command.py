@@ -31,7 +31,8 @@ def test_a_survivor_of_an_earlier_release_serves_everything(release, tmp_path):
     folder, expected = unpack(release, "cluster-kill", tmp_path), expected_of(release)
     expected = expected["cluster-kill"]
     report = recovered(folder / "2")
-    assert "`streambus topic alter orders -r 3`" in str(report["next_steps"])
+    has_fixed_factor = release in ("d22ac96", "12d05ce1")  # later topics grow with the cluster
+    assert ("`streambus topic alter orders -r 3`" in str(report["next_steps"])) == has_fixed_factor
     for topic in expected["topics"].values():
         topic["replicas"] = [[2]] * len(topic["replicas"])
     with EmbeddedBroker(config_for(folder / "2", node_id=2, group_retention_ms=10**13)) as broker:
