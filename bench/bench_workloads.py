@@ -68,8 +68,14 @@ class Runner:
             if shape.feature and (shape.brokers, shape.feature) not in self._warmed:
                 self._warmed.add((shape.brokers, shape.feature))
                 timing = timing._replace(lead_in_s=timing.lead_in_s + self._options.warm / 5)
-        with running(shape) as cluster:
-            figures = measure(cluster, system, shape, timing)
+        try:
+            with running(shape) as cluster:
+                figures = measure(cluster, system, shape, timing)
+        except Exception:
+            if system.startswith("kafka"):  # its state is unknown: the next turn starts a new one
+                del self._kafkas[shape.brokers]
+                self._warmed.clear()
+            raise
         text = ", ".join(f"{metric} {shown(figures, metric)}" for metric in figures)
         elapsed_s = time.monotonic() - self._began_s
         print(f"{elapsed_s:4.0f} s  {label:18}{system:12}{text}", flush=True)
@@ -85,13 +91,14 @@ class Runner:
 
 def _turns(options: argparse.Namespace) -> Iterator[tuple[str, str, bool]]:
     """Yield shape, system and whether to search; each round starts with another system."""
-    for searching, names in ((False, options.shapes), (True, options.search)):
+    tasks = [(name, False) for name in options.shapes] + [(name, True) for name in options.search]
+    tasks.sort(key=lambda task: parse_shape(task[0]).brokers)  # keeps Kafka's suspensions short
+    for name, searching in tasks:
         for number in range(options.rounds):
             shift = number % len(options.systems)
-            for name in names:
-                for system in options.systems[shift:] + options.systems[:shift]:
-                    if (system, parse_shape(name).feature) != ("native", "java"):
-                        yield name, system, searching
+            for system in options.systems[shift:] + options.systems[:shift]:
+                if (system, parse_shape(name).feature) != ("native", "java"):
+                    yield name, system, searching
 
 
 def _parse(arguments: list[str]) -> argparse.Namespace:

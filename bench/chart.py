@@ -142,9 +142,9 @@ def workloads(content: dict[str, Any]) -> str:
             f'  <text class="title" x="0" y="{y + 14}">{name}</text>',
             _small(0, y + 28, f"{SHAPES[name].rate:,} records/s"),
         ]
-        for system, figures in systems.items():
-            if "p99" in figures:
-                y += _THIN_ROW
+        for system in SYSTEMS:
+            y += _THIN_ROW
+            if "p99" in (figures := systems.get(system, {})):
                 lines += _latency_bar(name, system, figures, y)
     note = (
         f"Logarithmic from 1 ms. Clients and brokers share {content['machine']['cores']} cores."

@@ -96,6 +96,8 @@ class Job(NamedTuple):
             )
             return lambda: [record.value for record in client.poll(timeout=_POLL_S)], client.close
         settings = {"group.id": self.group, "auto.offset.reset": "earliest"}
+        if self.shape.feature == "backlog":  # by default, a full queue pauses fetching for 1 s
+            settings["fetch.queue.backoff.ms"] = "10"
         client = import_module("confluent_kafka").Consumer(self.kafka_settings() | settings)
         client.subscribe([self.topic])
 

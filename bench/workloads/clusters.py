@@ -42,7 +42,7 @@ replica.socket.timeout.ms=3600000
 request.timeout.ms=3600000
 # Remove a deleted topic before the next turn.
 log.initial.task.delay.ms=0
-log.segment.delete.delay.ms=50
+log.segment.delete.delay.ms=200
 """
 _FIRST_BROKER = """
 listeners=PLAINTEXT://127.0.0.1:{{port}},CONTROLLER://127.0.0.1:{{controller}},SSL://{tls}
@@ -79,7 +79,7 @@ class Cluster(NamedTuple):
 
         def complete() -> bool:
             with suppress(import_module("confluent_kafka").KafkaException):
-                return len(admin.list_topics(timeout=1).brokers) == shape.brokers
+                return len(admin.list_topics(timeout=10).brokers) == shape.brokers
             return False
 
         wait_for("the brokers to start", complete)
@@ -166,6 +166,11 @@ class Kafka:
         try:
             yield encrypted if shape.feature == "tls" else plain
             self._delete_topics(plain.admin(shape))
+        except Exception as error:
+            for broker in self._brokers:
+                log = (broker.data.parent / "broker.log").read_text(encoding="utf-8")
+                error.add_note(f"Kafka's log ends with:\n{log[-3000:]}")
+            raise
         finally:
             for pid in pids:
                 os.kill(pid, signal.SIGSTOP)
