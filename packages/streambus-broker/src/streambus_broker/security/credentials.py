@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from streambus_broker.telemetry.logs import Logger
 
 WARN_S = 14 * 86_400
-"""A certificate that has less time left was not renewed: an operator must check it."""
+"""Warn when a certificate expires within this time: it should have been renewed by then."""
 _RENEWED_AT = 1 / 3
 AUTHORITY, AUTHORITY_KEY = "ca.crt", "ca.key"
 CERTIFICATE, KEY = "broker.crt", "broker.key"
