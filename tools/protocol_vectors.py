@@ -84,6 +84,10 @@ MESSAGES: dict[str, tuple[Any, ...]] = {
     "fetch, from leaders": FetchRequest(500, 1, 1 << 23, (_WANTED,)),
     "fetch, from the closest replica": FetchRequest(500, 1, 1 << 23, (_WANTED,), "eu-1a"),
     "fetch, without aborted records": FetchRequest(500, 1, 1 << 23, (_WANTED,), None, True),
+    "fetch, in a session": FetchRequest(
+        500, 1, 1 << 23, (_WANTED,), None, True, 4, (2,), (0,), (17,), (1,)
+    ),
+    "fetched, in a session": FetchResponse(0, (FetchedPartition(0, None, 9, 5, b""),), 5, (2,)),
     "fetched": FetchResponse(0, (FetchedPartition(0, None, 2**40 + 1, 5, b"batches"),)),
     "fetched: go on at broker 2": FetchResponse(0, (FetchedPartition(0, None, 9, 5, b"", 2),)),
     "fetched: go on behind aborted records": FetchResponse(

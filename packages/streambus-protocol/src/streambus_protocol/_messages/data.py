@@ -170,6 +170,11 @@ class FetchRequest(NamedTuple):
     that names its ``rack`` may be redirected to a replica in that rack, and be served by a follower
     (KIP-392). With ``committed`` a reader gets no records of transactions that are open or were
     aborted.
+
+    ``session_epoch`` is -1 without a fetch session, 0 to start one, and then counts its requests.
+    In a session, ``partitions`` are added under the numbers in ``slots``, the slots in ``moved``
+    continue at ``offsets``, and those in ``forgotten`` are removed
+    (docs/formats/fetch-sessions.md).
     """
 
     wait_max_ms: UInt32
@@ -178,6 +183,11 @@ class FetchRequest(NamedTuple):
     partitions: tuple[FetchPartition, ...]
     rack: Annotated[str | None, Since(1)] = None
     committed: Annotated[bool, Since(2)] = False
+    session_epoch: Annotated[Int32, Since(3)] = -1
+    slots: Annotated[tuple[UInt32, ...], Since(3)] = ()
+    moved: Annotated[tuple[UInt32, ...], Since(3)] = ()
+    offsets: Annotated[tuple[Int64, ...], Since(3)] = ()
+    forgotten: Annotated[tuple[UInt32, ...], Since(3)] = ()
 
 
 class FetchedPartition(NamedTuple):
@@ -201,10 +211,16 @@ class FetchedPartition(NamedTuple):
 
 
 class FetchResponse(NamedTuple):
-    """The results, in request order."""
+    """The results, in request order; in a fetch session, those of the ``slots`` that changed.
+
+    ``session_epoch``: the epoch of the session's next request; 0 if the client has to start a new
+    session; -1 if the request used none.
+    """
 
     throttle_ms: UInt32
     partitions: tuple[FetchedPartition, ...]
+    session_epoch: Annotated[Int32, Since(3)] = -1
+    slots: Annotated[tuple[UInt32, ...], Since(3)] = ()
 
 
 class OffsetQuery(NamedTuple):
