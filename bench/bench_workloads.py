@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 _SEARCHED = ["service", "keyed"]
+_SEARCHED_SYSTEMS = ["kafka", "listener", "native"]
 _DRAIN_S = 4
 _WARM_UP = Shape(1, 12, 4, 2, 4_000, 500)
 """Many small requests, so that the JVM compiles Kafka's request path early."""
@@ -94,9 +95,10 @@ def _turns(options: argparse.Namespace) -> Iterator[tuple[str, str, bool]]:
     tasks = [(name, False) for name in options.shapes] + [(name, True) for name in options.search]
     tasks.sort(key=lambda task: parse_shape(task[0]).brokers)  # keeps Kafka's suspensions short
     for name, searching in tasks:
+        systems = options.systems or (_SEARCHED_SYSTEMS if searching else list(SYSTEMS))
         for number in range(options.rounds):
-            shift = number % len(options.systems)
-            for system in options.systems[shift:] + options.systems[:shift]:
+            shift = number % len(systems)
+            for system in systems[shift:] + systems[:shift]:
                 if (system, parse_shape(name).feature) != ("native", "java"):
                     yield name, system, searching
 
@@ -106,7 +108,7 @@ def _parse(arguments: list[str]) -> argparse.Namespace:
     add = parser.add_argument
     add("--shapes", nargs="+", default=[], metavar="SHAPE", help="measure these at their own rate")
     add("--search", nargs="+", default=[], metavar="SHAPE", help="find their sustainable rate")
-    add("--systems", nargs="+", choices=SYSTEMS, default=list(SYSTEMS))
+    add("--systems", nargs="+", choices=SYSTEMS, help="default: all; a search omits kafka-fsync")
     add("--seconds", type=float, default=5, help="length of the measured window")
     add("--lead-in", type=float, default=2, help="seconds of load before each window")
     add("--warm", type=float, default=40, help="seconds of load on a new Kafka cluster")
@@ -132,7 +134,9 @@ def _parse(arguments: list[str]) -> argparse.Namespace:
     except ValueError as error:
         parser.error(str(error))
     if not options.shapes and not options.search:
-        options.shapes, options.search = list(SHAPES), _SEARCHED
+        # The variations come first: their longer lead-in also warms Kafka for the other shapes.
+        options.shapes = sorted(SHAPES, key=lambda name: not SHAPES[name].feature)
+        options.search = _SEARCHED
     return options
 
 
