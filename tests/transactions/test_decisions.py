@@ -65,7 +65,7 @@ LATE_ABORT = Mutant(
 STUCK = Mutant(
     "stuck-before-marker",
     "requests.fetch",
-    "FetchApi._read_one",
+    "FetchApi.read_one",
     "batches, NO_REPLICA, next_offset)",
     "batches, NO_REPLICA, -1)",
     "the answer does not say where to go on behind aborted batches",

@@ -13,7 +13,7 @@ from tests.transactions.scenario import CopyScenario
 MUTANT = Mutant(
     "follower-reads-all",
     "requests.fetch",
-    "FetchApi._read_one",
+    "FetchApi.read_one",
     "committed = request.committed and log.transactions.matters",
     "committed = request.committed and log.leads and log.transactions.matters",
     "followers do not filter",

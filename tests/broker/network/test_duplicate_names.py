@@ -41,7 +41,8 @@ def running() -> Iterator[EmbeddedBroker]:
 )
 def test_native_requests(running: EmbeddedBroker, naming: Callable[[tuple[str, ...]], Any]) -> None:
     with RawClient(running.address) as client:
-        assert len(client.call(naming(("t", "t")))[-1]) == 2
+        response = client.call(naming(("t", "t")))
+        assert len(getattr(response, "partitions", response[-1])) == 2
         assert len(client.call(naming(("no topic",) * 100))[-1]) == 100
         assert client.call(naming(("t",) * 100))[0] == ErrorCode.INVALID_REQUEST
 

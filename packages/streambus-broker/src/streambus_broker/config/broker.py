@@ -318,6 +318,11 @@ class BrokerConfig(ConfigAliases):
     fetch_bytes_max: int = setting(
         16 * MIB, "maximum record bytes in a fetch response", minimum=KIB, maximum=GIB
     )
+    fetch_session_partitions_max: int = setting(
+        50_000, "maximum partitions in all fetch sessions of consumers; further consumers fetch "
+        "without a session",
+        minimum=0, maximum=100_000_000,
+    )  # fmt: skip
     busy_poll_us: int = setting(
         50, "time in µs to busy-poll for the next request, if a core is idle",
         minimum=0, maximum=1000,

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.authorization import Refused, refuse_repeated_parts, split
 from streambus_broker.kafka.fast_path import ID_FROM, ID_TO, make_fast_path
+from streambus_broker.kafka.fetch_session import SessionCall, serve_in_session
 from streambus_broker.kafka.group.classic_requests import GroupRequest
 from streambus_broker.kafka.offsets_topic import may_name_it, renamed
 from streambus_broker.kafka.produce import has_failed
@@ -51,6 +52,11 @@ _PRODUCE_HEADS = frozenset(
     version.to_bytes(4) for version in range(SERVED[0].version_min, SERVED[0].version_max + 1)
 )
 """API key 0 and a version: the first bytes of a frame that may be large."""
+_FETCH = SERVED[1]
+_FETCH_HEADS = frozenset(
+    _FETCH.key.to_bytes(2) + version.to_bytes(2)
+    for version in range(_FETCH.version_min, _FETCH.version_max + 1)
+)
 _IN_FLIGHT_MAX = 100
 """The limit on in-flight requests per connection; reading pauses at this limit."""
 _ENTRIES_MAX = 100_000
@@ -199,7 +205,7 @@ class KafkaConnection(Connection):
         self._pipeline = pipeline
         self._decoder = kafka.FrameDecoder(node.server.handshake_bytes_max)
         self._entries_max = max(_ENTRIES_MAX, _ENTRIES_PER_PARTITION * node.config.partitions_max)
-        self._order: deque[KafkaCall | _Ready] = deque()
+        self._order: deque[KafkaCall | SessionCall | _Ready] = deque()
         self.fast_paths: dict[bytes, FastPath | None] = {}  # by the bytes of API and version
         self._crowded = False
         self._mechanism = ""  # selected by SaslHandshake
@@ -281,6 +287,12 @@ class KafkaConnection(Connection):
 
     def _take_general_way(self, frame: bytes) -> ApiStats | None:
         """Serve any request; return None if the connection was closed instead."""
+        may_fetch = (self.ready or not self.server.wants_login(self)) and not self.speaks_tokens
+        if may_fetch and frame[:4] in _FETCH_HEADS:
+            call = serve_in_session(self._node, self._pipeline, self, frame, self._entries_max // 2)
+            if call is not None:
+                self._order.append(call)
+                return self._pipeline.stats_of(_FETCH.name)
         try:
             header = TOKEN_HEADER if self.speaks_tokens else kafka.read_request_header(frame)
             if header.api_key == API_VERSIONS:

@@ -1,7 +1,7 @@
 """The fast path for Kafka clients: a request that repeats the last one skips translation.
 
-A client that writes or reads one partition sends the same bytes again and again. Only the
-correlation id differs, and the batch or the offset. A fast path keeps the translation of such a
+A client that writes to one partition sends the same bytes again and again. Only the
+correlation id differs, and the batch. A fast path keeps the translation of such a
 request, and a template of its usual response. The native request still passes the pipeline.
 
 Rules:
@@ -18,16 +18,11 @@ import struct
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.kafka.fetch import FetchTranslation, kafka_records
 from streambus_broker.kafka.produce import ProduceTranslation, checked_batch
-from streambus_broker.requests.fetch import NO_REPLICA
 from streambus_protocol import (
     COORDINATION_TOPIC,
-    FetchPartition,
-    FetchRequest,
     ProducePartition,
     ProduceRequest,
-    ProtocolError,
     kafka,
 )
 from streambus_protocol.errors import BatchError
@@ -42,7 +37,7 @@ ID_FROM, ID_TO = 4, 8
 _NUMBERS = struct.Struct(">qqq")
 _MARKS = (0x7FFF_0000_7FFF_0001,) * 3
 """Placeholders for the three numbers that differ between responses."""
-_HEAD, _POSITION, _OFFSET = struct.Struct(">ii"), struct.Struct(">iiq"), struct.Struct(">q")
+_HEAD = struct.Struct(">ii")
 _LENGTH_BYTES = 4
 _LAST_TAGS = b"\0\0\0"
 """In flexible versions, the empty tags of the last partition, its topic, and the message."""
@@ -171,85 +166,21 @@ class ProduceFastPath(FastPath):
         return memoryview(frame)[start:stop]
 
 
-class FetchFastPath(FastPath):
-    """A fetch of one partition, apart from its offset."""
-
-    _before = _behind = b""
-    """The request's bytes between correlation id and offset, and after the offset."""
-
-    def learn(self, frame: bytes) -> bool:
-        """Locate the offset in the translated frame; return False if that is ambiguous."""
-        [one] = self.translation.request.topics[0].partitions
-        offset = one.fetch_offset
-        position = _POSITION.pack(one.partition, one.current_leader_epoch, offset)
-        stop = frame.find(position, self.header.body_at) + _POSITION.size
-        if stop < _POSITION.size or len(frame) > _KEPT_BYTES_MAX:
-            return False
-        self._before, self._behind = frame[ID_TO : stop - _OFFSET.size], frame[stop:]
-        changed = b"".join((frame[:ID_TO], self._before, _OFFSET.pack(~offset), self._behind))
-        try:
-            topics = kafka.decode_request(changed, self.header).topics
-        except ProtocolError:
-            return False
-        return [each.fetch_offset for topic in topics for each in topic.partitions] == [~offset]
-
-    def native(self, frame: bytes) -> FetchRequest | None:
-        """Put the frame's offset into the translated request."""
-        at = ID_TO + len(self._before)
-        if not (
-            len(frame) == at + _OFFSET.size + len(self._behind)
-            and frame.startswith(self._before, ID_TO)
-            and frame.endswith(self._behind)
-            and self._is_open()
-        ):
-            return None
-        request = self.translation.native
-        topic, number, _, *rest = request.partitions[0]
-        wanted = FetchPartition(topic, number, *_OFFSET.unpack_from(frame, at), *rest)
-        changed: FetchRequest = request._replace(partitions=(wanted,))
-        return changed
-
-    def to_response(self, found: Any, correlation_id: int) -> bytes | None:
-        """Build the fetch response for a partition without transactions."""
-        [(error, _, watermark, log_start, batches, replica, next_offset)] = found
-        if error or replica != NO_REPLICA or next_offset >= 0 or self._log.transactions.matters:
-            return None
-        try:
-            records, _ = kafka_records(batches)
-        except BatchError:
-            return None
-        before, between = self._template
-        numbers, length = _NUMBERS.pack(watermark, watermark, log_start), self._length(len(records))
-        return _frame(correlation_id, before, numbers, between, length, records, self._tags)
-
-    @cached_property
-    def _template(self) -> tuple[bytes, bytes]:
-        before, behind = self._cut([(0, None, *_MARKS[1:], b"", NO_REPLICA, -1)])
-        return before, behind.removesuffix(self._length(0) + self._tags)
-
-
 def make_fast_path(
     translation: Translation, header: kafka.RequestHeader, frame: bytes, stats: ApiStats
 ) -> FastPath | None:
     """Create the fast path for a request that passed the pipeline; None if ineligible."""
     request, node = translation.request, translation.node
-    kind: type[ProduceFastPath | FetchFastPath]
-    if isinstance(translation, ProduceTranslation):
-        kind = ProduceFastPath
-        named = [(t.name, p.partition_index) for t in request.topic_data for p in t.partition_data]
-        is_single = len(request.topic_data) == len(named) == 1
-    elif isinstance(translation, FetchTranslation):
-        kind = FetchFastPath
-        named = [(t.topic, p.partition) for t in request.topics for p in t.partitions]
-        is_single = len(request.topics) == len(named) == 1
-    else:
+    if not isinstance(translation, ProduceTranslation):
         return None
+    named = [(t.name, p.partition_index) for t in request.topic_data for p in t.partition_data]
+    is_single = len(request.topic_data) == len(named) == 1
     if not is_single or header.api_version < _VERSION_MIN or node.server.fast_path_generation < 0:
         return None
     log = node.logs.get(named[0])
     if log is None or log.topic == COORDINATION_TOPIC or len(frame) > _FRAME_BYTES_MAX:
         return None
-    fast_path = kind(translation, header, log, stats)
+    fast_path = ProduceFastPath(translation, header, log, stats)
     return fast_path if fast_path.learn(frame) else None
 
 

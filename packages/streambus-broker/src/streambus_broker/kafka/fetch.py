@@ -10,16 +10,15 @@ from streambus_broker.kafka.offsets_topic import FETCH_BYTES_MAX, OffsetRecords
 from streambus_broker.kafka.translation import READ_COMMITTED, Translation, kafka_code
 from streambus_protocol import (
     COORDINATION_TOPIC,
-    KAFKA_MAGIC,
     ApiKey,
     BatchFlags,
     FetchPartition,
     FetchRequest,
     encode_batch,
-    iterate_batches,
+    read_batch_header,
 )
 from streambus_protocol.errors import BatchError
-from streambus_protocol.kafka import KafkaErrorCode, unwrap_record_batch
+from streambus_protocol.kafka import KafkaErrorCode, restore_record_batches, unwrap_record_batch
 from streambus_protocol.kafka.messages.fetch import (
     FetchableTopicResponse,
     FetchResponse,
@@ -29,6 +28,7 @@ from streambus_protocol.kafka.messages.fetch import (
 )
 
 if TYPE_CHECKING:
+    from streambus_broker.partitions.consumer_sessions import FetchResult
     from streambus_broker.partitions.node import Node
     from streambus_protocol import ErrorCode
 
@@ -37,17 +37,22 @@ TRANSLATED_BYTES_MAX = 16 * 1024 * 1024
 _RECORD_BYTES = 50  # translating a record costs about as much as this many bytes
 _LEADERS_FROM = 16
 _CONTROL = int(BatchFlags.CONTROL)
-_NO_ERROR = KafkaErrorCode.NONE
 _CODES = {KafkaErrorCode.LEADER_NOT_AVAILABLE: KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION}
 """Replaces the error for an unknown topic: Java's consumer raises on LEADER_NOT_AVAILABLE."""
 
 
 class FetchTranslation(Translation):
-    """A fetch request. Sessions (KIP-227) are declined by session id 0 in the response."""
+    """A fetch that `kafka.fetch_session` does not serve.
+
+    Session id 0 in the response declines a new session. An incremental request gets an error, after
+    which the client sends a full request.
+    """
 
     api = ApiKey.FETCH
 
     def __init__(self, request: Any, version: int, node: Node) -> None:
+        if request.session_epoch > 0:
+            request = request._replace(topics=())
         super().__init__(request, version, node)
         partitions = tuple(
             FetchPartition(
@@ -75,38 +80,19 @@ class FetchTranslation(Translation):
 
     def to_response(self, found: Any, throttle_ms: int) -> FetchResponse:
         """Put the fetched records into the request's order."""
+        if self.request.session_epoch > 0:
+            return FetchResponse(throttle_ms, KafkaErrorCode.FETCH_SESSION_ID_NOT_FOUND)
         outcomes = iter(found)
         # Aborted batches are already filtered out. Null means that they were not searched for.
         aborted = () if self.native.committed else None
-        topics, room_bytes = [], TRANSLATED_BYTES_MAX
-        hints = LeaderHints(self.node)
+        topics, converter = [], ResultConverter(self.node, self.version)
         for topic in self.request.topics:
             responses = []
-            offsets = OffsetRecords(self.node.state) if topic.topic == COORDINATION_TOPIC else None
             for one in topic.partitions:
-                error, _, watermark, log_start, batches, replica, next_offset = next(outcomes)
-                try:
-                    if offsets is not None:
-                        batches, next_offset = offsets.translate(batches)
-                    records = b""
-                    if batches:
-                        records, room_bytes = kafka_records(batches, room_bytes)
-                    # Batches may be omitted once the budget is used up.
-                    if next_offset >= 0 and room_bytes > 0 and not error:
-                        records += kafka_records(_skip_to(next_offset))[0]
-                except BatchError as damage:
-                    error, records = damage.code, b""
-                stable_offset, code, leader = watermark, _NO_ERROR, None
-                if error:
-                    code = kafka_code(error) if topic.topic else KafkaErrorCode.UNKNOWN_TOPIC_ID
-                    leader = hints.of(topic.topic, one.partition, code)
-                    code = _CODES.get(code, code)
-                    if code == KafkaErrorCode.OFFSET_OUT_OF_RANGE and is_restoring(self.node.state):
-                        code = KafkaErrorCode.NOT_LEADER_OR_FOLLOWER  # retry, and do not reset
-                else:
-                    log = self.node.logs.get((topic.topic, one.partition))
-                    if log is not None and log.transactions.matters:
-                        watermark, stable_offset = log.high_watermark, log.stable_offset
+                _, _, _, log_start, _, replica, _ = result = next(outcomes)
+                code, watermark, stable_offset, records, leader = converter.convert(
+                    topic.topic, one.partition, result
+                )
                 reply = PartitionData(
                     one.partition,
                     code,
@@ -117,19 +103,67 @@ class FetchTranslation(Translation):
                     preferred_read_replica=replica,
                     records=records,
                 )
-                if leader is not None and self.version >= _LEADERS_FROM:
+                if leader is not None:
                     reply = reply._replace(current_leader=LeaderIdAndEpoch(*leader))
                 responses.append(reply)
             topics.append(FetchableTopicResponse(topic.topic, topic.topic_id, tuple(responses)))
         response = FetchResponse(throttle_ms, responses=tuple(topics))
-        if hints.endpoints and self.version >= _LEADERS_FROM:
-            nodes = tuple(NodeEndpoint(*one) for one in hints.endpoints.values())
+        if endpoints := converter.hints.endpoints:
+            nodes = tuple(NodeEndpoint(*one) for one in endpoints.values())
             response = response._replace(node_endpoints=nodes)
         return response
 
     def refused(self, code: ErrorCode, detail: str) -> Any:
         """Refuse every partition."""
         return [(code, detail, -1, -1, b"", -1, -1)] * len(self.native.partitions)
+
+
+class ResultConverter:
+    """Converts the results of one response.
+
+    Attributes:
+        room_bytes: What is left of `TRANSLATED_BYTES_MAX`.
+        hints: The new leaders that the results name.
+    """
+
+    def __init__(self, node: Node, version: int) -> None:
+        self.room_bytes = TRANSLATED_BYTES_MAX
+        self.hints = LeaderHints(node)
+        self._node = node
+        self._version = version
+        self._offsets = OffsetRecords(node.state)
+
+    def reset(self) -> None:
+        """Begin a session's next response."""
+        self.room_bytes = TRANSLATED_BYTES_MAX
+        self.hints.endpoints.clear()
+
+    def convert(
+        self, topic: str, partition: int, result: FetchResult
+    ) -> tuple[int, int, int, bytes, tuple[int, int] | None]:
+        """Return the error code, high watermark, stable offset, records, and any new leader."""
+        error, _, watermark, _, batches, _, next_offset = result
+        records = b""
+        try:
+            if topic == COORDINATION_TOPIC:
+                batches, next_offset = self._offsets.translate(batches)
+            if batches:
+                records, self.room_bytes = kafka_records(batches, self.room_bytes)
+            # Batches may be omitted once the budget is used up.
+            if next_offset >= 0 and self.room_bytes > 0 and not error:
+                records += kafka_records(_skip_to(next_offset))[0]
+        except BatchError as damage:
+            error = damage.code
+        if not error:
+            log = self._node.logs.get((topic, partition))
+            if log is not None and log.transactions.matters:
+                return 0, log.high_watermark, log.stable_offset, records, None
+            return 0, watermark, watermark, records, None
+        code = kafka_code(error) if topic else KafkaErrorCode.UNKNOWN_TOPIC_ID
+        leader = self.hints.of(topic, partition, code) if self._version >= _LEADERS_FROM else None
+        if code == KafkaErrorCode.OFFSET_OUT_OF_RANGE and is_restoring(self._node.state):
+            code = KafkaErrorCode.NOT_LEADER_OR_FOLLOWER  # retry, and do not reset
+        return _CODES.get(code, code), watermark, watermark, b"", leader
 
 
 def _bytes_max(topic: str, requested: int) -> int:
@@ -153,11 +187,11 @@ def kafka_records(batches: bytes, room_bytes: int = TRANSLATED_BYTES_MAX) -> tup
     Raises:
         BatchError: A batch is corrupt.
     """
-    pieces = []
-    for header, view in iterate_batches(batches):
-        if header.magic != KAFKA_MAGIC:
-            if room_bytes <= 0:
-                break
-            room_bytes -= header.columns_length + _RECORD_BYTES * header.record_count
-        pieces.append(unwrap_record_batch(view, verify=False))
-    return pieces[0] if len(pieces) == 1 else b"".join(pieces), room_bytes
+    pieces: list[bytes | memoryview] = []
+    at = restore_record_batches(batches, 0, pieces)
+    while at < len(batches) and room_bytes > 0:
+        header = read_batch_header(batches, at)
+        room_bytes -= header.columns_length + _RECORD_BYTES * header.record_count
+        pieces.append(unwrap_record_batch(memoryview(batches)[at:], verify=False))
+        at = restore_record_batches(batches, at + header.length, pieces)
+    return b"".join(pieces), room_bytes

@@ -2,12 +2,14 @@
 
 A waiting fetch is registered with every partition that it reads. When one of them grows, the bytes
 are added to the fetch's count; the fetch is due when the count reaches its minimum. There is no
-polling.
+polling. A fetch in a session registers nothing: its session is already subscribed.
 """
 
 from __future__ import annotations
 
 from typing import Any
+
+from streambus_broker.log.subscriptions import Subscriber, Subscriptions
 
 
 class Wait:
@@ -31,16 +33,32 @@ class Wait:
         self.over = False
 
 
+class WaitingSubscriber(Subscriber[Any]):
+    """A session, and its waiting fetch if it has one."""
+
+    __slots__ = ("wait",)
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.wait: Wait | None = None
+
+
 class WaitSet:
-    """All waiting fetches, by partition."""
+    """All waiting fetches and all sessions of consumers, by partition."""
 
     def __init__(self) -> None:
         self.by_partition: dict[int, list[Wait]] = {}
-        self.count = 0
+        self.sessions: Subscriptions[WaitingSubscriber] = Subscriptions()
+        self._all: dict[Wait, None] = {}
+
+    @property
+    def count(self) -> int:
+        """The number of waiting fetches."""
+        return len(self._all)
 
     def add(self, wait: Wait) -> None:
         """Register a delayed fetch."""
-        self.count += 1
+        self._all[wait] = None
         for partition_id in wait.partition_ids:
             self.by_partition.setdefault(partition_id, []).append(wait)
 
@@ -49,7 +67,7 @@ class WaitSet:
         if wait.over:
             return
         wait.over = True
-        self.count -= 1
+        del self._all[wait]
         for partition_id in wait.partition_ids:
             waiting = self.by_partition.get(partition_id)
             if waiting is not None:
@@ -58,29 +76,37 @@ class WaitSet:
                     del self.by_partition[partition_id]
 
     def grown(self, partition_id: int, size_bytes: int) -> list[Wait]:
-        """Count readable bytes that were added; return the waits that are now due, removed."""
-        waiting = self.by_partition.get(partition_id)
-        if waiting is None:
-            return []
+        """Count readable bytes that were added; return the waits that are now due, removed.
+
+        Call it even if no fetch waits: sessions remember the change for their next fetch.
+        """
         due = []
-        for wait in waiting:
+        for wait in self._mark(partition_id):
             wait.missing_bytes -= size_bytes
             if wait.missing_bytes <= 0:
                 due.append(wait)
-        for wait in due:
-            self.remove(wait)
+                self.remove(wait)
         return due
 
     def all_of(self, partition_id: int) -> list[Wait]:
         """Remove and return the waits on a partition that was deleted or lost its leader."""
-        due = list(self.by_partition.get(partition_id, ()))
+        due = self._mark(partition_id)
         for wait in due:
             self.remove(wait)
         return due
 
+    def _mark(self, partition_id: int) -> list[Wait]:
+        """Mark a partition as changed in its sessions; return the fetches that wait on it."""
+        waiting = [*self.by_partition.get(partition_id, ())]
+        for session in self.sessions.mark(partition_id):
+            wait = session.wait
+            if wait is not None and not wait.over:
+                waiting.append(wait)
+        return waiting
+
     def everything(self) -> list[Wait]:
         """Remove and return all waits."""
-        due = list({wait: None for waits in self.by_partition.values() for wait in waits})
+        due = list(self._all)
         for wait in due:
             self.remove(wait)
         return due

@@ -142,6 +142,7 @@ class Connection(asyncio.Protocol):
         "ends_tick",
         "exceeds",
         "fetch_fast_path",
+        "fetch_session",
         "frame_began_tick",
         "is_dismissed",
         "is_handshake_done",
@@ -180,6 +181,7 @@ class Connection(asyncio.Protocol):
         self.frame_began_tick = -1
         self.produce_fast_path: Any = None  # see `requests.fast_path`
         self.fetch_fast_path: Any = None
+        self.fetch_session: Any = None  # see `partitions.consumer_sessions`
         self._decoder: Any = FrameDecoder(server.handshake_bytes_max)
         self._partial = False  # the decoder holds a part of a frame
         self._coalesced = b""  # whole requests that wait: see `network.coalescing`
@@ -200,6 +202,8 @@ class Connection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 - an override
         """Drop the queued requests and responses."""
+        if self.fetch_session is not None:
+            self.fetch_session.close()
         self._backlog.clear()
         self._out.clear()
         self.server.closed(self)

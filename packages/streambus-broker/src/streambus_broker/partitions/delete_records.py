@@ -24,6 +24,7 @@ def shorten(node: Node, log: PartitionLog, offset: int) -> None:
     Raises:
         StorageError: Whole batches may be deleted, and the rest not hidden.
     """
+    node.waits.sessions.mark(log.partition_id)
     node.store.cut_head(log, offset)
     if offset > log.earliest_offset:
         node.store.tree.put(deleted_key(log.partition_id), offset.to_bytes(8))

@@ -11,6 +11,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.errors import RefusedError
+from streambus_broker.log.subscriptions import Subscriber, Subscriptions
 from streambus_broker.network.calls import Later
 from streambus_broker.partitions.epochs import NO_EPOCH
 from streambus_broker.partitions.node import watermark_moved
@@ -43,31 +44,30 @@ _NOTIFY_DELAY_S = 0.002
 _READ_FROM_S = 3600.0
 
 
-class _Session:
+class _Session(Subscriber[int]):
     """One follower's connection."""
 
     __slots__ = (
         "broker_epoch",
         "broker_id",
         "bytes_max",
-        "due",
+        "connection",
         "looking",
         "notifying",
         "polling",
         "positions",
-        "sent",
         "stale",
         "timer",
         "waiting",
     )
 
-    def __init__(self, broker_id: int, broker_epoch: int) -> None:
+    def __init__(self, connection: Connection, broker_id: int, broker_epoch: int) -> None:
+        super().__init__()
+        self.connection = connection
         self.broker_id = broker_id
         self.broker_epoch = broker_epoch
         self.bytes_max = 0
         self.positions: dict[int, ReplicaPosition] = {}
-        self.due: dict[int, None] = {}
-        self.sent: set[int] = set()  # data was sent; the next position is pending
         self.stale: dict[int, None] = {}  # only the high watermark has changed
         self.waiting: Later | None = None  # the response to its long poll
         self.timer: asyncio.TimerHandle | None = None
@@ -91,7 +91,7 @@ class FetchSessions:
         self.rates: dict[tuple[int, int], Rate] = {}
         self._node = node
         self._sessions: dict[Connection, _Session] = {}
-        self._followers: dict[int, dict[Connection, None]] = {}
+        self._followers: Subscriptions[_Session] = Subscriptions()
         self._read_until_s: dict[int, float] = {}
 
     def __len__(self) -> int:
@@ -119,16 +119,16 @@ class FetchSessions:
         if session is None or (session.broker_id, session.broker_epoch) != asking:
             self._end_all_of(request.broker_id)
             self._end(connection)
-            session = _Session(request.broker_id, request.broker_epoch)
+            session = _Session(connection, request.broker_id, request.broker_epoch)
             self._sessions[connection] = session
         elif session.waiting is not None:  # a new request completes the pending long poll
             self._respond(session)
         session.bytes_max = min(request.bytes_max, _RESPONSE_BYTES_MAX)
         for partition_id in request.forgotten:
-            self._forget(connection, session, partition_id)
+            self._forget(session, partition_id)
         errors = []
         for position in request.partitions:
-            response = self._take_position(connection, session, position, request.metadata_index)
+            response = self._take_position(session, position, request.metadata_index)
             if response is not None:
                 errors.append(response)
         responses = errors + self._gather(session)
@@ -178,12 +178,12 @@ class FetchSessions:
         return None
 
     def _take_position(
-        self, connection: Connection, session: _Session, position: ReplicaPosition, index: int
+        self, session: _Session, position: ReplicaPosition, index: int
     ) -> ReplicaData | None:
         """Validate a follower's fetch position; return a response if the position is rejected."""
         node = self._node
         partition_id = position.partition_id
-        self._forget(connection, session, partition_id)
+        self._forget(session, partition_id)
         replica = node.replicas.get(partition_id)
         if replica is None or replica.leading is None:
             return _error(position, ErrorCode.NOT_LEADER)
@@ -212,7 +212,7 @@ class FetchSessions:
         if not replica.leading.copies.admits(session.broker_id, end, log.compaction):
             return _error(position, ErrorCode.OFFSET_OUT_OF_RANGE, log.log_start_offset)
         session.positions[partition_id] = position
-        self._followers.setdefault(partition_id, {})[connection] = None
+        self._followers.add(partition_id, session, partition_id)
         replica.leading.fetched(
             session.broker_id, position.offset, position.durable, node.loop.time()
         )
@@ -227,29 +227,23 @@ class FetchSessions:
 
     def grown(self, partition_id: int) -> None:
         """Respond to waiting followers after an append to the leader's log."""
-        for connection in self._followers.get(partition_id, ()):
-            session = self._sessions[connection]
-            if partition_id in session.sent:
-                continue
-            session.due[partition_id] = None
+        for session in self._followers.mark(partition_id):
             if session.waiting is not None and not session.looking:
                 session.looking = True
-                self._node.loop.call_soon(self._try_complete, connection, session)
+                self._node.loop.call_soon(self._try_complete, session.connection, session)
 
     def watermark_moved(self, partition_id: int) -> None:
         """Send the new high watermark with the next response, or sooner if consumers need it."""
-        for connection in self._followers.get(partition_id, ()):
-            session = self._sessions[connection]
+        for session in self._followers.of(partition_id):
             session.stale[partition_id] = None
-            self._notify_soon(connection, session)
+            self._notify_soon(session.connection, session)
 
     def shortened(self, partition_id: int) -> None:
         """Announce a log's new start to the followers; a request waits until they have it."""
-        for connection in self._followers.get(partition_id, ()):
-            session = self._sessions[connection]
+        for session in self._followers.of(partition_id):
             session.stale[partition_id] = None
             if session.waiting is not None and not session.notifying:
-                self._notify_now(connection, session)
+                self._notify_now(session.connection, session)
 
     def read_from(self, broker_id: int) -> None:
         """Record that a consumer was redirected to a follower.
@@ -296,12 +290,8 @@ class FetchSessions:
         """Drop a partition from all sessions: leadership was lost, or the leader epoch changed."""
         for pair in [each for each in self.rates if each[0] == partition_id]:
             del self.rates[pair]
-        for connection in self._followers.pop(partition_id, {}):
-            session = self._sessions[connection]
-            session.positions.pop(partition_id, None)
-            session.due.pop(partition_id, None)
-            session.sent.discard(partition_id)
-            session.stale.pop(partition_id, None)
+        for session in list(self._followers.of(partition_id)):
+            self._forget(session, partition_id)
 
     def sweep(self) -> None:
         """End the sessions of connections that are gone."""
@@ -344,23 +334,17 @@ class FetchSessions:
         if session.waiting is not None:
             self._respond(session)
         for partition_id in list(session.positions):
-            self._forget(connection, session, partition_id)
+            self._forget(session, partition_id)
             replica = self._node.replicas.get(partition_id)
             if replica is not None and replica.leading is not None:
                 replica.leading.lost(session.broker_id)
         del self._sessions[connection]
 
-    def _forget(self, connection: Connection, session: _Session, partition_id: int) -> None:
-        if session.positions.pop(partition_id, None) is None:
-            return
-        session.due.pop(partition_id, None)
-        session.sent.discard(partition_id)
-        session.stale.pop(partition_id, None)
-        followers = self._followers.get(partition_id)
-        if followers is not None:
-            followers.pop(connection, None)
-            if not followers:
-                del self._followers[partition_id]
+    def _forget(self, session: _Session, partition_id: int) -> None:
+        if session.positions.pop(partition_id, None) is not None:
+            session.unmark(partition_id)
+            session.stale.pop(partition_id, None)
+            self._followers.remove(partition_id, session)
 
     # --- responses -----------------------------------------------------------------------------
 
@@ -440,8 +424,7 @@ class FetchSessions:
                 if limit_bytes < room_bytes:
                     continue  # this partition is throttled; others may not be
                 break
-            del session.due[partition_id]
-            session.sent.add(partition_id)
+            session.suspend(partition_id)
             session.stale.pop(partition_id, None)
             room_bytes -= len(batches)
             self.sent_bytes += len(batches)

@@ -4,6 +4,9 @@ Readers of committed records get the batches below the stable offset, except abo
 they have nothing to filter. The response gives the offset at which to continue after omitted
 records.
 
+A request without a session reads every partition that it names. For the others, see
+`requests.session_fetch`.
+
 A leader redirects consumers to the closest replica (KIP-392), and followers serve them. A follower
 serves only consumers that name their rack: these return to the leader by themselves. A follower
 serves only up to its own high watermark. A consumer that is ahead of that waits here until the
@@ -14,14 +17,19 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+import msgpack
+
 from streambus_broker.controller.truncations import lost_from
 from streambus_broker.log.delayed_fetch import Wait
 from streambus_broker.log.transactions import committed_only
-from streambus_broker.network.calls import Later
+from streambus_broker.network.calls import Later, encode_plainly
 from streambus_broker.network.connection import response_frame
 from streambus_broker.network.duplicate_entries import refuse_repeated_partitions
+from streambus_broker.partitions.consumer_sessions import NO_REPLICA
 from streambus_broker.partitions.replica_selector import InSyncReplica, closest_replica
 from streambus_broker.requests.fast_path import remember_fetch
+from streambus_broker.requests.native_session import fetch_in_session
+from streambus_broker.requests.session_fetch import Poll, SessionFetch
 from streambus_protocol import (
     FRAME_BYTES_MAX,
     ApiKey,
@@ -39,15 +47,14 @@ if TYPE_CHECKING:
     from streambus_broker.log.partition import PartitionLog
     from streambus_broker.network.calls import Call
     from streambus_broker.network.connection import Connection
+    from streambus_broker.partitions.consumer_sessions import ConsumerSession, FetchResult, Wanted
     from streambus_broker.partitions.leader import LeaderReplication
     from streambus_broker.partitions.node import Node
     from streambus_broker.requests.fast_path import FetchFastPath
-    from streambus_protocol import FetchPartition
 
 _ROOM_BYTES = 256 * 1024  # reserved in a frame for everything but records
-NO_REPLICA = -1
-FetchResult = tuple[int, str | None, int, int, bytes, int, int]
-"""The fields of a `FetchedPartition`."""
+_FIELD_COUNTS = {0: 5, 1: 6, 2: 7}
+"""The fields of a `FetchedPartition` in each version without sessions."""
 
 
 class FetchApi:
@@ -57,6 +64,7 @@ class FetchApi:
         node: This broker.
 
     Attributes:
+        bytes_max: The limit on the batches of one response.
         record_bytes: Bytes of batches sent.
         waited: Fetches that had to wait.
         sent_on: How often a consumer was sent from a leader here to a closer replica.
@@ -69,17 +77,21 @@ class FetchApi:
         self.record_bytes = self.waited = self.sent_on = 0
         self.follower_reads = self.follower_read_bytes = self.follower_refusals = 0
         self._node = node
-        self._bytes_max = min(node.config.fetch_bytes_max, FRAME_BYTES_MAX - _ROOM_BYTES)
+        self.bytes_max = min(node.config.fetch_bytes_max, FRAME_BYTES_MAX - _ROOM_BYTES)
         node.server.complete_fetches = self.complete_fetches
 
-    def handle(self, call: Call, request: FetchRequest) -> list[FetchResult] | None:
-        """Serve one request.
+    def handle(self, call: Call, request: FetchRequest | SessionFetch) -> Any:
+        """Serve one request; without a session, the response is the list of its results.
 
         Raises:
             RefusedError: It repeats its partitions.
         """
+        if isinstance(request, SessionFetch):
+            return Poll(self._node, self, request.session, call, request).start()
         refuse_repeated_partitions(request.partitions, self._node.logs)
         call.connection.fetch_fast_path = None
+        if request.session_epoch >= 0:
+            return fetch_in_session(self._node, self, call, request)
         if len(request.partitions) == 1 and request.rack in (None, self._node.config.rack):
             [wanted] = request.partitions
             log = self._node.logs.get((wanted.topic, wanted.partition))
@@ -120,7 +132,7 @@ class FetchApi:
         for wait in due:
             if wait.timer is not None:
                 wait.timer.cancel()
-            if callable(wait.payload):  # the fetch of a link, which reads by itself
+            if callable(wait.payload):  # sessions and links read by themselves
                 wait.payload()
                 continue
             later, request = wait.payload
@@ -146,9 +158,7 @@ class FetchApi:
             or log.deleted_to > log.log_start_offset
         ):
             return None
-        bytes_max = (
-            fast_path.bytes_max if fast_path.bytes_max < self._bytes_max else self._bytes_max
-        )
+        bytes_max = fast_path.bytes_max if fast_path.bytes_max < self.bytes_max else self.bytes_max
         try:
             batches = self._node.store.read(log, offset, bytes_max)
         except StorageError:
@@ -220,19 +230,20 @@ class FetchApi:
         results: list[FetchResult] = []
         size_bytes = 0
         final = not request.partitions or self._node.closing
-        bytes_max = 0 if withheld else min(request.bytes_max, self._bytes_max)
+        bytes_max = 0 if withheld else min(request.bytes_max, self.bytes_max)
         for wanted in request.partitions:
             room_bytes, first = bytes_max - size_bytes, not (size_bytes or withheld)
-            result = self._read_one(wanted, room_bytes, request, first=first)
+            result = self.read_one(wanted, room_bytes, request, first=first)
             results.append(result)
             size_bytes += len(result[4])
             final = final or bool(result[0]) or result[5] != NO_REPLICA or result[6] >= 0
             final = final or len(result[4]) >= wanted.bytes_max
         return results, size_bytes, final or size_bytes >= bytes_max
 
-    def _read_one(
-        self, wanted: FetchPartition, room_bytes: int, request: FetchRequest, *, first: bool
+    def read_one(
+        self, wanted: Wanted, room_bytes: int, request: FetchRequest | ConsumerSession, first: bool
     ) -> FetchResult:
+        """Read one partition; the ``first`` records of a response may exceed the limits."""
         topic, partition, offset, leader_epoch, bytes_max = wanted
         node, rack = self._node, request.rack
         log = node.logs.get((topic, partition))
@@ -252,7 +263,7 @@ class FetchApi:
             replica = self.closer(log, offset, rack)
             if replica != NO_REPLICA:
                 return (0, None, watermark, start, b"", replica, -1)
-        if offset >= watermark:  # later records are not committed yet
+        if offset >= watermark or (room_bytes <= 0 and not first):
             return (0, None, watermark, start, b"", NO_REPLICA, -1)
         try:
             bytes_max = min(bytes_max, room_bytes)
@@ -289,11 +300,16 @@ def _wrong_epoch(log: PartitionLog, leader_epoch: int, lost_offset: int) -> Fetc
 def encode_fetched(results: Any, call: Call) -> bytes:
     """Build the response's frame; one struct packs the case of a single good partition."""
     version, correlation_id = call.version, call.correlation_id
+    if type(results) is FetchResponse:
+        return encode_plainly(results, call)
     if len(results) == 1 and not results[0][0] and results[0][5] == NO_REPLICA:
         _, _, watermark, log_start_offset, batches, _, next_offset = results[0]
         if not call.throttle_ms and next_offset < 0:
             return plain_fetched(version).frame(
                 correlation_id, watermark, log_start_offset, batches
             )
-    response = encode_message(FetchResponse(call.throttle_ms, results), version)
+    if count := _FIELD_COUNTS.get(version):  # the general codec is slow for older versions
+        response = msgpack.packb((call.throttle_ms, [result[:count] for result in results]))
+    else:
+        response = encode_message(FetchResponse(call.throttle_ms, results), version)
     return response_frame(ApiKey.FETCH, version, correlation_id, response)

@@ -1,0 +1,368 @@
+"""Fetch sessions of Kafka clients.
+
+A client that asks for a session (KIP-227) sends and receives only the partitions that changed.
+Other clients, such as librdkafka, name every partition in every request. They get an *implicit*
+session: the broker finds the changes by comparing bytes, and keeps the encoded results of idle
+partitions. Their responses stay complete, because Sarama and Java's client reject any other.
+
+An unusual request ends the session, and is left to `kafka.fetch`: an unknown, unauthorized or
+repeated partition, the offsets topic, or a request that the cache has no room for.
+"""
+
+from __future__ import annotations
+
+from itertools import filterfalse
+from time import perf_counter
+from typing import TYPE_CHECKING, Any
+
+from streambus_broker.errors import RefusedError
+from streambus_broker.kafka.fetch import ResultConverter
+from streambus_broker.kafka.fetch_wire import NO_SESSION, UnusualRequestError, fetch_wire
+from streambus_broker.kafka.offsets_topic import other_name
+from streambus_broker.kafka.topic_ids import UNKNOWN, names_by_id
+from streambus_broker.kafka.translation import READ_COMMITTED
+from streambus_broker.network.calls import Call
+from streambus_broker.partitions.consumer_sessions import (
+    RACK_CHARACTERS_MAX,
+    ConsumerSession,
+    Entry,
+)
+from streambus_broker.requests.session_fetch import SessionFetch, access_of
+from streambus_protocol import ApiKey, FetchPartition, ProtocolError, kafka
+from streambus_protocol.kafka.messages.fetch import FetchRequest
+
+if TYPE_CHECKING:
+    from streambus_broker.kafka.fetch_wire import FetchWire
+    from streambus_broker.network.connection import Connection
+    from streambus_broker.partitions.consumer_sessions import FetchResult, Wanted
+    from streambus_broker.partitions.node import Node
+    from streambus_broker.requests.pipeline import Pipeline
+
+_KEPT_BYTES_MAX = 1024
+
+
+class SessionCall(Call):
+    """A fetch in a session, and its place in the order of responses.
+
+    Attributes:
+        frame: The response frame, once it is ready.
+    """
+
+    __slots__ = ("frame", "request_bytes")
+    frame: bytes | None
+    request_bytes: int
+
+    @property
+    def size_bytes(self) -> int:
+        """Length of the request."""
+        return self.request_bytes
+
+    def deliver(self, frame: bytes) -> None:
+        """Queue the response; it is sent after those of earlier requests."""
+        self.frame = frame
+        self.connection.pending -= 1
+        self.connection.server.dirty.append(self.connection)
+
+
+def serve_in_session(
+    node: Node, pipeline: Pipeline, connection: Connection, frame: bytes, entries_max: int
+) -> SessionCall | None:
+    """Serve a fetch of a supported version; return None if the general path has to."""
+    if not hasattr(node, "consumer_sessions"):
+        return None
+    session: KafkaSession | None = connection.fetch_session
+    if session is not None and session.poll is not None:
+        return None  # the client pipelines its fetches
+    began_s = perf_counter()
+    try:
+        _, version, correlation_id, _, at = kafka.read_request_header(frame)
+        wire = fetch_wire(version)
+        limits, topics, rest = wire.split(frame, at, entries_max)
+        wait_ms, bytes_min, bytes_max, isolation, session_id, epoch = limits
+        committed = isolation == READ_COMMITTED
+        if epoch <= 0 and not (topics and epoch >= NO_SESSION):
+            raise UnusualRequestError
+        if session is None or not session.continues(wire, committed, session_id, epoch):
+            if epoch > 0:
+                raise UnusualRequestError
+            kind = ImplicitSession if epoch == NO_SESSION else IncrementalSession
+            session = kind(node, connection, wire, committed)
+        session.begin_request(node.loop.time())
+        added = session.apply(topics, rest, entries_max)
+        call = SessionCall(connection, ApiKey.FETCH, version, correlation_id, b"", session.encode)
+        call.request_bytes = len(frame)
+        request = SessionFetch(max(0, wait_ms), bytes_min, max(0, bytes_max), added, session)
+        pipeline.count_time(connection, began_s)
+        call.frame = pipeline.pass_on(call, request)
+    except Exception as error:  # noqa: BLE001 - the general path answers instead
+        if not isinstance(error, UnusualRequestError | RefusedError | ProtocolError):
+            node.server.unexpected(ApiKey.FETCH, error)
+        if session is not None:
+            session.close()
+        pipeline.count_time(connection, began_s)
+        return None
+    return call
+
+
+class _Topic:
+    """A topic of a session.
+
+    Attributes:
+        encoded: Its id or name in a response.
+        entries: Its partitions, by number.
+        block: Its partitions in the last full request.
+        positions: The same bytes, split by partition.
+    """
+
+    __slots__ = ("block", "encoded", "entries", "name", "positions")
+
+    def __init__(self, name: str, encoded: bytes) -> None:
+        self.name = name
+        self.encoded = encoded
+        self.entries: dict[int, _Entry] = {}
+        self.block = b""
+        self.positions: set[bytes] = set()
+
+
+class _Entry(Entry):
+    """A partition, with its topic and its bytes in the last request."""
+
+    __slots__ = ("position", "topic")
+
+    def __init__(self, wanted: Wanted, topic: _Topic) -> None:
+        super().__init__(wanted, -1)
+        self.topic = topic
+        self.position = b""
+
+
+class KafkaSession(ConsumerSession):
+    """What implicit and incremental sessions share: topics, positions and converted results."""
+
+    _id = 0
+
+    def __init__(
+        self, node: Node, connection: Connection, wire: FetchWire, committed: bool
+    ) -> None:
+        access = access_of(node, connection)
+        super().__init__(node.consumer_sessions, connection, access, None, committed)
+        self._node = node
+        self._wire = wire
+        self._topics: dict[bytes, _Topic] = {}
+        self._metadata_index = node.state.index
+        self._rest: bytes | None = None  # the last request's bytes after its topics
+        self._converter = ResultConverter(node, wire.version)
+
+    def continues(self, wire: FetchWire, committed: bool, session_id: int, epoch: int) -> bool:
+        """Whether a request is this session's next one, and the session is still valid."""
+        node = self._node
+        if self._metadata_index != node.state.index:
+            if any(self._name_of(key) != topic.name for key, topic in self._topics.items()):
+                return False
+            self._metadata_index = node.state.index
+        return (
+            wire is self._wire
+            and committed == self.committed
+            and session_id == self._id
+            and epoch == (self.epoch if self._id else NO_SESSION)
+            and self.access == access_of(node, self.connection)
+        )
+
+    def apply(
+        self, topics: dict[bytes, bytes], rest: bytes, entries_max: int
+    ) -> list[FetchPartition]:
+        """Apply a request's changes; return a partition of each new topic, to be authorized.
+
+        Raises:
+            UnusualRequestError, ProtocolError: The session cannot go on.
+        """
+        if rest != self._rest:
+            self._take_rest(rest, entries_max)
+        added = []
+        for key, block in topics.items():
+            topic = self._topics.get(key)
+            if topic is None:
+                topic = self._add_topic(key, len(block) // self._wire.position_bytes)
+                added.append(FetchPartition(topic.name, 0, 0, -1, 0))
+            if block != topic.block:
+                self._take_block(topic, block)
+        if self.sent:  # Kafka repeats a result until the client moves on
+            self.due.update(dict.fromkeys(self.sent))
+            self.sent.clear()
+        return added
+
+    def begin_response(self) -> None:
+        """Renew the conversion budget."""
+        self._converter.reset()
+
+    def convert(self, entry: Entry, result: FetchResult) -> tuple[bytes, bytes] | None:
+        """Encode a partition's result; return it with and without its records."""
+        if result[4] and self._converter.room_bytes <= 0:
+            return None
+        wire, topic, number = self._wire, entry.wanted[0], entry.wanted[1]
+        code, end, stable, records, leader = self._converter.convert(topic, number, result)
+        if code:
+            entry.offsets = None
+        head = wire.partition(number, code, end, stable, result[3], self.committed, result[5])
+        tags = wire.tags if leader is None else wire.leader_tags(leader)
+        return b"".join((head, wire.length(len(records)), records, tags)), head + wire.no_records
+
+    def response(self, found: dict[Entry, Any], updates: dict[Entry, FetchResult]) -> bytes:
+        """Join the response, from its topics on."""
+        for entry, result in updates.items():
+            found[entry] = self.convert(entry, result)
+        pieces, endpoints = self._arrange(found), self._converter.hints.endpoints
+        pieces.append(
+            self._wire.endpoint_tags(endpoints.values()) if endpoints else self._wire.tags
+        )
+        found.clear()  # frees the records before the frame copies them
+        return b"".join(pieces)
+
+    def encode(self, body: bytes, call: Call) -> bytes:
+        """Build the frame around the result of `response`."""
+        return self._wire.frame(call.correlation_id, call.throttle_ms, self._id, body)
+
+    def remove(self, entry: Entry) -> None:
+        """Remove a partition, from its topic too."""
+        assert isinstance(entry, _Entry)
+        super().remove(entry)
+        del entry.topic.entries[entry.wanted[1]]
+        entry.topic.positions.discard(entry.position)
+
+    def _take_block(self, topic: _Topic, block: bytes) -> None:
+        """Apply the partitions that a request names for a topic."""
+        raise NotImplementedError
+
+    def _arrange(self, found: dict[Any, tuple[bytes, bytes]]) -> list[bytes]:
+        """Return the pieces of the response's topics."""
+        raise NotImplementedError
+
+    def _name_of(self, key: bytes) -> str:
+        if self._wire.has_ids:
+            return names_by_id(self._node).get(key, UNKNOWN)
+        name = key.decode(errors="replace")
+        return name if name in self._node.state.topics else UNKNOWN
+
+    def _add_topic(self, key: bytes, count: int) -> _Topic:
+        name = self._name_of(key)
+        if (
+            name == UNKNOWN
+            or other_name(name) != name
+            or not self.cache.has_room(count, self.used_s)
+        ):
+            raise UnusualRequestError
+        topic = self._topics[key] = _Topic(name, self._wire.topic(key))
+        return topic
+
+    def _take_position(self, topic: _Topic, position: bytes) -> _Entry:
+        number, leader_epoch, offset, bytes_max = self._wire.position(position)
+        wanted = (topic.name, number, offset, leader_epoch, bytes_max if bytes_max > 0 else 0)
+        entry = topic.entries.get(number)
+        if entry is not None:
+            self.move(entry, wanted)
+            return entry
+        count = len(self._node.state.topics[topic.name].partitions)
+        if not (0 <= number < count and self.cache.has_room(1, self.used_s)):
+            raise UnusualRequestError
+        entry = topic.entries[number] = _Entry(wanted, topic)
+        self.add(entry)
+        return entry
+
+    def _take_rest(self, rest: bytes, entries_max: int) -> None:
+        """Apply the rack and the forgotten partitions."""
+        wire = self._wire
+        body = wire.without_topics(rest)
+        request = kafka.decode_message(FetchRequest, body, wire.version, entries_max=entries_max)
+        rack, forgotten = request.rack_id or None, request.forgotten_topics_data
+        if len(request.rack_id) > RACK_CHARACTERS_MAX or (self.entries and rack != self.rack):
+            raise UnusualRequestError
+        self.rack = rack
+        self._rest = None if forgotten or len(rest) > _KEPT_BYTES_MAX else rest
+        for name, topic_id, numbers in forgotten if self._id else ():
+            key = bytes(topic_id) if wire.has_ids else name.encode()
+            if topic := self._topics.get(key):
+                for number in topic.entries.keys() & numbers:
+                    self.remove(topic.entries[number])
+                if not topic.entries:
+                    del self._topics[key]
+
+
+class IncrementalSession(KafkaSession):
+    """A session that the client has asked for."""
+
+    def __init__(
+        self, node: Node, connection: Connection, wire: FetchWire, committed: bool
+    ) -> None:
+        super().__init__(node, connection, wire, committed)
+        self._id = self.cache.new_id()
+
+    def _take_block(self, topic: _Topic, block: bytes) -> None:
+        for position in self._wire.positions(block):
+            self._take_position(topic, position)
+
+    def _arrange(self, found: dict[Any, tuple[bytes, bytes]]) -> list[bytes]:
+        wire = self._wire
+        topics: dict[_Topic, list[bytes]] = {}
+        for entry, (whole, _) in found.items():
+            topics.setdefault(entry.topic, []).append(whole)
+        pieces = [wire.length(len(topics))]
+        for topic, partitions in topics.items():
+            pieces += (topic.encoded, wire.length(len(partitions)), *partitions, wire.tags)
+        return pieces
+
+
+class ImplicitSession(KafkaSession):
+    """The session of a client that sends full requests, with the partitions in any order."""
+
+    def __init__(
+        self, node: Node, connection: Connection, wire: FetchWire, committed: bool
+    ) -> None:
+        super().__init__(node, connection, wire, committed)
+        self._idle: list[bytes] = []  # the response without records; slots are indexes into it
+        self._is_laid_out = False
+
+    def apply(
+        self, topics: dict[bytes, bytes], rest: bytes, entries_max: int
+    ) -> list[FetchPartition]:
+        """Also remove the topics that the request does not name."""
+        added = super().apply(topics, rest, entries_max)
+        if len(self._topics) > len(topics):
+            for key in self._topics.keys() - topics:
+                self._take_block(self._topics.pop(key), b"")
+        return added
+
+    def _take_block(self, topic: _Topic, block: bytes) -> None:
+        positions, known, count = self._wire.positions(block), topic.positions, len(topic.entries)
+        named, topic.block = set(positions), block
+        if len(named) < len(positions):
+            raise UnusualRequestError
+        for position in filterfalse(known.__contains__, positions):
+            entry = self._take_position(topic, position)
+            if entry.position in named:  # the partition is named twice
+                raise UnusualRequestError
+            known.discard(entry.position)
+            known.add(position)
+            entry.position = position
+        if not count == len(known) == len(named):
+            self._is_laid_out = False
+            for position in known - named:
+                self.remove(topic.entries[self._wire.position(position)[0]])
+
+    def _arrange(self, found: dict[Any, tuple[bytes, bytes]]) -> list[bytes]:
+        if not self._is_laid_out:
+            self._lay_out()
+        pieces = self._idle.copy()
+        for entry, (whole, idle) in found.items():
+            pieces[entry.slot], self._idle[entry.slot] = whole, idle
+        return pieces
+
+    def _lay_out(self) -> None:
+        """Give each partition its place in the response, after some were added or removed."""
+        wire = self._wire
+        pieces = [wire.length(len(self._topics))]
+        for topic in self._topics.values():
+            pieces.append(topic.encoded + wire.length(len(topic.entries)))
+            for entry in topic.entries.values():
+                pieces.append(self._idle[entry.slot] if entry.slot >= 0 else b"")
+                entry.slot = len(pieces) - 1
+            pieces.append(wire.tags)
+        self._idle, self._is_laid_out = pieces, True

@@ -1,0 +1,188 @@
+"""Kafka's fetch messages in pieces, so that a session touches only those that changed. Pure.
+
+A request's partitions have a fixed size, so they can be compared without being decoded. A response
+is joined from pieces, which a session keeps for its idle partitions. Tests compare both with the
+general codec.
+"""
+
+from __future__ import annotations
+
+import re
+import struct
+from functools import cache
+from typing import TYPE_CHECKING
+
+from streambus_protocol import kafka
+from streambus_protocol.kafka.messages.fetch import FetchResponse, NodeEndpoint
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from streambus_broker.kafka.leader_hints import Endpoint
+
+# The first version with each feature.
+_LOG_START, _SESSIONS, _LEADER_EPOCH, _RACK = 5, 7, 9, 11
+_FLEXIBLE, _TOPIC_IDS, _REPLICA_STATE = 12, 13, 15
+NO_SESSION = -1
+"""The session epoch of a request that wants no session."""
+_ID_BYTES = 16
+_LENGTH_BYTES = 4
+_CURRENT_LEADER = struct.Struct(">3siix")
+_CURRENT_LEADER_TAG = b"\1\1\x09"  # one tagged field: number 1, of nine bytes
+
+
+class UnusualRequestError(Exception):
+    """A session cannot serve the request; the general path does, or refuses it."""
+
+
+class FetchWire:
+    """The layout of one version.
+
+    Attributes:
+        has_ids: Whether topics are named by their ids.
+        tags: The end of a structure without tagged fields.
+        position_bytes: The size of a partition in a request.
+        positions: Splits a topic's bytes into its partitions.
+    """
+
+    def __init__(self, version: int) -> None:
+        self.version = version
+        self.has_ids = version >= _TOPIC_IDS
+        self._is_flexible = version >= _FLEXIBLE
+        self.tags = b"\0" * self._is_flexible
+
+        def since(first: int, code: str) -> str:
+            return code * (version >= first)
+
+        tag = since(_FLEXIBLE, "x")
+        replica_id = "4x" * (version < _REPLICA_STATE)
+        self._limits = struct.Struct(f">{replica_id}iiib{since(_SESSIONS, 'ii')}")
+        unused = since(_FLEXIBLE, "4x") + since(_LOG_START, "8x")
+        self._position = struct.Struct(f">i{since(_LEADER_EPOCH, 'i')}q{unused}i{tag}")
+        self.position_bytes = self._position.size
+        self.positions: Callable[[bytes], list[bytes]] = re.compile(
+            b"(?s).{%d}" % self.position_bytes
+        ).findall
+        aborted = "b" if self._is_flexible else "i"
+        self._partition = struct.Struct(
+            f">ihqq{since(_LOG_START, 'q')}{aborted}{since(_RACK, 'i')}"
+        )
+        self._head = struct.Struct(f">ii{tag}i{since(_SESSIONS, '2xi')}")
+        self.no_records = self.length(0) + self.tags
+
+    # --- requests ------------------------------------------------------------------------------
+
+    def split(
+        self, frame: bytes, at: int, entries_max: int
+    ) -> tuple[tuple[int, ...], dict[bytes, bytes], bytes]:
+        """Split a request whose body begins at ``at``.
+
+        Returns:
+            The wait, minimum and maximum bytes, isolation level, session id and session epoch;
+            the bytes of each topic's partitions, by its id or name; and the bytes after the topics.
+
+        Raises:
+            UnusualRequestError: It is malformed, too large, or has tagged fields in a topic.
+        """
+        topics: dict[bytes, bytes] = {}
+        repeated: dict[bytes, list[bytes]] = {}  # librdkafka's rotation splits topics
+        try:
+            limits = self._limits.unpack_from(frame, at)
+            topic_count, at = self._read_length(frame, at + self._limits.size)
+            entries_max -= topic_count
+            for _ in range(topic_count):
+                size, at = (_ID_BYTES, at) if self.has_ids else self._read_length(frame, at, 2)
+                key = frame[at : at + size]
+                count, start = self._read_length(frame, at + size)
+                at, entries_max = start + count * self.position_bytes, entries_max - count
+                if entries_max < 0 or not count or not frame.startswith(self.tags, at):
+                    raise UnusualRequestError
+                if key in topics:
+                    repeated.setdefault(key, []).append(frame[start:at])
+                else:
+                    topics[key] = frame[start:at]
+                at += self._is_flexible
+        except (IndexError, struct.error):
+            raise UnusualRequestError from None
+        for key, blocks in repeated.items():
+            topics[key] += b"".join(blocks)
+        return limits if self.version >= _SESSIONS else (*limits, 0, NO_SESSION), topics, frame[at:]
+
+    def without_topics(self, rest: bytes) -> bytes:
+        """A request's body with only the fields after the topics, for the general codec."""
+        return bytes(self._limits.size) + self.length(0) + rest
+
+    def position(self, data: bytes) -> tuple[int, ...]:
+        """Decode a partition's number, leader epoch, offset and size limit.
+
+        Raises:
+            UnusualRequestError: It has tagged fields, which only Kafka's own brokers send.
+        """
+        if self._is_flexible and data[-1]:
+            raise UnusualRequestError
+        fields = self._position.unpack(data)
+        return fields if self.version >= _LEADER_EPOCH else (fields[0], -1, *fields[1:])
+
+    def _read_length(self, frame: bytes, at: int, size: int = _LENGTH_BYTES) -> tuple[int, int]:
+        if not self._is_flexible:
+            if frame[at] < 128 and at + size <= len(frame):
+                return int.from_bytes(frame[at : at + size]), at + size
+        elif 0 < frame[at] < 128:
+            return frame[at] - 1, at + 1
+        elif frame[at] and 0 < frame[at + 1] < 128:
+            return (frame[at] & 127 | frame[at + 1] << 7) - 1, at + 2
+        raise UnusualRequestError  # null, or more than a topic can have
+
+    # --- responses -----------------------------------------------------------------------------
+
+    def length(self, count: int) -> bytes:
+        """Encode the length of an array, or of records."""
+        if not self._is_flexible:
+            return count.to_bytes(_LENGTH_BYTES)
+        return kafka.write_varint(count + 1)
+
+    def topic(self, key: bytes) -> bytes:
+        """Encode a topic's id or name."""
+        if self.has_ids:
+            return key
+        return (self.length(len(key)) if self._is_flexible else len(key).to_bytes(2)) + key
+
+    def partition(
+        self,
+        number: int,
+        code: int,
+        end: int,
+        stable: int,
+        start: int,
+        committed: bool,
+        replica: int,
+    ) -> bytes:
+        """Encode a partition up to its records."""
+        aborted = committed if self._is_flexible else committed - 1  # empty, or else null
+        if self.version >= _RACK:
+            return self._partition.pack(number, code, end, stable, start, aborted, replica)
+        if self.version >= _LOG_START:
+            return self._partition.pack(number, code, end, stable, start, aborted)
+        return self._partition.pack(number, code, end, stable, aborted)
+
+    @staticmethod
+    def leader_tags(leader: tuple[int, int]) -> bytes:
+        """Encode the end of a partition that names its new leader and epoch."""
+        return _CURRENT_LEADER.pack(_CURRENT_LEADER_TAG, *leader)
+
+    def endpoint_tags(self, endpoints: Iterable[Endpoint]) -> bytes:
+        """Encode the end of a response that names new leaders."""
+        response = FetchResponse(node_endpoints=tuple(map(NodeEndpoint._make, endpoints)))
+        before = kafka.encode_message(FetchResponse(), self.version).removesuffix(self.tags)
+        return kafka.encode_message(response, self.version).removeprefix(before)
+
+    def frame(self, correlation_id: int, throttle_ms: int, session_id: int, body: bytes) -> bytes:
+        """Build a response's frame; ``body`` begins with the topics."""
+        length = self._head.size - _LENGTH_BYTES + len(body)
+        if self.version >= _SESSIONS:
+            return self._head.pack(length, correlation_id, throttle_ms, session_id) + body
+        return self._head.pack(length, correlation_id, throttle_ms) + body
+
+
+fetch_wire = cache(FetchWire)
+"""Return the layout of a version."""

@@ -1,0 +1,205 @@
+"""The state of consumers' fetch sessions (KIP-227), for native and Kafka clients alike.
+
+A session belongs to one connection. Each of its partitions is *due* (to be read by the next fetch),
+*sent* (waiting for the consumer's new position), or idle. An idle partition is subscribed to its
+log, and costs a fetch nothing. `requests.session_fetch` reads the due partitions.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from streambus_broker.log.delayed_fetch import WaitingSubscriber
+
+if TYPE_CHECKING:
+    import asyncio
+
+    from streambus_broker.log.partition import PartitionLog
+    from streambus_broker.log.subscriptions import Subscriptions
+    from streambus_broker.network.connection import Connection
+
+NO_REPLICA = -1
+FetchResult = tuple[int, str | None, int, int, bytes, int, int]
+"""The fields of a `FetchedPartition`."""
+Wanted = tuple[str, int, int, int, int]
+"""The fields of a `FetchPartition`."""
+RACK_CHARACTERS_MAX = 255
+"""A consumer with a longer rack gets no session: no memory budget counts the name."""
+EVICTABLE_AFTER_S = 120.0
+"""An unused session may be evicted after this time, as in Kafka."""
+_EPOCH_MAX = 2**31 - 1
+_RECHECK_S = 0.4
+_RECHECKED_MAX = 500
+
+
+class Entry:
+    """One partition of a session.
+
+    Attributes:
+        wanted: The partition, and the consumer's position in it.
+        slot: The number by which the protocol's encoder knows it.
+        log: The log that it is subscribed to; None before the first successful read.
+        offsets: The readable end, log start and high watermark at the last read; None if that
+            failed, or if there was none.
+    """
+
+    __slots__ = ("log", "offsets", "slot", "wanted")
+
+    def __init__(self, wanted: Wanted, slot: int) -> None:
+        self.wanted = wanted
+        self.slot = slot
+        self.log: PartitionLog | None = None
+        self.offsets: tuple[int, int, int] | None = None
+
+
+class ConsumerSession(WaitingSubscriber):
+    """A connection's session; it replaces the previous one. Subclasses speak the protocols.
+
+    Attributes:
+        access: The permissions under which its topics were authorized.
+        rack: The consumer's rack; None if it reads from leaders.
+        committed: Whether the consumer reads only committed transactions.
+        epoch: The epoch of the next request.
+        entries: Its partitions.
+        updates: Results without records whose offsets the consumer does not know yet.
+        poll: The request that is being read or waits: see `requests.session_fetch`.
+        timer: Fires at `timer_s`, no later than the deadline of the waiting request.
+        used_s: When its last request came.
+    """
+
+    def __init__(
+        self,
+        cache: SessionCache,
+        connection: Connection,
+        access: object,
+        rack: str | None,
+        committed: bool,
+    ) -> None:
+        super().__init__()
+        self.cache = cache
+        self.connection = connection
+        self.access = access
+        self.rack = rack
+        self.committed = committed
+        self.epoch = 0
+        self.entries: dict[Entry, None] = {}
+        self.updates: dict[Entry, FetchResult] = {}
+        self.poll: Any = None
+        self.timer: asyncio.TimerHandle | None = None
+        self.timer_s = self.used_s = self.recheck_s = 0.0
+        self._unchecked: list[Entry] = []
+        if connection.fetch_session is not None:
+            connection.fetch_session.close()
+        connection.fetch_session = self
+        cache.sessions[self] = None
+
+    def begin_response(self) -> None:
+        """Prepare for the `convert` calls of one response."""
+
+    def convert(self, entry: Entry, result: FetchResult) -> Any:
+        """Put records or an error into the protocol's form; None if the response has no room."""
+        raise NotImplementedError
+
+    def response(self, found: dict[Entry, Any], updates: dict[Entry, FetchResult]) -> Any:
+        """Build the message for the call's encoder, from converted results and new offsets."""
+        raise NotImplementedError
+
+    def begin_request(self, now_s: float) -> None:
+        """Count a request."""
+        self.epoch = self.epoch % _EPOCH_MAX + 1
+        self.used_s = now_s
+
+    def add(self, entry: Entry) -> None:
+        """Add a partition that the session does not have yet."""
+        self.entries[entry] = self.due[entry] = None
+        self.cache.partition_count += 1
+
+    def move(self, entry: Entry, wanted: Wanted) -> None:
+        """Take a new position. A consumer that has caught up makes the partition idle."""
+        offsets = entry.offsets
+        if (
+            self.sent.pop(entry, True)
+            or offsets is None
+            or wanted[2] != offsets[0]
+            or wanted[3] != entry.wanted[3]
+        ):
+            self.due[entry] = None
+        entry.wanted = wanted
+
+    def subscribe(self, entry: Entry, log: PartitionLog | None) -> None:
+        """Follow the changes of another log: a topic may be deleted and created again."""
+        if entry.log is not None:
+            self.cache.subscriptions.remove(entry.log.partition_id, self)
+        entry.log = log
+        if log is not None:
+            self.cache.subscriptions.add(log.partition_id, self, entry)
+
+    def remove(self, entry: Entry) -> None:
+        """Remove a partition."""
+        self.subscribe(entry, None)
+        self.unmark(entry)
+        self.updates.pop(entry, None)
+        del self.entries[entry]
+        self.cache.partition_count -= 1
+
+    def recheck(self, now_s: float, *, everything: bool) -> None:
+        """Make idle partitions due, a bounded number in rotation; call it again at `recheck_s`.
+
+        Some changes are not announced: a follower loses contact with its leader, a closer replica
+        catches up, or retention moves the log start.
+        """
+        self.recheck_s = now_s + _RECHECK_S
+        if everything or not self._unchecked:
+            self._unchecked = list(self.entries)
+        count = len(self.entries) if everything else _RECHECKED_MAX
+        for entry in self._unchecked[:count]:
+            if entry in self.entries and entry not in self.sent:
+                self.due[entry] = None
+        del self._unchecked[:count]
+
+    def close(self) -> None:
+        """Answer the pending request, and free the partitions."""
+        if self.poll is not None:
+            self.poll.interrupt()
+        if self.timer is not None:
+            self.timer.cancel()
+        for entry in list(self.entries):
+            self.remove(entry)
+        self.cache.sessions.pop(self, None)
+        self.connection.fetch_session = None
+
+
+class SessionCache:
+    """All sessions of consumers, within one limit on their partitions.
+
+    Attributes:
+        partitions_max: The limit.
+        partition_count: The partitions in all sessions.
+        started_count: How many sessions Kafka clients have started.
+    """
+
+    def __init__(
+        self, partitions_max: int, subscriptions: Subscriptions[WaitingSubscriber]
+    ) -> None:
+        self.partitions_max = partitions_max
+        self.subscriptions = subscriptions
+        self.partition_count = self.started_count = 0
+        self.sessions: dict[ConsumerSession, None] = {}
+        self._evict_s = 0.0
+
+    def new_id(self) -> int:
+        """Return a positive 32-bit session id."""
+        self.started_count += 1
+        return self.started_count % _EPOCH_MAX + 1
+
+    def has_room(self, count: int, now_s: float) -> bool:
+        """Whether ``count`` more partitions fit, after evicting unused sessions if necessary.
+
+        A session in use is never evicted: consumers would rebuild each other's sessions forever.
+        """
+        if self.partition_count + count > self.partitions_max and now_s >= self._evict_s:
+            self._evict_s = now_s + 1.0
+            for session in list(self.sessions):
+                if session.poll is None and now_s - session.used_s >= EVICTABLE_AFTER_S:
+                    session.close()
+        return self.partition_count + count <= self.partitions_max

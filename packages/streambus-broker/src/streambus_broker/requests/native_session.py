@@ -1,0 +1,123 @@
+"""The native protocol's side of a fetch session, as docs/formats/fetch-sessions.md defines it."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from streambus_broker.errors import RefusedError
+from streambus_broker.partitions.consumer_sessions import (
+    NO_REPLICA,
+    RACK_CHARACTERS_MAX,
+    ConsumerSession,
+    Entry,
+)
+from streambus_broker.requests.session_fetch import Poll, access_of
+from streambus_protocol import ErrorCode, FetchResponse
+
+if TYPE_CHECKING:
+    from streambus_broker.network.calls import Call
+    from streambus_broker.network.connection import Connection
+    from streambus_broker.partitions.consumer_sessions import FetchResult
+    from streambus_broker.partitions.node import Node
+    from streambus_broker.requests.session_fetch import Reader
+    from streambus_protocol import FetchRequest
+
+_NO_SESSION = FetchResponse(0, (), 0)
+_DUPLICATE: FetchResult = (
+    ErrorCode.INVALID_REQUEST, "the partition is already in another slot of the fetch session",
+    -1, -1, b"", NO_REPLICA, -1,
+)  # fmt: skip
+
+
+def fetch_in_session(node: Node, reader: Reader, call: Call, request: FetchRequest) -> Any:
+    """Serve a request with a session epoch; return the response, or None if it is sent later.
+
+    Raises:
+        RefusedError: The request's arrays do not match.
+    """
+    count = len(request.partitions)
+    if not count == len(request.slots) == len(set(request.slots)):
+        raise RefusedError(ErrorCode.INVALID_REQUEST, "each partition needs a slot of its own")
+    if len(request.moved) != len(request.offsets):
+        raise RefusedError(ErrorCode.INVALID_REQUEST, "each moved slot needs one offset")
+    connection = call.connection
+    if connection.fetch_session is not None and connection.fetch_session.poll is not None:
+        connection.fetch_session.poll.interrupt()
+    session = connection.fetch_session
+    if request.session_epoch == 0:
+        session = NativeSession(node, connection, request)
+    elif session is None:
+        return _NO_SESSION
+    elif session.epoch != request.session_epoch or session.access != access_of(node, connection):
+        session.close()
+        return _NO_SESSION
+    session.begin_request(node.loop.time())
+    session.apply(request)
+    return Poll(node, reader, session, call, request).start(may_wait=not session.duplicates)
+
+
+class NativeSession(ConsumerSession):
+    """A session whose partitions the client knows by slots.
+
+    Attributes:
+        duplicates: The errors for slots whose partition is already in another slot.
+    """
+
+    def __init__(self, node: Node, connection: Connection, request: FetchRequest) -> None:
+        access = access_of(node, connection)
+        super().__init__(
+            node.consumer_sessions, connection, access, request.rack, request.committed
+        )
+        self.duplicates: dict[Entry, FetchResult] = {}
+        self._slots: dict[int, Entry] = {}
+        self._places: set[tuple[str, int]] = set()
+        self._is_kept = len(request.rack or "") <= RACK_CHARACTERS_MAX
+
+    def apply(self, request: FetchRequest) -> None:
+        """Remove, add and move partitions."""
+        slots = self._slots
+        for slot in request.forgotten + request.slots:
+            if slot in slots:
+                self.remove(slots[slot])
+        if request.slots:
+            self._is_kept &= self.cache.has_room(len(request.slots), self.used_s)
+            for entry in map(Entry, request.partitions, request.slots):
+                self.add(entry)
+        for slot, offset in zip(request.moved, request.offsets, strict=True):
+            if moved := slots.get(slot):
+                topic, partition, _, leader_epoch, bytes_max = moved.wanted
+                self.move(moved, (topic, partition, offset, leader_epoch, bytes_max))
+
+    def add(self, entry: Entry) -> None:
+        """Add a partition to its slot, unless another slot has it."""
+        place = entry.wanted[:2]
+        if place in self._places:
+            self.duplicates[entry] = _DUPLICATE
+        else:
+            super().add(entry)
+            self._places.add(place)
+            self._slots[entry.slot] = entry
+
+    def remove(self, entry: Entry) -> None:
+        """Remove a partition, and free its slot."""
+        super().remove(entry)
+        self._places.remove(entry.wanted[:2])
+        del self._slots[entry.slot]
+
+    def convert(self, entry: Entry, result: FetchResult) -> FetchResult:  # noqa: ARG002 - an override
+        """Results are already in the native form."""
+        return result
+
+    def response(self, found: dict[Entry, Any], updates: dict[Entry, FetchResult]) -> FetchResponse:
+        """Build the response, and remove the partitions that are not served here."""
+        for entry in found:
+            if entry.offsets is None:
+                self.remove(entry)
+        if updates or self.duplicates:
+            found.update(updates | self.duplicates)
+            self.duplicates.clear()
+        if not self._is_kept:
+            self.close()
+            self.epoch = 0
+        slots = tuple([entry.slot for entry in found])
+        return FetchResponse(0, tuple(found.values()), self.epoch, slots)
