@@ -44,7 +44,7 @@ def test_open_batch_is_sent_after_linger_and_full_batch_immediately() -> None:
     accumulator = make()
     add(accumulator, b"1", 0.0)
     assert accumulator.sendable(0.9) == []
-    assert accumulator.next_due() == 1.0
+    assert accumulator.first(WHERE).due_at == 1.0
     assert accumulator.sendable(1.0) == [WHERE]
     for number in range(3):
         add(accumulator, b"%d" % number, 0.1)

@@ -15,7 +15,7 @@ import pytest
 
 from streambus_client import Consumer, Producer, Record, TopicPartition
 from streambus_client._arguments import header_bytes, headers_of
-from streambus_client._producer.burst import Burst, _plain_headers
+from streambus_client._producer.burst import Burst, plain_headers
 from streambus_client._producer.core import take_record
 from streambus_client._producer.outcome import Outcome, Submitted
 from tests.client.interrupting import interrupted
@@ -173,8 +173,10 @@ def test_a_signal_handler_submits_too(address: str, new_topic: Callable[..., str
 
 
 def test_exception_at_any_line_loses_and_duplicates_nothing(
-    address: str, new_topic: Callable[..., str]
+    address: str, new_topic: Callable[..., str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    for module in ("_producer.core", "_blocking._producer_io"):  # traced calls are slow
+        monkeypatch.setattr(f"streambus_client.{module}.BURST_AFTER", 1)
     topic = new_topic()
     futures: list[tuple[bytes | None, SendFuture]] = []
     with Producer(address, acks=1, linger_ms=0) as producer:
@@ -212,7 +214,7 @@ def test_a_record_after_the_close_is_refused(address: str, new_topic: Callable[.
 @pytest.mark.parametrize("headers", [[("a", b"1"), ("a", b"")], (("é", b"22"),), {"a": b"1"}])
 def test_common_headers_match_general_path(headers: Any) -> None:
     flat = headers_of(headers)
-    assert _plain_headers(headers) == (flat, header_bytes(flat))
+    assert plain_headers(headers) == (flat, header_bytes(flat))
 
 
 @pytest.mark.parametrize(
@@ -220,7 +222,7 @@ def test_common_headers_match_general_path(headers: Any) -> None:
     [[("a", "1")], [(b"a", b"1")], [("a",)], ["ab"], 7, iter([("a", b"1")]), [("a", b"")] * 1_001],
 )
 def test_unusual_headers_fall_back_to_general_path(headers: Any) -> None:
-    assert _plain_headers(headers)[0] is None
+    assert plain_headers(headers)[0] is None
 
 
 def test_burst_counts_bytes_as_general_path_and_stops_at_its_limit() -> None:

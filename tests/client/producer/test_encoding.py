@@ -7,6 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from streambus_client._arguments import column_of
+from streambus_client import TopicPartition
 from streambus_client._producer.batch import PendingBatch
 from streambus_client._producer.encoding import (
     ProduceTemplate,
@@ -57,7 +58,7 @@ def test_single_record_frame_matches_batch_frame(
 
 
 def test_pending_batch_keeps_keys_headers_times_and_its_bytes() -> None:
-    batch = PendingBatch("t", 0, 1000, 0.0, 1.0)
+    batch = PendingBatch(TopicPartition("t", 0), 1000, 0.0, 1.0)
     batch.add(None, b"", None, 1000, 10)
     batch.add(b"k", None, ["h", b"1", "h", None], 990, 10)
     data = encode_pending(batch, 0)

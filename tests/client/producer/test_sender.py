@@ -184,17 +184,17 @@ def test_idle_sender_does_not_busy_poll() -> None:
     learn(core, [1, 2])
     assert core.sender.pause_s(0.0) is None, "nothing waits"
     batch = submit(core, 0)
-    # Broker 1's, and due: broker 2's task has nothing to do with it.
+    # It is due, and broker 1 has no loop yet.
     assert core.sender.pause_s(0.0) == pytest.approx(0.02)
     call = core.sender.take(1, 0.0)
     assert call is not None
-    assert core.sender.pause_s(0.0) is None, "the answer wakes everybody"
+    assert core.sender.pause_s(0.0) == 10.0, "only the delivery deadline is left"
     core.sender.failed(call, ConnectionLostError("a:1", "gone"), 0.0)
-    assert batch.retry_at > 0
-    assert core.sender.pause_s(0.0) == pytest.approx(batch.retry_at)
+    assert batch.due_at > 0
+    assert core.sender.pause_s(0.0) == pytest.approx(batch.due_at)
     # An earlier event is not missed.
     submit(core, 1)
-    assert core.sender.pause_s(batch.retry_at - 0.005) == pytest.approx(0.005)
+    assert core.sender.pause_s(batch.due_at - 0.005) == pytest.approx(0.005)
 
 
 def test_retries_are_counted() -> None:

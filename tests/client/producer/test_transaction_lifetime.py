@@ -163,7 +163,6 @@ def test_due_batch_is_sent_before_commit(
 ) -> None:
     if reason == "old":
         monkeypatch.setattr("streambus_client._producer.transactions.HOLD_S", 0.2)
-        monkeypatch.setattr("streambus_client._blocking._transactions._POLL_INTERVAL_S", 0.02)
     topic, value = new_topic(), bytes(600)
     with (
         Producer(address, batch_bytes_max=1_000) as producer,

@@ -303,21 +303,11 @@ def wall_clock_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-def time_of_record(now_ms: Callable[[], int]) -> tuple[int, float]:
-    """The default timestamp for a record.
-
-    Args:
-        now_ms: the producer's clock.
-
-    Returns:
-        The time, in milliseconds since 1970-01-01 UTC. Also the ``time.monotonic`` value up to
-        which further records may reuse it; 0 if the caller supplies the clock.
-    """
-    if now_ms is not wall_clock_ms:
-        return now_ms(), 0.0
+def end_of_millisecond(timestamp_ms: int) -> float:
+    """The ``time.monotonic`` value until which the wall clock shows this time; 0 if it does not."""
     seen_at = time.monotonic()
-    timestamp_ms, begun_ns = divmod(time.time_ns(), 1_000_000)
-    return timestamp_ms, seen_at + (1_000_000 - begun_ns) / 1e9
+    now_ms, begun_ns = divmod(time.time_ns(), 1_000_000)
+    return seen_at + (1_000_000 - begun_ns) / 1e9 if now_ms == timestamp_ms else 0.0
 
 
 def check_start(start: Start) -> None:

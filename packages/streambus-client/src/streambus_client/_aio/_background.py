@@ -15,6 +15,7 @@ from streambus_client._aio._signal import Signal
 from streambus_client._callbacks import call_back
 from streambus_client._network.operations import Call, refresh
 from streambus_client._producer.encoding import encode_pending
+from streambus_client._producer.wakeups import UPKEEP, Loop
 from streambus_client.errors import ClientError, ConnectionLostError
 
 if TYPE_CHECKING:
@@ -52,21 +53,28 @@ class AsyncBackground:
         self._pool = pool
         self._carry_out = carry_out
         self._tasks = tasks
-        self.work = Signal()
+        self._wakeups = core.sender.wakeups
         self.room = Signal()
         self.done = Signal()
 
-    def start_or_wake(self) -> None:
-        """Start the tasks, or wake them, so that due batches are sent."""
-        self._tasks.keep(self._refresh_leaders, self._repeat, self._refresh_leaders)
-        self.work.notify()
+    def start(self) -> None:
+        """Start the upkeep task, unless it runs; it starts the others."""
+        if UPKEEP not in self._wakeups.alarms:
+            self.start_or_wake()
 
-    async def _repeat(self, step: Callable[..., Awaitable[None]], *arguments: object) -> None:
+    def start_or_wake(self) -> None:
+        """Start the tasks, or wake them all, so that due batches are sent."""
+        self._tasks.keep(self._refresh_leaders, self._repeat, UPKEEP, self._refresh_leaders)
+        self._wakeups.wake_all()
+
+    async def _repeat(self, loop: Loop, step: Callable[[Signal], Awaitable[None]]) -> None:
         """Repeat a step until the client closes; if a step fails, fail all pending futures."""
+        work = Signal()
         try:
+            self._wakeups.attach(loop, work.notify)
             while True:
                 try:
-                    await step(*arguments)
+                    await step(work)
                 except Exception as error:  # noqa: BLE001 - an internal error must not be silent
                     _log.exception("the producer's background sender failed")
                     failed = ClientError(f"the background sender failed: {error!r}")
@@ -77,6 +85,8 @@ class AsyncBackground:
         except BaseException:
             self._log_losses()
             raise
+        finally:
+            self._wakeups.detach(loop)
 
     def _log_losses(self) -> None:
         """Log unacknowledged records when the client or its event loop shuts down."""
@@ -89,7 +99,7 @@ class AsyncBackground:
             )
             self._core.accumulator.drain()  # report only once
 
-    async def _refresh_leaders(self) -> None:
+    async def _refresh_leaders(self, work: Signal) -> None:
         """Expire overdue batches, find leaders, and start a task for each leader."""
         sender = self._core.sender
         now = self._core.session.clock()
@@ -97,7 +107,7 @@ class AsyncBackground:
         topics = sender.topics_without_leader(now)
         needs_sequencer = sender.needs_sequencer(now)
         for node in sender.nodes_due(now):
-            self._tasks.keep(node, self._repeat, self._serve, node)
+            self._tasks.keep(node, self._repeat, node, partial(self._serve, node))
         if callbacks is not None:
             self._finish(callbacks)
         if needs_sequencer:
@@ -105,7 +115,7 @@ class AsyncBackground:
         if topics:
             await self._find_leaders(topics)
         elif callbacks is None and not needs_sequencer:
-            await self.work.wait(sender.pause_s(now))
+            await work.wait(sender.pause_s(now))
 
     async def _take_sequencer(self) -> None:
         session, sender = self._core.session, self._core.sender
@@ -116,7 +126,7 @@ class AsyncBackground:
             )
         except ClientError as error:
             callbacks = sender.sequencer_failed(error, session.clock())
-        self.work.notify()
+        self._wakeups.wake_all()
         self._finish(callbacks)
 
     async def _find_leaders(self, topics: list[str]) -> None:
@@ -129,16 +139,16 @@ class AsyncBackground:
         except ClientError as error:
             failure = error
         callbacks = sender.leaders_requested(topics, failure, session.clock())
-        self.work.notify()
+        self._wakeups.wake_all()
         self._finish(callbacks)
 
-    async def _serve(self, node: int) -> None:
+    async def _serve(self, node: int, work: Signal) -> None:
         """Send the next request to one leader, or wait for it."""
         sender = self._core.sender
         now = self._core.session.clock()
         call = sender.take(node, now)
         if call is None:
-            await self.work.wait(sender.pause_s(now))
+            await work.wait(sender.pause_s(now, node))
         else:
             await self._deliver(call)
 
@@ -152,9 +162,7 @@ class AsyncBackground:
                 result = error
             except Exception as error:  # noqa: BLE001 - a bug fails only these batches
                 result = ClientError(f"the background sender failed: {error!r}")
-        callbacks = core.sender.report(call, result, core.session.clock())
-        self.work.notify()
-        self._finish(callbacks)
+        self._finish(core.sender.report(call, result, core.session.clock()))
 
     def _encode(self, call: ProduceCall) -> bool:
         """Encode the call's batches, failing unencodable ones; return whether any is left."""

@@ -51,7 +51,8 @@ class AsyncProducer(AsyncSendingClient):
         partitioner: "xxhash", "murmur2" (agrees with Java Kafka), "crc32" (agrees with
             librdkafka), "round_robin", "sticky", or a function (topic, key, partition count) to a
             partition.
-        linger_ms: how long a submitted record waits for others to fill its batch.
+        linger_ms: how long a submitted record waits for others to fill its batch. With 0, an idle
+            producer sends at once, and batches still grow under load.
         batch_bytes_max: a batch of submitted records does not grow beyond this.
         buffer_bytes_max: the limit on submitted, unacknowledged bytes; beyond it ``submit`` waits.
         delivery_timeout_ms: the time from the call until a record fails, retries included.
@@ -86,7 +87,7 @@ class AsyncProducer(AsyncSendingClient):
         acks: Acks = "all",
         compression: Compression | None = "none",
         partitioner: PartitionerChoice = "xxhash",
-        linger_ms: float = 5,
+        linger_ms: float = 0,
         batch_bytes_max: int = 512 * 1024,
         buffer_bytes_max: int = 64 * 1024 * 1024,
         delivery_timeout_ms: float = 120_000,

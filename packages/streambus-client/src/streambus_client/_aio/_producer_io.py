@@ -17,8 +17,9 @@ from streambus_client._aio._pool import AsyncConnectionPool
 from streambus_client._arguments import check_topic, partition_of, timestamp_of
 from streambus_client._callbacks import call_back
 from streambus_client._network.operations import OVERDUE_S, partition_count, refresh
-from streambus_client._options import EXIT_S, time_of_record
+from streambus_client._options import EXIT_S, end_of_millisecond, wall_clock_ms
 from streambus_client._producer.core import (
+    BURST_AFTER,
     GIVE_WAY_S,
     RECORD_BYTES_MAX,
     OneRecord,
@@ -71,6 +72,7 @@ class AsyncSendingClient(AsyncClient):
         self._options = options
         self._now_ms = options.now_ms
         self._tracing = Tracing() if options.tracing else None
+        self._may_burst = options.now_ms is wall_clock_ms and not options.tracing
         self._plain_sends = PlainSends()
         super().__init__(client_options)
         self._core = ProducerCore(self._session, options)
@@ -114,7 +116,9 @@ class AsyncSendingClient(AsyncClient):
             partition = partition_of(partition)
         size_bytes, flat = take_record(topic, value, key, headers)
         self._check_open()
-        count = self._known_count(topic, partition) or await self._fresh_count(topic, partition)
+        count = self._core.known_count(topic, partition) or await self._fresh_count(
+            topic, partition
+        )
         where = self._core.place(topic, key, partition, count)
         self._core.partitioner.batch_closed(topic, where.partition)
         if self._core.accumulator.holds(where):
@@ -186,22 +190,27 @@ class AsyncSendingClient(AsyncClient):
     ) -> AsyncSendFuture:
         if self._tracing is not None:
             headers = self._tracing.carrying(headers)
-        until = 0.0
-        if timestamp_ms is None:
-            timestamp_ms, until = time_of_record(self._now_ms)
-        else:
-            timestamp_ms = timestamp_of(timestamp_ms)
+        may_burst = timestamp_ms is None and partition is None and self._may_burst
+        timestamp_ms = self._now_ms() if timestamp_ms is None else timestamp_of(timestamp_ms)
         if partition is not None:
             partition = partition_of(partition)
         size_bytes, flat = take_record(topic, value, key, headers)
         self._check_open()
-        count = self._known_count(topic, partition) or await self._batch_count(topic, partition)
+        count = self._core.known_count(topic, partition) or await self._batch_count(
+            topic, partition
+        )
         where = self._core.place(topic, key, partition, count)
-        if partition is not None or self._tracing is not None:
-            until = 0.0
         pinned = partition is not None
         return await self._take_over(
-            where, value, key, flat, timestamp_ms, size_bytes, check, pinned=pinned, until=until
+            where,
+            value,
+            key,
+            flat,
+            timestamp_ms,
+            size_bytes,
+            check,
+            pinned=pinned,
+            may_burst=may_burst,
         )
 
     async def _take_over(
@@ -215,12 +224,12 @@ class AsyncSendingClient(AsyncClient):
         check: Callable[[], None] | None = None,
         *,
         pinned: bool,
-        until: float = 0.0,
+        may_burst: bool = False,
     ) -> AsyncSendFuture:
         """Append a validated record to its batch, waiting for buffer space.
 
-        Records that come before ``until`` may use the fast path. ``check`` is called after the last
-        wait, and refuses the record by raising.
+        With ``may_burst``, the next records may use the fast path. ``check`` is called after the
+        last wait, and refuses the record by raising.
         """
         background = self._background
         if self._core.gives_way(where):
@@ -238,13 +247,15 @@ class AsyncSendingClient(AsyncClient):
                 where, key, value, headers, timestamp_ms, size_bytes, pinned=pinned
             )
             if index == 0 or batch.closed:
-                background.start_or_wake()
+                background.start()
         except BaseException:  # from a signal handler: accepted records are still sent
             background.start_or_wake()
             raise
         future = AsyncSendFuture._at(index, (batch.outcome, where, timestamp_ms, background.done))
-        if until:
-            self._core.open_burst(batch, future, key, until, time.monotonic, nullcontext())
+        if index >= BURST_AFTER and may_burst:
+            self._core.open_burst(
+                batch, future, key, end_of_millisecond, time.monotonic, nullcontext()
+            )
         return future
 
     async def _submit_many(
@@ -260,14 +271,16 @@ class AsyncSendingClient(AsyncClient):
             partition = partition_of(partition)
         values, keys = take_columns(topic, values, keys)
         self._check_open()
-        count = self._known_count(topic, partition) or await self._batch_count(topic, partition)
+        count = self._core.known_count(topic, partition) or await self._batch_count(
+            topic, partition
+        )
         parts: list[tuple[Outcome, int, TopicPartition, int]] = []
         for part in self._core.runs(topic, values, keys, partition, count):
             await self._wait_for_room(part.size_bytes)
             try:
                 batch, index = self._core.extend(part, timestamp_ms)
                 if index == 0 or batch.closed:
-                    self._background.start_or_wake()
+                    self._background.start()
             except BaseException:  # as above
                 self._background.start_or_wake()
                 raise
@@ -300,15 +313,7 @@ class AsyncSendingClient(AsyncClient):
     async def _partition_count(self, topic: str) -> int:
         check_topic(topic)
         self._check_open()
-        return self._known_count(topic, None) or await self._fresh_count(topic)
-
-    def _known_count(self, topic: str, partition: int | None) -> int | None:
-        """The cached partition count, unless a refresh is needed, as for a new partition."""
-        route = self._session.cluster.topics.get(topic)
-        if route is None or self._session.clock() > self._core.fresh_until(topic):
-            return None
-        count = len(route.partitions)
-        return count if (partition or 0) < count else None
+        return self._core.known_count(topic, None) or await self._fresh_count(topic)
 
     async def _fresh_count(self, topic: str, partition: int | None = None) -> int:
         """The partition count, refreshing the metadata if it has expired."""

@@ -19,6 +19,8 @@ from streambus_client._callbacks import call_back
 from streambus_client._network.operations import refresh
 from streambus_client._producer.core import GIVE_WAY_S
 from streambus_client._producer.encoding import encode_pending
+from streambus_client._producer.pacer import Pacer
+from streambus_client._producer.wakeups import UPKEEP, Loop
 from streambus_client.errors import ClientError, ConnectionLostError
 
 if TYPE_CHECKING:
@@ -33,6 +35,7 @@ if TYPE_CHECKING:
 _JOIN_S = 2.0
 _AFTER_BUG_S = 0.5
 """The delay before retrying a step that raised an unexpected exception."""
+_pacer = Pacer()
 _log = logging.getLogger("streambus_client")
 
 
@@ -44,7 +47,6 @@ class Background:
         runner: the producer's runner; its lock guards ``core`` and everything here.
 
     Attributes:
-        work: notified when a batch may have become due.
         ended: notified when batches have completed, which also makes room in the buffer.
     """
 
@@ -52,26 +54,25 @@ class Background:
         self._core = core
         self._runner = runner
         self._lock = runner.lock
-        self.work = Signal(runner.lock)
+        self._wakeups = core.sender.wakeups
         self.ended = Signal(runner.lock)
         self._stopping = False
         self._retired = False
-        self._threads: dict[int | None, threading.Thread] = {}
+        self._threads: dict[Loop, threading.Thread] = {}
 
     # --- What the producer asks for ---------------------------------------------------------------
 
-    def start_or_wake(self) -> None:
-        """Start the threads, or wake them, so that due batches are sent."""
-        with self._lock:
-            looking = self._threads.get(None)
-            if looking is None or not looking.is_alive():
+    def start(self) -> None:
+        """Start the upkeep thread, unless it runs; it starts the others."""
+        if UPKEEP not in self._wakeups.alarms:
+            with self._lock:
                 _finalizers.finish_at_exit(self)
-                self._spawn(None, "streambus-producer", self._refresh_leaders)
-        self.work.notify()
+                self._spawn(UPKEEP, "streambus-producer", self._refresh_leaders)
 
-    def batch_changed(self) -> None:
-        """Wake the threads to reschedule after a batch was opened or closed."""
-        self.start_or_wake()
+    def start_or_wake(self) -> None:
+        """Start the threads, or wake them all, so that due batches are sent."""
+        self.start()
+        self._wakeups.wake_all()
 
     def give_way(self, where: TopicPartition) -> None:
         """Yield briefly to the background threads, until they catch up with a partition."""
@@ -94,7 +95,7 @@ class Background:
         when the attempt times out.
         """
         self._stopping = True
-        self.work.notify()
+        self._wakeups.wake_all()
         for thread in list(self._threads.values()):
             if thread.ident is not None and thread is not threading.current_thread():
                 thread.join(_JOIN_S)
@@ -106,7 +107,7 @@ class Background:
     def retire(self) -> None:
         """Stop once all submitted records have completed. Takes no lock."""
         self._retired = True
-        self.work.notify()
+        self._wakeups.wake_all()
 
     def finish(self, deadline: float) -> None:
         """At program exit: send submitted records until the deadline, then report losses."""
@@ -132,23 +133,34 @@ class Background:
 
     # --- The loops --------------------------------------------------------------------------------
 
-    def _spawn(
-        self, key: int | None, name: str, target: Callable[..., bool], *arguments: object
-    ) -> None:
-        thread = threading.Thread(
-            target=self._repeat, args=(key, target, *arguments), name=name, daemon=True
-        )
-        self._threads[key] = thread
-        thread.start()
+    def _spawn(self, loop: Loop, name: str, step: Callable[[threading.Lock], bool]) -> None:
+        """Start a loop's thread, unless it runs. Call under the lock."""
+        thread = self._threads.get(loop)
+        if not self._stopping and (thread is None or not thread.is_alive()):
+            thread = threading.Thread(target=self._run, args=(loop, step), name=name, daemon=True)
+            self._threads[loop] = thread
+            thread.start()
 
-    def _repeat(self, key: int | None, step: Callable[..., bool], *arguments: object) -> None:
+    def _run(self, loop: Loop, step: Callable[[threading.Lock], bool]) -> None:
+        """Run a loop. Each step locks the waiter before it sleeps on it; a wakeup releases it."""
+        waiter, work = threading.Lock(), Signal(self._lock)
+        with self._lock:
+            if self._threads[loop] is not threading.current_thread():
+                return  # a start that was interrupted has been repeated
+            work.enrol(waiter)
+            self._wakeups.attach(loop, work.notify)
+        try:
+            self._repeat(step, waiter)
+        finally:
+            with self._lock:
+                self._wakeups.detach(loop)
+            self._wakeups.wake_all()
+
+    def _repeat(self, step: Callable[[threading.Lock], bool], waiter: threading.Lock) -> None:
         """Repeat a step until it returns False; if a step fails, fail all pending futures."""
-        waiter = threading.Lock()
-        me = threading.current_thread()
-        while self._threads.get(key) is me:  # a start that was interrupted may have been repeated
+        while True:
             try:
-                if not step(waiter, *arguments):
-                    self.work.dismiss(waiter)
+                if not step(waiter):
                     return
             except Exception as error:  # noqa: BLE001 - an internal error must not be silent
                 _log.exception("the producer's background sender failed")
@@ -166,9 +178,8 @@ class Background:
             return False
         if self._retired and self._core.accumulator.empty:
             self._stopping = True
-            self.work.notify()
             return False
-        waiter.acquire(timeout=-1 if pause_s is None else pause_s)
+        waiter.acquire(timeout=-1 if pause_s is None else min(pause_s, threading.TIMEOUT_MAX))
         return True
 
     def _refresh_leaders(self, waiter: threading.Lock) -> bool:
@@ -180,9 +191,8 @@ class Background:
             topics = sender.topics_without_leader(now)
             needs_sequencer = sender.needs_sequencer(now)
             for node in sender.nodes_due(now):
-                if node not in self._threads:
-                    self._spawn(node, f"streambus-producer-{node}", self._serve, node)
-            self.work.enrol(waiter)
+                self._spawn(node, f"streambus-producer-{node}", partial(self._serve, node))
+            waiter.acquire(blocking=False)
             pause_s = sender.pause_s(now)
         self._finish(callbacks or [])
         if self._stopping or not (callbacks is not None or topics or needs_sequencer):
@@ -206,7 +216,7 @@ class Background:
             with self._lock:
                 callbacks = sender.sequencer_failed(error, session.clock())
         else:
-            self.work.notify()
+            self._wakeups.wake_all()
         self._finish(callbacks)
 
     def _find_leaders(self, topics: list[str]) -> None:
@@ -218,27 +228,34 @@ class Background:
             failure = error
         with self._lock:
             callbacks = sender.leaders_requested(topics, failure, session.clock())
-        self.work.notify()
+        self._wakeups.wake_all()
         self._finish(callbacks)
 
-    def _serve(self, waiter: threading.Lock, node: int) -> bool:
+    def _serve(self, node: int, waiter: threading.Lock) -> bool:
         """Send the next request to one leader, or wait for it."""
         sender, clock = self._core.sender, self._core.session.clock
         with self._lock:
             now = clock()
             call = None if self._stopping else sender.take(node, now)
-            self.work.enrol(waiter)
-            pause_s = sender.pause_s(now)
+            if call is None:
+                waiter.acquire(blocking=False)
+                pause_s = sender.pause_s(now, node)
         if call is None:
             return self._wait_idle(waiter, pause_s)
+        rest_until = now if self.ended.has_waiters else _pacer.charge(len(call.batches), now)
         try:
             result = self._deliver(call)
         except Exception as error:  # noqa: BLE001 - a bug fails only these batches
             result = ClientError(f"the background sender failed: {error!r}")
-        callbacks = self._report(call, result)
-        self.work.notify()
-        self._finish(callbacks)
-        return True
+        self._finish(self._report(call, result))
+        return clock() >= rest_until or self._rest(waiter, rest_until)
+
+    def _rest(self, waiter: threading.Lock, until: float) -> bool:
+        """Let batches grow, unless a caller waits for them; False if no more work will come."""
+        with self._lock:
+            waiter.acquire(blocking=False)
+            rest_s = self._core.sender.rest_s(until, self._core.session.clock())
+        return rest_s <= 0 or self.ended.has_waiters or self._wait_idle(waiter, rest_s)
 
     def _deliver(self, call: ProduceCall) -> CallResult:
         """Send a call; return its response or error, or None if there is neither."""

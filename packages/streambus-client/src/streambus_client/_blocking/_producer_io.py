@@ -28,8 +28,9 @@ from streambus_client._network.operations import (
     refresh,
     response_timeout_s,
 )
-from streambus_client._options import EXIT_S, time_of_record
+from streambus_client._options import EXIT_S, end_of_millisecond, wall_clock_ms
 from streambus_client._producer.core import (
+    BURST_AFTER,
     RECORD_BYTES_MAX,
     OneRecord,
     ProducerCore,
@@ -85,6 +86,7 @@ class SendingClient(Client):
         self._options = options
         self._now_ms = options.now_ms
         self._tracing = Tracing() if options.tracing else None
+        self._may_burst = options.now_ms is wall_clock_ms and not options.tracing
         self._plain_sends = PlainSends()
         super().__init__(client_options)
 
@@ -356,15 +358,14 @@ class SendingClient(Client):
     ) -> SendFuture:
         if self._tracing is not None:
             headers = self._tracing.carrying(headers)
-        until = 0.0
-        if timestamp_ms is None:
-            timestamp_ms, until = time_of_record(self._now_ms)
-        else:
-            timestamp_ms = timestamp_of(timestamp_ms)
+        may_burst = timestamp_ms is None and partition is None and self._may_burst
+        timestamp_ms = self._now_ms() if timestamp_ms is None else timestamp_of(timestamp_ms)
         if partition is not None:
             partition = partition_of(partition)
         size_bytes, flat = take_record(topic, value, key, headers)
-        return self._take_over(topic, value, key, partition, flat, timestamp_ms, size_bytes, until)
+        return self._take_over(
+            topic, value, key, partition, flat, timestamp_ms, size_bytes, may_burst=may_burst
+        )
 
     def _take_over(
         self,
@@ -375,19 +376,22 @@ class SendingClient(Client):
         headers: FlatHeaders | None,
         timestamp_ms: int,
         size_bytes: int,
-        until: float = 0.0,
+        *,
+        may_burst: bool = False,
     ) -> SendFuture:
         """Append a validated record to its batch, waiting for buffer space.
 
-        Records that come before ``until`` may use the fast path.
+        With ``may_burst``, the next records may use the fast path.
         """
         core, background, pinned = self._core, self._background, partition is not None
-        count = self._count_for_batches(topic, partition)
+        count = 0
         try:
             while True:
                 with self._lock:
-                    self._check_open()
-                    if core.accumulator.has_room(size_bytes):
+                    if self._closed:
+                        self._check_open()
+                    count = count or core.known_count(topic, partition)
+                    if count and core.accumulator.has_room(size_bytes):
                         where = core.place(topic, key, partition, count)
                         self._submitted = True
                         batch, index = core.append(
@@ -395,12 +399,17 @@ class SendingClient(Client):
                         )
                         origin = batch.outcome, where, timestamp_ms, background.ended
                         future = SendFuture._at(index, origin)
-                        if until and partition is None and self._tracing is None:
-                            core.open_burst(batch, future, key, until, time.monotonic, self._lock)
+                        if index >= BURST_AFTER and may_burst:
+                            core.open_burst(
+                                batch, future, key, end_of_millisecond, time.monotonic, self._lock
+                            )
                         break
-                self._wait_for_room(size_bytes)
-            if index == 0 or batch.closed:
-                background.batch_changed()
+                if count:
+                    self._wait_for_room(size_bytes)
+                else:
+                    count = self._count_for_batches(topic, partition)
+            if index == 0:
+                background.start()
             if core.gives_way(where):
                 background.give_way(where)
         except BaseException:
@@ -436,8 +445,7 @@ class SendingClient(Client):
                             break
                     self._wait_for_room(part.size_bytes)
                 parts.append((batch.outcome, index, part.where, len(part.values)))
-                if index == 0 or batch.closed:
-                    background.batch_changed()
+                background.start()
         except BaseException:
             self._wake_after_interruption()
             raise
@@ -465,7 +473,8 @@ class SendingClient(Client):
     def _count_for_batches(self, topic: str, partition: int | None) -> int:
         """The partition count. Metadata is refreshed in the background, so outages never block."""
         cluster = self._session.cluster
-        if time.monotonic() > self._core.fresh_until(topic):
+        route = cluster.topics.get(topic)
+        if route and not route.stale and time.monotonic() > self._core.fresh_until(topic):
             with self._lock:
                 cluster.mark_stale(topic)
         count = cluster.partition_count(topic) or 0

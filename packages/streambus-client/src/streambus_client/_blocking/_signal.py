@@ -13,7 +13,6 @@ Rules:
 
 from __future__ import annotations
 
-import contextlib
 import threading
 import time
 from typing import TYPE_CHECKING
@@ -40,6 +39,11 @@ class Signal:
         self.lock = lock
         self._waiters: dict[threading.Lock, None] = {}
 
+    @property
+    def has_waiters(self) -> bool:
+        """Whether any thread is enrolled."""
+        return bool(self._waiters)
+
     def enrol(self, waiter: threading.Lock) -> None:
         """Make the next ``notify`` release this waiter; ``acquire`` on it waits for that."""
         waiter.acquire(blocking=False)  # already held if its last wait timed out
@@ -56,8 +60,10 @@ class Signal:
         """
         for waiter in list(self._waiters):
             if waiter.locked():
-                with contextlib.suppress(RuntimeError):  # another thread was faster
+                try:
                     waiter.release()
+                except RuntimeError:  # another thread was faster
+                    continue
 
     def wait_for(self, holds: Callable[[], bool], timeout_s: float | None) -> bool:
         """Wait for a condition, checked under the lock; False on timeout.

@@ -17,7 +17,6 @@ from streambus_client._group.dead_letters import ELSEWHERE, DeadLetterInput, dea
 from streambus_client._group.transaction_input import Consumption
 from streambus_client._group.workers import dead_letter_headers
 from streambus_client._producer.transactions import (
-    HOLD_S,
     NOTHING,
     TransactionCore,
     repeats,
@@ -43,7 +42,6 @@ if TYPE_CHECKING:
     from streambus_client._producer.core import ProducerCore
     from streambus_client._types import Headers
 
-_POLL_INTERVAL_S = HOLD_S / 10
 _log = logging.getLogger("streambus_client")
 
 
@@ -57,18 +55,6 @@ class _TransactionBackground(Background):
     def __init__(self, core: ProducerCore, runner: Runner, transactions: TransactionCore) -> None:
         super().__init__(core, runner)
         self._transactions = transactions
-
-    def batch_changed(self) -> None:
-        """Wake the threads only for a full batch."""
-        with self._lock:
-            is_due = bool(self._core.accumulator.sendable(time.monotonic()))
-        if is_due or not self._threads:
-            self.start_or_wake()
-
-    def _wait_idle(self, waiter: threading.Lock, pause_s: float | None) -> bool:
-        return super()._wait_idle(
-            waiter, _POLL_INTERVAL_S if pause_s is None else min(pause_s, _POLL_INTERVAL_S)
-        )
 
     def flush(self, timeout_s: float | None) -> bool:
         """Flush, sending from the calling thread if all due batches go to one leader.

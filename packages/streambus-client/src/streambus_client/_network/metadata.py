@@ -14,7 +14,7 @@ from streambus_protocol import ErrorCode, MetadataResponse
 from streambus_protocol import PartitionInfo as WirePartition
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
     from random import Random
 
     from streambus_client._types import TopicPartition
@@ -64,6 +64,7 @@ class ClusterView:
         self.brokers: dict[int, Address] = {}
         self.topics: dict[str, TopicRoute] = {}
         self.changes = 0  # counts the changes that may invalidate a routing decision
+        self.on_change: list[Callable[[], None]] = []  # called as each of those begins
         self.missing: dict[str, int] = {}
 
     def apply(
@@ -84,7 +85,7 @@ class ClusterView:
         A partition whose leader epoch is lower than the known one keeps the known entry: the broker
         that responded lags behind. Epochs of different topics are not comparable.
         """
-        self.changes += 1
+        self._changed()
         # a broker that is still bootstrapping has no cluster id
         self.cluster_id = response.cluster_id or self.cluster_id
         self.controller = response.controller
@@ -144,12 +145,12 @@ class ClusterView:
         """Mark a topic's metadata as stale: a response has contradicted it."""
         route = self.topics.get(topic)
         if route is not None:
-            self.changes += 1
+            self._changed()
             route.stale = True
 
     def forget(self, topic: str) -> None:
         """Force a refresh before the next request: a leader lacks the topic or partition."""
-        self.changes += 1
+        self._changed()
         self.topics.pop(topic, None)
 
     def age_s_max(self, configured_s: float) -> float:
@@ -195,6 +196,11 @@ class ClusterView:
         self._failing.pop(address, None)
         if not came:
             self._failing[address] = None
+
+    def _changed(self) -> None:
+        self.changes += 1
+        for notify in self.on_change:
+            notify()
 
     def _newer(
         self, known: TopicRoute | None, position: int, entry: WirePartition

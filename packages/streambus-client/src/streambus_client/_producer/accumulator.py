@@ -22,22 +22,12 @@ from collections import deque
 from typing import TYPE_CHECKING
 
 from streambus_client._producer.batch import PendingBatch
-from streambus_client._types import TopicPartition
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
     from streambus_client._arguments import FlatHeaders
-
-
-class _Queue:
-    """The batches of one partition: the first may be in flight, the last may be open."""
-
-    __slots__ = ("batches", "under_way")
-
-    def __init__(self, first: PendingBatch) -> None:
-        self.batches: deque[PendingBatch] = deque((first,))
-        self.under_way = False
+    from streambus_client._types import TopicPartition
 
 
 class Accumulator:
@@ -68,7 +58,8 @@ class Accumulator:
         self._delivery_timeout_s = delivery_timeout_s
         self._on_closed = on_closed
         self._on_opened = on_opened
-        self._queues: dict[TopicPartition, _Queue] = {}
+        # No queue is empty. Its first batch may be in flight, and its last may be open.
+        self._queues: dict[TopicPartition, deque[PendingBatch]] = {}
         self._buffered_bytes = 0
         self._limits: dict[str, int] = {}  # for topics that refused a batch as too large
 
@@ -89,7 +80,7 @@ class Accumulator:
     def is_behind(self, where: TopicPartition) -> bool:
         """Whether this partition has more than two batches: the sender has fallen behind."""
         queue = self._queues.get(where)
-        return queue is not None and len(queue.batches) > 2
+        return queue is not None and len(queue) > 2
 
     def batch_limit(self, topic: str) -> int:
         """How large a batch of a topic may grow, in bytes."""
@@ -97,10 +88,10 @@ class Accumulator:
 
     def has_room(self, size_bytes: int) -> bool:
         """Whether the buffer can accept ``size_bytes`` more (rule 4)."""
-        if self._buffered_bytes + size_bytes > self._buffer_bytes_max:
-            # Recount: an interruption may have left a record out of one of the two sums.
-            self._buffered_bytes = sum(batch.size_bytes for batch in self.pending())
-        held = self._buffered_bytes
+        if self._buffered_bytes + size_bytes <= self._buffer_bytes_max:
+            return True
+        # Recount: an interruption may have left a record out of one of the two sums.
+        held = self._buffered_bytes = sum(batch.size_bytes for batch in self.pending())
         return held == 0 or held + size_bytes <= self._buffer_bytes_max
 
     def append(
@@ -118,7 +109,7 @@ class Accumulator:
         Returns:
             Its batch, and its index there.
         """
-        batch = self._open_batch(where, size_bytes) or self._new_batch(where, timestamp_ms, now)
+        batch = self._batch_for(where, size_bytes, timestamp_ms, now)
         before = batch.size_bytes
         index = batch.add(key, value, headers, timestamp_ms, size_bytes)
         self._take_in(where, batch, before)
@@ -138,7 +129,7 @@ class Accumulator:
         Returns:
             Their batch, and the index of the first there.
         """
-        batch = self._open_batch(where, size_bytes) or self._new_batch(where, timestamp_ms, now)
+        batch = self._batch_for(where, size_bytes, timestamp_ms, now)
         before = batch.size_bytes
         index = batch.add_columns(keys, values, timestamp_ms, size_bytes)
         self._take_in(where, batch, before)
@@ -155,37 +146,26 @@ class Accumulator:
 
     def sendable(self, now: float) -> list[TopicPartition]:
         """The partitions with a batch that is ready to send."""
-        due: list[TopicPartition] = []
-        for where, queue in self._queues.items():
-            if not queue.under_way and self._due_at(queue.batches[0]) <= now:
-                due.append(where)
-        return due
+        return [batch.where for batch in self.waiting() if batch.due_at <= now]
 
-    def next_due(self, after: float = -math.inf) -> float | None:
-        """When the next batch is due or expires, in seconds; None if no batch is waiting.
+    def waiting(self) -> list[PendingBatch]:
+        """The next batch of each partition that has none in flight."""
+        return [queue[0] for queue in self._queues.values() if not queue[0].in_flight]
 
-        Args:
-            after: ignore times up to this one: the caller has already handled them.
-        """
-        times = [
-            moment
-            for queue in self._queues.values()
-            if not queue.under_way
-            for moment in (self._due_at(queue.batches[0]), queue.batches[0].deadline)
-            if moment > after
-        ]
-        return min(times, default=None)
+    def first(self, where: TopicPartition) -> PendingBatch:
+        """The oldest batch of a partition that has incomplete batches."""
+        return self._queues[where][0]
 
     def next_expiry(self) -> float:
         """The earliest delivery deadline of all batches, in seconds; infinite without any."""
-        return min((each.batches[0].deadline for each in self._queues.values()), default=math.inf)
+        return min((each[0].deadline for each in self._queues.values()), default=math.inf)
 
     def peek_closed(self, where: TopicPartition) -> PendingBatch | None:
         """The next closed batch after the batch in flight; it may be encoded ahead."""
         queue = self._queues.get(where)
-        if queue is None or not queue.under_way or len(queue.batches) < 2:
+        if queue is None or not queue[0].in_flight or len(queue) < 2:
             return None
-        follower = queue.batches[1]
+        follower = queue[1]
         if not follower.closed:
             return None
         self._settle(follower)
@@ -193,13 +173,13 @@ class Accumulator:
 
     def take(self, where: TopicPartition) -> PendingBatch:
         """Return the first batch of a sendable partition, and mark it as in flight."""
-        queue = self._queues[where]
-        assert not queue.under_way, "one batch of a partition at a time"
-        batch = queue.batches[0]
+        batch = self._queues[where][0]
+        assert not batch.in_flight, "one batch of a partition at a time"
         if not batch.closed:
             self._close(batch)
-        self._settle(batch)
-        queue.under_way = True
+        if batch.burst is not None:
+            self._settle(batch)
+        batch.in_flight = True
         batch.attempts += 1
         return batch
 
@@ -221,16 +201,14 @@ class Accumulator:
 
     def of_partition(self, where: TopicPartition) -> Iterable[PendingBatch]:
         """The incomplete batches of one partition, in order."""
-        queue = self._queues.get(where)
-        return () if queue is None else queue.batches
+        return self._queues.get(where, ())
 
     def put_back(self, batch: PendingBatch, retry_at: float, error: Exception) -> None:
         """Queue a taken batch for a retry at ``retry_at``, first in its partition."""
-        queue = self._queues[TopicPartition(batch.topic, batch.partition)]
-        assert queue.under_way
-        assert queue.batches[0] is batch
-        queue.under_way = False
-        batch.retry_at = retry_at
+        assert batch.in_flight
+        assert self.first(batch.where) is batch
+        batch.in_flight = False
+        batch.due_at = retry_at
         batch.last_error = error
 
     def divide(self, batch: PendingBatch) -> None:
@@ -242,24 +220,23 @@ class Accumulator:
         self.replace(batch, first, second)
         limit = self._limits[batch.topic] = max(first.size_bytes, second.size_bytes)
         for waiting in self._queues.values():
-            if waiting.batches[-1].topic == batch.topic:
-                waiting.batches[-1].bytes_max = limit
+            if waiting[-1].topic == batch.topic:
+                waiting[-1].bytes_max = limit
 
     def replace(self, batch: PendingBatch, *parts: PendingBatch) -> None:
         """Replace a taken batch by other batches, which are sendable at once."""
-        queue = self._queues[TopicPartition(batch.topic, batch.partition)]
-        assert queue.batches[0] is batch
-        queue.batches.popleft()
-        queue.batches.extendleft(reversed(parts))
-        queue.under_way = False
+        queue = self._queues[batch.where]
+        assert queue[0] is batch
+        queue.popleft()
+        queue.extendleft(reversed(parts))
         self._buffered_bytes += sum(part.size_bytes for part in parts) - batch.size_bytes
 
     def expired(self, now: float) -> list[PendingBatch]:
         """Remove and return the batches whose deadline has passed and that are not in flight."""
         gone: list[PendingBatch] = []
         for queue in list(self._queues.values()):
-            while queue.batches and not queue.under_way and queue.batches[0].deadline <= now:
-                batch = queue.batches[0]
+            while queue and not queue[0].in_flight and queue[0].deadline <= now:
+                batch = queue[0]
                 self._remove(batch)
                 gone.append(batch)
         return gone
@@ -270,7 +247,7 @@ class Accumulator:
 
     def pending(self) -> list[PendingBatch]:
         """Every incomplete batch, with all its records."""
-        batches = [batch for queue in self._queues.values() for batch in queue.batches]
+        batches = [batch for queue in self._queues.values() for batch in queue]
         for batch in batches:
             if not batch.adding:
                 self._settle(batch)
@@ -279,8 +256,8 @@ class Accumulator:
     def close_all(self) -> None:
         """Make every open batch sendable immediately (a flush)."""
         for queue in self._queues.values():
-            if not queue.batches[-1].closed:
-                self._close(queue.batches[-1])
+            if not queue[-1].closed:
+                self._close(queue[-1])
 
     def drain(self) -> list[PendingBatch]:
         """Remove and return every incomplete batch, those in flight too (a hard close)."""
@@ -289,26 +266,21 @@ class Accumulator:
         self._buffered_bytes = 0
         return gone
 
-    def _open_batch(self, where: TopicPartition, size_bytes: int) -> PendingBatch | None:
-        """The partition's open batch, if it has room for this many bytes."""
+    def _batch_for(
+        self, where: TopicPartition, size_bytes: int, timestamp_ms: int, now: float
+    ) -> PendingBatch:
+        """The partition's open batch if it has room for this many bytes, or else a new batch."""
         queue = self._queues.get(where)
-        if queue is None:
-            return None
-        last = queue.batches[-1]
-        if last.closed:
-            return None
-        if not last.adding:
-            if last.burst is not None:
-                self._settle(last)
-            if last.size_bytes + size_bytes <= last.bytes_max:
-                return last
-        self._close(last)
-        return None
-
-    def _new_batch(self, where: TopicPartition, timestamp_ms: int, now: float) -> PendingBatch:
-        deadline = now + self._delivery_timeout_s
-        batch = PendingBatch(where.topic, where.partition, timestamp_ms, now, deadline)
-        batch.bytes_max = self.batch_limit(where.topic)
+        if queue is not None and not (last := queue[-1]).closed:
+            if not last.adding:
+                if last.burst is not None:
+                    self._settle(last)
+                if last.size_bytes + size_bytes <= last.bytes_max:
+                    return last
+            self._close(last)
+        batch = PendingBatch(where, timestamp_ms, now, now + self._delivery_timeout_s)
+        batch.due_at = now + self._linger_s
+        batch.bytes_max = self._limits.get(batch.topic, self._batch_bytes_max)
         if self._on_opened is not None:
             self._on_opened(batch)
         return batch
@@ -319,10 +291,10 @@ class Accumulator:
         A signal handler may have submitted meanwhile: its records are counted, too.
         """
         if not before:
-            fresh = _Queue(batch)
+            fresh = deque((batch,))
             queue = self._queues.setdefault(where, fresh)
             if queue is not fresh:
-                queue.batches.append(batch)
+                queue.append(batch)
         self._buffered_bytes += batch.size_bytes - before
         if batch.size_bytes >= batch.bytes_max:
             self._close(batch)
@@ -335,26 +307,22 @@ class Accumulator:
 
     def _close(self, batch: PendingBatch) -> None:
         batch.closed = True
-        if not batch.adding:
+        batch.due_at = batch.opened_at
+        if batch.burst is not None and not batch.adding:
             self._settle(batch)
         if self._on_closed is not None:
             self._on_closed(batch.topic, batch.partition)
 
-    def _due_at(self, batch: PendingBatch) -> float:
-        if batch.closed:
-            return batch.retry_at
-        return batch.opened_at + self._linger_s
-
     def _remove(self, batch: PendingBatch) -> None:
-        self._settle(batch)
-        where = TopicPartition(batch.topic, batch.partition)
+        if batch.burst is not None:
+            self._settle(batch)
+        where = batch.where
         queue = self._queues.get(where)
-        if queue is None or not queue.batches or queue.batches[0] is not batch:
+        if not queue or queue[0] is not batch:
             raise AssertionError("a batch leaves from the front of its partition, once")
-        queue.batches.popleft()
-        queue.under_way = False
+        queue.popleft()
         self._buffered_bytes -= batch.size_bytes
-        if not queue.batches:
+        if not queue:
             del self._queues[where]
         if not self._queues:
             self._buffered_bytes = 0

@@ -13,6 +13,7 @@ if TYPE_CHECKING:
 
     from streambus_client._arguments import FlatHeaders
     from streambus_client._producer.burst import Burst
+    from streambus_client._types import TopicPartition
     from streambus_protocol import ProducerStamp
 
 _SLICE_RECORDS_MAX = 65536
@@ -22,6 +23,7 @@ class PendingBatch:
     """Records of one partition that are sent together, stored as columns.
 
     Attributes:
+        where: its topic and partition.
         adding: whether a record is being added; see rule 5 of the accumulator.
         burst: fast path records that are not in the columns yet.
         bytes_max: the size at which the batch is full.
@@ -35,7 +37,8 @@ class PendingBatch:
         opened_at: when the first record arrived, in seconds.
         deadline: when the batch fails unless acknowledged, in seconds.
         attempts: how often it was sent.
-        retry_at: the earliest time for a retry, in seconds.
+        due_at: when its linger time or retry backoff ends, in seconds.
+        in_flight: whether it is taken for a request whose result is not reported yet.
         encoded: the wire form, once made; kept for retries.
         stamp: the producer id, epoch and sequence number, if idempotent; kept for retries.
         flags: the batch flags from the stamp's sequencer.
@@ -51,16 +54,17 @@ class PendingBatch:
         "closed",
         "count",
         "deadline",
+        "due_at",
         "encoded",
         "flags",
         "headers",
+        "in_flight",
         "keys",
         "last_error",
         "opened_at",
         "outcome",
         "partition",
         "pinned",
-        "retry_at",
         "size_bytes",
         "stamp",
         "timestamp_deltas",
@@ -69,13 +73,14 @@ class PendingBatch:
         "topic_id",
         "uncertain",
         "values",
+        "where",
     )
 
     def __init__(
-        self, topic: str, partition: int, timestamp_ms: int, now: float, deadline: float
+        self, where: TopicPartition, timestamp_ms: int, now: float, deadline: float
     ) -> None:
-        self.topic = topic
-        self.partition = partition
+        self.where = where
+        self.topic, self.partition = where
         self.keys: list[bytes | None] | None = None
         self.values: list[bytes | None] = []
         self.headers: list[FlatHeaders | None] | None = None
@@ -91,7 +96,8 @@ class PendingBatch:
         self.deadline = deadline
         self.closed = False
         self.attempts = 0
-        self.retry_at = 0.0
+        self.due_at = now
+        self.in_flight = False
         self.encoded: bytes | None = None
         self.stamp: ProducerStamp | None = None
         self.flags = 0
@@ -117,13 +123,11 @@ class PendingBatch:
         if self.keys is not None:
             self.keys.append(key)
         elif key is not None:
-            self.keys = [None] * index
-            self.keys.append(key)
+            self.keys = [*[None] * index, key] if index else [key]
         if self.headers is not None:
             self.headers.append(headers)
         elif headers:
-            self.headers = [None] * index
-            self.headers.append(headers)
+            self.headers = [*[None] * index, headers] if index else [headers]
         delta = timestamp_ms - self.timestamp_ms
         if self.timestamp_deltas is not None:
             self.timestamp_deltas.append(delta)
@@ -178,14 +182,6 @@ class PendingBatch:
             self.timestamp_deltas = [0] * index + [delta] * added
         self.size_bytes += size_bytes
         self.count = index + added
-
-    @property
-    def expedited(self) -> bool:
-        """Whether two of the last three records arrived in the same millisecond."""
-        deltas = self.timestamp_deltas
-        if deltas is None or self.count < 3:
-            return self.count > 1 and deltas is None
-        return deltas[-2] in (deltas[-1], deltas[-3])
 
     def timestamp_of(self, index: int) -> int:
         """The timestamp of a record, in milliseconds."""
@@ -258,7 +254,7 @@ class PendingBatch:
     def _part(self, indexes: Sequence[int], outcome: Outcome) -> PendingBatch:
         """A closed, unsent batch with some of these records; the caller supplies its size."""
         time_ms = self.timestamp_of(indexes[0])
-        part = PendingBatch(self.topic, self.partition, time_ms, self.opened_at, self.deadline)
+        part = PendingBatch(self.where, time_ms, self.opened_at, self.deadline)
         part.values = [self.values[index] for index in indexes]
         part.keys = self.keys and [self.keys[index] for index in indexes]
         part.headers = self.headers and [self.headers[index] for index in indexes]

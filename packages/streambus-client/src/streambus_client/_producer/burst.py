@@ -1,8 +1,8 @@
 """The lock-free fast path for plain records submitted within the same millisecond.
 
 The lock and the checks of the general path cost several times what such a record needs. So the
-general path opens a burst after the first record of a millisecond. Any thread can then add further
-records here, without a lock.
+general path opens a burst for a batch that fills quickly. Any thread can then add the further
+records of that millisecond here, without a lock.
 
 Rules:
     1. A record is appended to the list atomically, with respect to both threads and signal
@@ -91,7 +91,8 @@ class Burst(Generic[Future]):
 
     def add(self, value: object, key: object, headers: Any) -> Future | None:
         """Add a record; None if it must take the general path."""
-        if type(value) is not bytes:
+        clock = self._clock
+        if type(value) is not bytes or clock() >= self._until:
             return None
         size_bytes, flat = RECORD_OVERHEAD_BYTES + len(value), None
         if key is not None:
@@ -99,12 +100,12 @@ class Burst(Generic[Future]):
                 return None
             size_bytes += len(key)
         if headers:
-            flat, headers_bytes = _plain_headers(headers)
+            flat, headers_bytes = plain_headers(headers)
             if flat is None:
                 return None
             size_bytes += headers_bytes
-        records, clock, kind = self._records, self._clock, self._kind
-        if clock() >= self._until or size_bytes > self._room_bytes:
+        records, kind = self._records, self._kind
+        if size_bytes > self._room_bytes:
             return None
         self._room_bytes -= size_bytes
         future = kind()
@@ -139,7 +140,7 @@ class Burst(Generic[Future]):
             return any(each is future for each in self._records[: self._end])
 
 
-def _plain_headers(headers: Any) -> tuple[FlatHeaders | None, int]:
+def plain_headers(headers: Any) -> tuple[FlatHeaders | None, int]:
     """Validate, flatten and size common headers in one pass; None selects the general path."""
     if type(headers) is dict:
         headers = headers.items()

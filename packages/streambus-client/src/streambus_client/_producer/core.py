@@ -31,7 +31,7 @@ from streambus_client._network.operations import (
 from streambus_client._options import IN_FLIGHT_AGE_S_MAX, REQUEST_OVERHEAD_BYTES, ProducerOptions
 from streambus_client._producer.accumulator import Accumulator
 from streambus_client._producer.batch import PendingBatch, slices
-from streambus_client._producer.burst import RECORDS_USUAL, Burst, Bursts
+from streambus_client._producer.burst import RECORDS_USUAL, Burst, Bursts, plain_headers
 from streambus_client._producer.idempotence import SEQUENCE_CODES, Sequencer, Verdict, classify
 from streambus_client._producer.partitioners import chosen_alone, make_partitioner
 from streambus_client._producer.sender import Sender
@@ -67,7 +67,10 @@ if TYPE_CHECKING:
 GIVE_WAY_S = 0.0005
 """How long ``submit`` yields to a sender that has fallen behind: see ``gives_way``."""
 _GIVE_WAY_EVERY_S = 0.002
+BURST_AFTER = 16
+"""A burst pays for itself in a batch that gets this many records in about a millisecond."""
 _UNSEEN_MAX = 100
+_new_tuple = tuple.__new__
 RECORD_BYTES_MAX = FRAME_BYTES_MAX - REQUEST_OVERHEAD_BYTES
 
 
@@ -117,6 +120,8 @@ class ProducerCore:
         choose = self.partitioner.partition
         self.sender = Sender(session, self.accumulator, options, choose)
         self.bursts: dict[str, Burst[Any] | Bursts[Any]] = {}
+        self._counts: dict[str, tuple[int, float]] = {}  # by topic, each with its expiry
+        session.cluster.on_change.append(self._counts.clear)
         self._unseen: list[PendingBatch] = []
         self._gives_way_at = -math.inf
         self._age_s_max = session.options.metadata_age_s_max
@@ -141,6 +146,17 @@ class ProducerCore:
         route = cluster.topics.get(topic)
         return math.inf if route is None else route.fetched_at + cluster.age_s_max(self._age_s_max)
 
+    def known_count(self, topic: str, partition: int | None) -> int:
+        """A topic's partition count; 0 if its metadata has expired or lacks the named partition."""
+        known = self._counts.get(topic)
+        if known is None:
+            count = self.session.cluster.partition_count(topic) or 0
+            if not count:
+                return 0
+            known = self._counts[topic] = count, self.fresh_until(topic)
+        count, fresh_until = known
+        return count if (partition or 0) < count and self.session.clock() <= fresh_until else 0
+
     def place(
         self, topic: str, key: bytes | None, partition: int | None, count: int
     ) -> TopicPartition:
@@ -150,10 +166,10 @@ class ProducerCore:
             PartitionNotFoundError: an explicit partition does not exist.
         """
         if partition is None:
-            return TopicPartition(topic, self.partitioner.partition(topic, key, count))
-        if not 0 <= partition < count:
+            partition = self.partitioner.partition(topic, key, count)
+        elif not 0 <= partition < count:
             raise no_partition(TopicPartition(topic, partition), count)
-        return TopicPartition(topic, partition)
+        return _new_tuple(TopicPartition, (topic, partition))
 
     def append(
         self,
@@ -173,6 +189,8 @@ class ProducerCore:
         )
         if pinned:
             batch.pin(index, 1)
+        if index == 0 or batch.closed:
+            self.sender.schedule(where)
         return batch, index
 
     def gives_way(self, where: TopicPartition) -> bool:
@@ -191,28 +209,33 @@ class ProducerCore:
         batch: PendingBatch,
         first: Submitted,
         key: bytes | None,
-        until: float,
+        end_of: Callable[[int], float],
         clock: Callable[[], float],
         lock: AbstractContextManager[Any],
     ) -> None:
         """Open the fast path for the next records, if they arrive quickly enough.
 
         Args:
-            batch: the batch of the record just added.
+            batch: the batch of the record just added; it has over `BURST_AFTER` records.
             first: that record's future.
             key: that record's key.
-            until: when its millisecond is over, in seconds of the clock.
+            end_of: returns when a timestamp's millisecond is over, in seconds of the clock.
             clock: monotonic, in seconds.
             lock: the client's lock.
         """
+        deltas = batch.timestamp_deltas
+        if deltas is not None and deltas[-1] - deltas[-BURST_AFTER] > 1:
+            return
         topic = batch.topic
         count = self.session.cluster.partition_count(topic) or 0
-        if not batch.expedited or not chosen_alone(self.options.partitioner, key, count):
+        if not chosen_alone(self.options.partitioner, key, count):
             return
         usual_bytes = RECORDS_USUAL * batch.size_bytes // batch.count
         bytes_max = min(self.accumulator.burst_room(batch), usual_bytes)
         if bytes_max <= 0:
             return
+        _, _, timestamp_ms, _ = first._origin
+        until = end_of(timestamp_ms)
         burst = Burst(
             first, start=batch.count, until=until, clock=clock, bytes_max=bytes_max, lock=lock
         )
@@ -238,6 +261,8 @@ class ProducerCore:
         )
         if run.pinned:
             batch.pin(index, len(run.values))
+        if index == 0 or batch.closed:
+            self.sender.schedule(run.where)
         return batch, index
 
     def runs(
@@ -377,8 +402,11 @@ def take_record(
         size_bytes += len(key)
     flat = None
     if headers:
-        flat = headers_of(headers)
-        size_bytes += header_bytes(flat)
+        flat, headers_bytes = plain_headers(headers)
+        if flat is None:
+            flat = headers_of(headers)
+            headers_bytes = header_bytes(flat)
+        size_bytes += headers_bytes
     if size_bytes > RECORD_BYTES_MAX:
         raise too_large(topic, size_bytes)
     return size_bytes, flat

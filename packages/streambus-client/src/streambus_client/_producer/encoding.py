@@ -52,8 +52,11 @@ def encode_pending(batch: PendingBatch, codec: int) -> bytes:
         InvalidArgumentError: a record cannot be encoded.
     """
     if batch.encoded is None:
-        columns = batch.values, batch.keys, batch.timestamp_deltas, batch.headers
-        values, keys, deltas, headers = (_cut(column, batch.count) for column in columns)
+        values, keys, headers = batch.values, batch.keys, batch.headers
+        deltas = batch.timestamp_deltas
+        if len(values) != batch.count:  # every call that adds records begins with their values
+            columns = values, keys, deltas, headers
+            values, keys, deltas, headers = (_cut(column, batch.count) for column in columns)
         try:
             batch.encoded = encode_batch(
                 values,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_right
+from itertools import accumulate
 from typing import TYPE_CHECKING, Any, NamedTuple, Self
 
 from streambus_client._types import RecordMetadata, RecordRange
@@ -69,7 +70,7 @@ class Outcome:
         self._callbacks: list[Callable[[], None]] = []
         self._wholes: tuple[Outcome, ...] = ()
         self._parts: tuple[Part, ...] = ()
-        self._firsts: list[int] = []  # each part's first index in this batch
+        self._firsts: tuple[int, ...] = ()  # each part's first index in this batch
 
     def when_done(self, callback: Callable[[], None]) -> None:
         """Call ``callback`` on completion; immediately if already complete."""
@@ -99,10 +100,7 @@ class Outcome:
     def follow(self, parts: Iterable[Part]) -> None:
         """Complete when these parts do. They must be incomplete and cover every record."""
         self._parts = tuple(parts)
-        first = 0
-        for part in self._parts:
-            self._firsts.append(first)
-            first += part.length
+        self._firsts = tuple(accumulate((part.length for part in self._parts[:-1]), initial=0))
         for outcome in dict.fromkeys(part.outcome for part in self._parts):
             outcome._wholes += (self,)
 
@@ -131,11 +129,15 @@ class Outcome:
         Returns:
             The offset is -1 if it is unknown.
         """
-        [(part, start, _)] = self.spans(index)
+        part, start = self, index
+        if self._parts:
+            [(part, start, _)] = self.spans(index)
         return part._partition(partition), part._offset(start)
 
     def error_of(self, index: int, count: int = 1) -> Exception | None:
         """The error of the first failed record in a run, once the batch has completed."""
+        if self.error is None:
+            return None
         errors = (part.error for part, _, _ in self.spans(index, count) if part.error is not None)
         return next(errors, None)
 

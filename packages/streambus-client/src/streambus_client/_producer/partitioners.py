@@ -71,57 +71,44 @@ class _Sticky:
         self._random = random
         self._current: dict[str, int] = {}
 
-    def choose(self, topic: str, partition_count: int) -> int:
+    def _choose(self, topic: str, partition_count: int) -> int:
         current = self._current.get(topic)
         if current is None or current >= partition_count:
             current = self._random.randrange(partition_count)
             self._current[topic] = current
         return current
 
-    def closed(self, topic: str, partition: int) -> None:
+    def batch_closed(self, topic: str, partition: int, /) -> None:
+        """Let the next records move to another partition."""
         if self._current.get(topic) == partition:
             del self._current[topic]
 
 
-class XxhashPartitioner:
+class XxhashPartitioner(_Sticky):
     """The default: xxh3-64 of the key modulo the partition count; without a key, sticky."""
 
-    __slots__ = ("_sticky",)
-
-    def __init__(self, random: Random) -> None:
-        self._sticky = _Sticky(random)
+    __slots__ = ()
 
     def partition(self, topic: str, key: bytes | None, partition_count: int, /) -> int:
         """Hash the key, or use the sticky partition if there is no key."""
         if key is None:
-            return self._sticky.choose(topic, partition_count)
+            return self._choose(topic, partition_count)
         return xxh3_64_intdigest(key) % partition_count
 
-    def batch_closed(self, topic: str, partition: int, /) -> None:
-        """Let records without a key move to another partition."""
-        self._sticky.closed(topic, partition)
 
-
-class Murmur2Partitioner:
+class Murmur2Partitioner(_Sticky):
     """The choice of the Java Kafka client: positive murmur2 of the key; without a key, sticky.
 
     An empty key is a key: it hashes to 275646681, as in Java.
     """
 
-    __slots__ = ("_sticky",)
-
-    def __init__(self, random: Random) -> None:
-        self._sticky = _Sticky(random)
+    __slots__ = ()
 
     def partition(self, topic: str, key: bytes | None, partition_count: int, /) -> int:
         """Hash the key, or use the sticky partition if there is no key."""
         if key is None:
-            return self._sticky.choose(topic, partition_count)
+            return self._choose(topic, partition_count)
         return (murmur2(key) & 0x7FFFFFFF) % partition_count
-
-    def batch_closed(self, topic: str, partition: int, /) -> None:
-        """Let records without a key move to another partition."""
-        self._sticky.closed(topic, partition)
 
 
 class Crc32Partitioner:
@@ -166,21 +153,14 @@ class RoundRobinPartitioner:
         """Do nothing: the partition advances with each record."""
 
 
-class StickyPartitioner:
+class StickyPartitioner(_Sticky):
     """Uses one partition until its batch closes, then switches; keys are ignored."""
 
-    __slots__ = ("_sticky",)
-
-    def __init__(self, random: Random) -> None:
-        self._sticky = _Sticky(random)
+    __slots__ = ()
 
     def partition(self, topic: str, _key: bytes | None, partition_count: int, /) -> int:
         """Choose the current partition of the topic."""
-        return self._sticky.choose(topic, partition_count)
-
-    def batch_closed(self, topic: str, partition: int, /) -> None:
-        """Move to another partition."""
-        self._sticky.closed(topic, partition)
+        return self._choose(topic, partition_count)
 
 
 class CustomPartitioner:

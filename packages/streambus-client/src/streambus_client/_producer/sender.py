@@ -4,7 +4,8 @@ Rules:
     1. Pure, and not thread-safe: the I/O layer calls it under its lock, and calls the returned
        callbacks without it.
     2. One request per broker is in flight at a time; it carries a batch of every partition that is
-       due and led by that broker.
+       due and led by that broker. Records that arrive meanwhile join the next request, so batches
+       grow with the load.
     3. The result of each dispatched batch is reported exactly once, by ``succeeded`` or ``failed``.
     4. A batch ends with its offset, with the first error that is not retriable, or with
        ``DeliveryTimedOutError`` at its deadline. Nothing else ends it, so no future is lost.
@@ -30,7 +31,7 @@ from streambus_client._network.operations import (
 from streambus_client._options import REQUEST_OVERHEAD_BYTES, ProducerOptions
 from streambus_client._producer.idempotence import SEQUENCE_CODES, Verdict, classify
 from streambus_client._producer.reroute import move
-from streambus_client._types import TopicPartition
+from streambus_client._producer.wakeups import UPKEEP, Loop, Wakeups
 from streambus_client.errors import (
     ClientError,
     DeliveryTimedOutError,
@@ -47,18 +48,21 @@ from streambus_protocol import (
 )
 
 if TYPE_CHECKING:
-    from streambus_client._network.metadata import ClusterView
     from streambus_client._network.operations import LeaderCheck, Session
     from streambus_client._producer.accumulator import Accumulator
     from streambus_client._producer.batch import PendingBatch
     from streambus_client._producer.idempotence import Sequencer
+    from streambus_client._types import TopicPartition
 
 Callbacks = list[Callable[[], None]]
 CallResult = ProduceResponse | ClientError | None
 
+_new_tuple = tuple.__new__
 _LEADER_REFRESH_S = 0.1
 _PAUSE_S_MIN = 0.001
 _OVERDUE_PAUSE_S = 0.02
+_REST_SHARE_MAX = 0.1
+"""The share of the delivery timeout that a rest may use."""
 _PER_PARTITION_BYTES = 300
 """The most that one partition's name and framing add to a request."""
 
@@ -70,21 +74,24 @@ class ProduceCall:
     Attributes:
         node_id: the broker.
         batches: in the order of the request; encoded by the I/O layer before ``request``.
+        failures: the most earlier attempts of any batch.
+        deadline: the latest delivery deadline of any batch, in seconds.
+        metadata_changes: the count of metadata changes when the broker was chosen.
     """
 
     node_id: int
     batches: list[PendingBatch]
+    failures: int
+    deadline: float
+    metadata_changes: int
 
     def request(self, acks: int, timeout_ms: int) -> ProduceRequest:
         """Build the request; every batch must already be encoded."""
-        return ProduceRequest(
-            acks,
-            timeout_ms,
-            tuple(
-                ProducePartition(batch.topic, batch.partition, batch.encoded or b"")
-                for batch in self.batches
-            ),
-        )
+        partitions = [
+            _new_tuple(ProducePartition, (batch.topic, batch.partition, batch.encoded))
+            for batch in self.batches
+        ]
+        return ProduceRequest(acks, timeout_ms, tuple(partitions))
 
 
 class Sender:
@@ -98,6 +105,7 @@ class Sender:
 
     Attributes:
         sequencer: numbers the batches of an idempotent producer, once the I/O layer has got it.
+        wakeups: the I/O layer's loops.
     """
 
     def __init__(
@@ -116,10 +124,9 @@ class Sender:
         self._backoff_until: dict[int, float] = {}  # brokers that asked for a pause (quotas)
         self._backoffs: dict[TopicPartition, Backoff] = {}
         self.sequencer: Sequencer | None = None
-
-    @property
-    def _cluster(self) -> ClusterView:
-        return self._session.cluster
+        self.wakeups = Wakeups()
+        self._cluster = session.cluster
+        self._cluster.on_change.append(self.wakeups.wake_all)
 
     def needs_sequencer(self, now: float) -> bool:
         """Whether due batches are blocked until the producer has a sequencer."""
@@ -149,17 +156,40 @@ class Sender:
             }
         )
 
-    def pause_s(self, now: float) -> float | None:
-        """How long an idle loop may sleep unless it is woken; None for no limit.
+    def schedule(self, where: TopicPartition) -> None:
+        """Wake the loops that would be late for a batch that was just opened or closed."""
+        batch = self._accumulator.first(where)
+        if not batch.in_flight:  # otherwise its loop looks again after the response
+            self.wakeups.wake_by(self._loop_of(where), batch.due_at)
+            self.wakeups.wake_by(UPKEEP, batch.deadline)
 
-        A due batch that was not taken waits for a leader, a producer id or a response. Each of
-        these wakes all loops. A leader that another request has found is noticed soon.
+    def _loop_of(self, where: TopicPartition) -> Loop:
+        """The loop that acts when a batch is due: its leader's, unless something is missing."""
+        node = self._cluster.leader(where)
+        return node if node in self.wakeups.alarms and self._can_number else UPKEEP
+
+    def pause_s(self, now: float, loop: Loop = UPKEEP) -> float | None:
+        """Set an idle loop's alarm, and return how long it may sleep; None for no limit.
+
+        Overdue work waits for another loop, and is checked again soon.
         """
-        due = self._accumulator.next_due(after=now)
-        pause_s = None if due is None else max(due - now, _PAUSE_S_MIN)
-        if self._accumulator.sendable(now):
-            return _OVERDUE_PAUSE_S if pause_s is None else min(pause_s, _OVERDUE_PAUSE_S)
-        return pause_s
+        waiting = self._accumulator.waiting()
+        times = [batch.due_at for batch in waiting if self._loop_of(batch.where) == loop]
+        if loop is None:
+            times.append(self._accumulator.next_expiry())
+        elif times:
+            times = [max(min(times), self._backoff_until.get(loop, -math.inf))]
+        due_at = math.inf
+        for moment in times:
+            due_at = min(due_at, moment if moment > now else now + _OVERDUE_PAUSE_S)
+        alarm = self.wakeups.set_alarm(loop, due_at, now)
+        return None if alarm == math.inf else max(alarm - now, _PAUSE_S_MIN)
+
+    def rest_s(self, until: float, now: float) -> float:
+        """How much of the pacer's rest a loop takes: none if a batch is full or flushed."""
+        if any(batch.closed for batch in self._accumulator.waiting()):
+            return 0.0
+        return min(until - now, self._options.delivery_timeout_s * _REST_SHARE_MAX)
 
     def lookup_timeouts(self, now: float) -> tuple[float, float]:
         """Return the deadline and per-attempt timeout for a metadata or producer id request.
@@ -176,47 +206,49 @@ class Sender:
             return None
         if self._backoff_until.get(node_id, 0.0) > now:
             return None
-        room = self._request_bytes_max
-        batches: list[PendingBatch] = []
-        # A record larger than a batch goes first: behind busy partitions it might never fit.
-        for where in sorted(self._accumulator.sendable(now), key=self._is_usual):
-            if self._cluster.leader(where) != node_id:
-                continue
-            if batches and self._next_bytes(where) > room:
-                continue
-            batch = self._accumulator.take(where)
-            self._number(batch)
-            batches.append(batch)
-            room -= batch.size_bytes + _PER_PARTITION_BYTES
-            if room < self._options.batch_bytes_max:
-                break
+        accumulator, leader = self._accumulator, self._cluster.leader
+        batches = [
+            batch
+            for batch in accumulator.waiting()
+            if batch.due_at <= now and leader(batch.where) == node_id
+        ]
         if not batches:
             return None
+        size_bytes_max = self._options.batch_bytes_max
+        if len(batches) > 1:
+            # A record larger than a batch goes first: behind busy partitions it might never fit.
+            batches.sort(key=lambda batch: (batch.size_bytes <= size_bytes_max, batch.opened_at))
+        call = ProduceCall(node_id, [], 0, now, self._cluster.changes)
+        room = self._request_bytes_max
+        for batch in batches:
+            if batch.size_bytes > room and call.batches:
+                continue
+            if batch.attempts > call.failures:
+                call.failures = batch.attempts
+            if batch.deadline > call.deadline:
+                call.deadline = batch.deadline
+            call.batches.append(accumulator.take(batch.where))
+            self._number(batch)
+            room -= batch.size_bytes + _PER_PARTITION_BYTES
+            if room < size_bytes_max:
+                break
         self._busy.add(node_id)
-        return ProduceCall(node_id, batches)
-
-    def _next_bytes(self, where: TopicPartition) -> int:
-        return next(iter(self._accumulator.of_partition(where))).size_bytes
-
-    def _is_usual(self, where: TopicPartition) -> bool:
-        return self._next_bytes(where) <= self._options.batch_bytes_max
+        return call
 
     def wait_limit_s(self, call: ProduceCall, now: float) -> float:
         """The response timeout for this call, capped by its batches' delivery deadlines.
 
         Idempotent batches are safe to resend, so they do not wait long for a silent leader.
         """
-        last = max(batch.deadline for batch in call.batches)
-        failures = max(batch.attempts for batch in call.batches) - 1
         repeatable = self._options.repeatable
-        timeout_s = response_timeout_s(self._session.options, failures, repeatable=repeatable)
-        return min(timeout_s, max(last - now, 0.05))
+        timeout_s = response_timeout_s(self._session.options, call.failures, repeatable=repeatable)
+        return min(timeout_s, max(call.deadline - now, 0.05))
 
     def connect_timeout_s(self, call: ProduceCall) -> float:
         """The connect timeout for this call, in seconds; short, since leadership may move."""
         if self._options.retries_max == 0:
             return math.inf
-        return connect_timeout_s(max(batch.attempts for batch in call.batches) - 1)
+        return connect_timeout_s(call.failures)
 
     def leader_check(self, call: ProduceCall) -> LeaderCheck | None:
         """The leader check that decides whether to abandon this call once it is overdue.
@@ -226,15 +258,16 @@ class Sender:
         address = self._cluster.brokers.get(call.node_id)
         if address is None or self._options.retries_max == 0:
             return None
-        partitions = [TopicPartition(batch.topic, batch.partition) for batch in call.batches]
-        failures = max(batch.attempts for batch in call.batches) - 1
+        partitions = [batch.where for batch in call.batches]
         repeatable = self._options.repeatable
-        return leader_check_for(self._session, address, partitions, failures, repeatable=repeatable)
+        return leader_check_for(
+            self._session, address, partitions, call.failures, repeatable=repeatable
+        )
 
     def encode_ahead(self, call: ProduceCall) -> PendingBatch | None:
         """A batch that will follow this call's and is not encoded yet."""
         for batch in call.batches:
-            follower = self._accumulator.peek_closed(TopicPartition(batch.topic, batch.partition))
+            follower = self._accumulator.peek_closed(batch.where)
             if follower is not None and follower.encoded is None and self._can_number:
                 self._number(follower)
                 return follower
@@ -243,6 +276,7 @@ class Sender:
     def unencodable(self, call: ProduceCall, batch: PendingBatch, error: ClientError) -> Callbacks:
         """Fail a batch of an unsent call because the batch cannot be encoded."""
         call.batches.remove(batch)
+        self.wakeups.wake_all()
         return self._give_up(batch, error)
 
     def abandoned(self) -> None:
@@ -263,6 +297,8 @@ class Sender:
     ) -> Callbacks:
         """Handle a response. With ``acks=0`` it is None, and sent batches count as written."""
         self._busy.discard(call.node_id)
+        if call.metadata_changes != self._cluster.changes:
+            self.wakeups.wake_all()  # the next batches may have another leader
         if response is None:
             return [
                 callback
@@ -276,17 +312,17 @@ class Sender:
             problem = ProtocolViolationError(
                 "a produce response does not match the partitions in the request"
             )
-            return self._end(call.batches, problem, now)
+            return self.failed(call, problem, now)
         callbacks: Callbacks = []
         for batch, result in zip(call.batches, response.partitions, strict=True):
             if batch.outcome.done:  # abandoned by a hard close
                 continue
-            if result.error == ErrorCode.NONE:
-                where = TopicPartition(batch.topic, batch.partition)
-                if self._backoffs.pop(where, None) is not None:
-                    self._session.waits.over(str(where))
+            if not result.error:
+                if self._backoffs and self._backoffs.pop(batch.where, None) is not None:
+                    self._session.waits.over(str(batch.where))
                 callbacks += self._accumulator.acknowledge(batch, result.base_offset)
                 continue
+            self.wakeups.wake_all()
             error = error_for(
                 result.error, f"{batch.topic}[{batch.partition}]", result.detail or ""
             )
@@ -310,6 +346,7 @@ class Sender:
     def failed(self, call: ProduceCall, error: ClientError, now: float) -> Callbacks:
         """Handle a request that got no response, or was rejected as a whole."""
         self._busy.discard(call.node_id)
+        self.wakeups.wake_all()
         address = self._cluster.brokers.get(call.node_id)
         if address is not None and isinstance(error, NO_RESPONSE):
             self._cluster.note_response(address, came=False)
@@ -396,7 +433,10 @@ class Sender:
         for batch in overdue:
             self._restart(batch)
             callbacks += batch.outcome.fail(self._timed_out(batch))
-        return callbacks if overdue else None
+        if not overdue:
+            return None
+        self.wakeups.wake_all()
+        return callbacks
 
     def _end(
         self, batches: Iterable[PendingBatch], error: ClientError, now: float, *, sent: bool = True
@@ -415,7 +455,7 @@ class Sender:
 
     def _again(self, batch: PendingBatch, error: ClientError, now: float) -> Callbacks:
         """Schedule a batch for retry, unless its deadline or retry limit is reached."""
-        where = TopicPartition(batch.topic, batch.partition)
+        where = batch.where
         wait_s = wait_before_retry_s(
             self._backoffs.setdefault(where, self._session.backoff()),
             now=now,
@@ -436,9 +476,8 @@ class Sender:
 
     def _number(self, batch: PendingBatch) -> None:
         if batch.stamp is None and self.sequencer is not None:
-            where = TopicPartition(batch.topic, batch.partition)
             batch.topic_id = self._cluster.topic_id(batch.topic)
-            batch.stamp = self.sequencer.stamp(where, batch.count)
+            batch.stamp = self.sequencer.stamp(batch.where, batch.count)
             batch.flags = self.sequencer.flags
 
     def _refused_for_its_number(
@@ -467,7 +506,7 @@ class Sender:
         """Renumber a partition from this batch on; later batches may have numbers already."""
         if batch.stamp is None or self.sequencer is None:
             return
-        where = TopicPartition(batch.topic, batch.partition)
+        where = batch.where
         if self.sequencer.flags:
             self.sequencer.rewind(where, batch.stamp)
         elif batch.stamp.producer_id == self.sequencer.producer_id:

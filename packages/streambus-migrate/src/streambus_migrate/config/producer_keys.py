@@ -40,7 +40,7 @@ PRODUCER_TARGETS = {
     "acks": Target(str, default="all"),
     "compression": Target(str, choices=CODECS, default="none"),
     "partitioner": Target(str, default="xxhash"),
-    "linger_ms": Target(int, minimum=0, default=5),
+    "linger_ms": Target(int, minimum=0, default=0),
     "batch_bytes_max": Target(int, 1, BATCH_BYTES_MAX, default=512 * 1024),
     "buffer_bytes_max": Target(int, minimum=1, default=64 * 1024 * 1024),
     "delivery_timeout_ms": Target(int, minimum=1, default=120_000),

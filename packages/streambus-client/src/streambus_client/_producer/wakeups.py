@@ -1,0 +1,68 @@
+"""Decides which of a producer's background loops to wake. Pure.
+
+A producer has a loop for each leader, and one for upkeep: metadata, the producer id and delivery
+deadlines. Waking a loop costs more than encoding a batch, so each loop has an alarm.
+
+Rules:
+    1. A loop looks for work at its alarm, or earlier. An alarm in the past means that it is awake.
+    2. New work wakes a loop only if it is due before the alarm.
+    3. An alarm stays set until its time, even if its work is done. So one alarm covers the
+       deadlines of all the batches that follow.
+    4. Rare events wake all loops: a failure, a change of metadata, a flush.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+Loop: TypeAlias = int | None
+"""A leader's node id, or `UPKEEP`."""
+UPKEEP: Final = None
+
+
+class Wakeups:
+    """The running loops of one producer.
+
+    Attributes:
+        alarms: the alarm of each running loop, in seconds.
+    """
+
+    __slots__ = ("_wake", "alarms")
+
+    def __init__(self) -> None:
+        self.alarms: dict[Loop, float] = {}
+        self._wake: dict[Loop, Callable[[], None]] = {}
+
+    def attach(self, loop: Loop, wake: Callable[[], None]) -> None:
+        """Register a loop that is about to look for work; ``wake`` ends its sleep."""
+        self._wake[loop] = wake
+        self.alarms[loop] = -math.inf
+
+    def detach(self, loop: Loop) -> None:
+        """Remove a loop that has ended."""
+        self.alarms.pop(loop, None)
+        self._wake.pop(loop, None)
+
+    def wake_by(self, loop: Loop, due_at: float) -> None:
+        """Make a running loop look for work at this time, or earlier (rule 2)."""
+        if due_at < self.alarms.get(loop, due_at):
+            self._wake[loop]()
+            self.alarms[loop] = due_at
+
+    def wake_all(self) -> None:
+        """Wake every loop. Needs no lock."""
+        for wake in list(self._wake.values()):
+            wake()
+
+    def set_alarm(self, loop: Loop, due_at: float, now: float) -> float:
+        """Set and return the alarm of a loop that is about to sleep (rule 3)."""
+        alarm = self.alarms.get(loop)
+        if alarm is not None:
+            if now < alarm < due_at:
+                return alarm
+            self.alarms[loop] = due_at
+        return due_at
