@@ -214,7 +214,7 @@ def test_a_record_after_the_close_is_refused(address: str, new_topic: Callable[.
 @pytest.mark.parametrize("headers", [[("a", b"1"), ("a", b"")], (("é", b"22"),), {"a": b"1"}])
 def test_common_headers_match_general_path(headers: Any) -> None:
     flat = headers_of(headers)
-    assert plain_headers(headers) == (flat, header_bytes(flat))
+    assert plain_headers(headers) == (tuple(flat), header_bytes(flat))
 
 
 @pytest.mark.parametrize(

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from streambus_client._arguments import column_of
 from streambus_client import TopicPartition
+from streambus_client._arguments import column_of
 from streambus_client._producer.batch import PendingBatch
 from streambus_client._producer.encoding import (
     ProduceTemplate,

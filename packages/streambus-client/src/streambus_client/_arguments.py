@@ -19,7 +19,7 @@ from streambus_protocol.errors import InvalidRecordError
 if TYPE_CHECKING:
     from streambus_client._types import Headers
 
-FlatHeaders: TypeAlias = list[str | bytes | None]
+FlatHeaders: TypeAlias = Sequence[str | bytes | None]
 """Headers as they are stored: name, value, name, value."""
 
 INT_16_MAX = 2**15 - 1

@@ -93,7 +93,9 @@ class FastPaths:
         now = time.monotonic()
         if (self._fast_paths and now >= self.expire_at) or now > core.fresh_until(topic):
             self._renew(topic)
-        count = runner.run(count_for(self._session, topic, partition, self._deadline()))
+        count = self._session.cluster.partition_count(topic) or 0
+        if (partition or 0) >= count:
+            count = runner.run(count_for(self._session, topic, partition, self._deadline()))
         with runner.lock:
             where = core.place(topic, key, partition, count)
             core.partitioner.batch_closed(topic, where.partition)

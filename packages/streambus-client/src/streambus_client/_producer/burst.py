@@ -146,7 +146,9 @@ def plain_headers(headers: Any) -> tuple[FlatHeaders | None, int]:
         headers = headers.items()
     elif type(headers) is not list and type(headers) is not tuple:
         return _UNUSUAL
-    flat: FlatHeaders = []
+    if len(headers) > HEADERS_MAX:
+        return _UNUSUAL
+    flat: tuple[str | bytes, ...] = ()  # the garbage collector stops tracking such a tuple
     size_bytes = 0
     for pair in headers:
         if type(pair) is not tuple or len(pair) != 2:
@@ -156,8 +158,6 @@ def plain_headers(headers: Any) -> tuple[FlatHeaders | None, int]:
             return _UNUSUAL
         size_bytes += len(name) + len(value)
         flat += pair
-    if len(headers) > HEADERS_MAX:
-        return _UNUSUAL
     return flat, size_bytes + HEADER_ITEM_BYTES * len(flat)
 
 

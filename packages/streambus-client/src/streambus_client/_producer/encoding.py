@@ -52,8 +52,8 @@ def encode_pending(batch: PendingBatch, codec: int) -> bytes:
         InvalidArgumentError: a record cannot be encoded.
     """
     if batch.encoded is None:
-        values, keys, headers = batch.values, batch.keys, batch.headers
-        deltas = batch.timestamp_deltas
+        values, keys, deltas = batch.values, batch.keys, batch.timestamp_deltas
+        headers: Any = batch.headers  # tuples are encoded as lists are
         if len(values) != batch.count:  # every call that adds records begins with their values
             columns = values, keys, deltas, headers
             values, keys, deltas, headers = (_cut(column, batch.count) for column in columns)
@@ -97,7 +97,7 @@ def encode_record(
             (value,),
             None if key is None else (key,),
             base_timestamp_ms=timestamp_ms,
-            flat_headers=(headers,) if headers else None,
+            flat_headers=(list(headers),) if headers else None,
             codec=codec,
             producer=producer,
         )
