@@ -68,8 +68,8 @@ def test_rules_with_a_counterpart_are_granted() -> None:
         (rule(ALTER, "kafka-cluster", CLUSTER), "allow more"),
         (rule(READ, "__consumer_offsets"), "read __coordination"),
         (rule(READ, "orders*"), "literally"),
-        (rule(READ, "group:billing"), "no grant has this name"),
-        (rule(READ, "two words", GROUP), "no grant has this name"),
+        (rule(READ, "group:billing"), "no grant can express this name"),
+        (rule(READ, "two words", GROUP), "no grant can express this name"),
     ],
     ids=["host", "everybody", "part", "describe", "cluster", "offsets", "star", "colon", "space"],
 )

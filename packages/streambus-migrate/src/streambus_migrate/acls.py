@@ -1,4 +1,4 @@
-"""Turn Kafka's ACLs into grants: pure. No user gains a permission.
+"""Convert Kafka ACLs to StreamBus grants, without I/O. No user gains a permission.
 
 StreamBus has only grants, so some rules have no counterpart:
 
@@ -7,7 +7,8 @@ StreamBus has only grants, so some rules have no counterpart:
 - Rules narrower than any grant, such as altering a topic without deleting it.
 - Rules for a name that a grant would interpret differently, such as a literal ``orders*``.
 - Rules of several principals that would become one user.
-- Rules for ``__consumer_offsets``, which is a view of a topic that holds more.
+- Rules for ``__consumer_offsets``, which in StreamBus is a view of a topic that also contains
+  transaction state.
 
 These are listed for manual review.
 """
@@ -32,8 +33,10 @@ _OPERATIONS = (
     "cluster_action", "describe_configs", "alter_configs", "idempotent_write",
 )  # fmt: skip
 _NOT_NEEDED = {_CLUSTER_ACTION, _IDEMPOTENT_WRITE}
-"""Cluster operations that need no grant: brokers have certificates here, and every producer may be
-idempotent."""
+"""Cluster operations that need no grant in StreamBus.
+
+Brokers authenticate with certificates, and every producer may be idempotent.
+"""
 _IMPLIED = {DESCRIBE, _DESCRIBE_CONFIGS}
 _MANAGING = {CREATE, DELETE, ALTER}
 _NAME = re.compile(r"[^\s*]{1,249}")
@@ -44,8 +47,8 @@ class Rule(NamedTuple):
     """One Kafka ACL.
 
     Attributes:
-        principal: As ``User:alice``.
-        host: ``*`` for any.
+        principal: The principal, such as ``User:alice``.
+        host: The client host; ``*`` for any host.
         operation: Kafka's operation code.
         permission: 2 denies, 3 allows.
         resource: Kafka's resource type code.
@@ -76,7 +79,7 @@ class Permissions(NamedTuple):
     """The result of converting Kafka's ACLs.
 
     Attributes:
-        grants: By user, as `streambus grant` takes them.
+        grants: Each user's grants, in the syntax of `streambus grant`.
         undecided: Rules without a counterpart, with the reason.
     """
 
@@ -85,7 +88,7 @@ class Permissions(NamedTuple):
 
 
 def grants_of(rules: Iterable[Rule]) -> Permissions:
-    """Convert all rules of a cluster."""
+    """Convert all ACLs of a Kafka cluster to StreamBus grants."""
     rules = list(rules)
     denying = [rule for rule in rules if rule.permission == DENY]
     undecided = [(rule, "grants cannot deny access: review manually") for rule in denying]
@@ -101,7 +104,7 @@ def grants_of(rules: Iterable[Rule]) -> Permissions:
         elif principals[user] > 1:
             reason = f"another principal also maps to the user {user}"
         elif not _can_be_named(rule):
-            reason = "no grant has this name; Kafka takes a * within a name literally"
+            reason = "no grant can express this name; Kafka takes a * within a name literally"
         elif rule.host != "*":
             reason = "grants cannot be restricted to hosts"
         elif any(_overlaps(rule, each) for each in denying):
@@ -137,7 +140,7 @@ def user_of(principal: str) -> str:
 
 
 def _can_be_named(rule: Rule) -> bool:
-    """Whether a grant with the rule's name means the same resources."""
+    """Whether the ACL's resource name would match the same resources in a StreamBus grant."""
     if rule.name == "*":
         return rule.pattern != PREFIXED
     return bool(_NAME.fullmatch(rule.name)) and not (rule.resource == TOPIC and ":" in rule.name)

@@ -1,8 +1,8 @@
 """Per-partition checkpoints: the cutover offset, and the progress of the reverse copy to Kafka.
 
-The two logs alone cannot tell this: retention and compaction remove records on both sides, and a
-forgotten producer may write to Kafka. So the checkpoints are kept in a compacted topic of the
-target. A key names a partition by its topic's id; a value is a `Checkpoint` as JSON.
+These offsets cannot be derived from the two logs: retention and compaction remove records on both
+sides, and a forgotten producer may write to Kafka. So the checkpoints are kept in a compacted topic
+of the target. A key names a partition by its topic's id; a value is a `Checkpoint` as JSON.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _LOG = TopicPartition(TOPIC, 0)
 
 @dataclass(frozen=True, slots=True)
 class Checkpoint:
-    """The progress of one partition's reverse copy.
+    """The progress of copying one partition's new records back to Kafka after the cutover.
 
     Each batch is recorded here as pending before it is sent. After a crash, Kafka's log must end
     immediately before or after the pending batch. Any other record came from another producer.
@@ -36,7 +36,7 @@ class Checkpoint:
     Attributes:
         cut: The offset at which both logs ended at the cutover.
         position: The target's records before this offset are in Kafka.
-        source_end: Where Kafka's log ends with those records.
+        source_end: Kafka's end offset after the records before ``position``.
         producer_id: The idempotent producer that writes to Kafka; -1 before the first batch.
         sent_count: Records in the pending batch; 0 if no batch is pending.
         sent_position: The value of ``position`` once the pending batch has arrived.
@@ -57,13 +57,13 @@ class Checkpoint:
         return self.position - self.source_end
 
     def arrived(self) -> Checkpoint:
-        """Return the checkpoint after the pending batch."""
+        """Return the checkpoint that applies once Kafka has appended the pending batch."""
         source_end = self.source_end + self.sent_count
         return Checkpoint(self.cut, self.sent_position, source_end, self.producer_id)
 
 
 class Checkpoints:
-    """The checkpoints of a target, read and written through three of its clients."""
+    """Reads and writes the checkpoints that are stored in a topic on the target cluster."""
 
     def __init__(self, admin: AsyncAdmin, importer: AsyncImporter, producer: AsyncProducer) -> None:
         self._admin = admin

@@ -1,6 +1,6 @@
-"""``streambus-migrate``, which ``streambus migrate`` loads too: the list of its commands.
+"""The command list of ``streambus-migrate``, also available as ``streambus migrate``.
 
-A command imports its machinery only when it runs, so the help appears at once.
+A command imports its implementation only when it runs, so the help appears at once.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Both clusters of a plan, opened together."""
+"""Opens the clients for a migration plan's source and target clusters."""
 
 from __future__ import annotations
 
@@ -44,6 +44,6 @@ async def open_clusters(plan: Plan) -> AsyncIterator[Clusters]:
     ):
         await source.topics([topic.name for topic in plan.moving])
         if source.cluster_id != plan.source_cluster:
-            problem = f"the plan is for Kafka cluster {plan.source_cluster}, this is"
+            problem = f"the plan is for Kafka cluster {plan.source_cluster}, but the source is"
             raise StoppedError("everything", f"{problem} {source.cluster_id}")
         yield Clusters(source, importer, admin, Checkpoints(admin, importer, producer))

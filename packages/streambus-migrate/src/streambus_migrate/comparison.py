@@ -1,10 +1,10 @@
 """Compare a partition with its copy, record by record, and hash both sides. Pure.
 
 Batches that have the same bytes have the same records: their hashes are compared, and they are not
-decoded. If batches differ, as after a compaction, they are opened, and each record is compared:
+decoded. If batches differ, as after a compaction, they are decoded, and each record is compared:
 its offset, timestamp, key, value and headers.
 
-Each side compacts at its own time. So a record may be missing on a side that compacts. It must then
+The clusters compact independently, so a record may be missing on a side that compacts. It must then
 be a tombstone, or be followed by another record with its key.
 """
 
@@ -30,7 +30,7 @@ _FIELDS = ("timestamp", "key", "value", "headers")
 
 
 class Record(NamedTuple):
-    """One record, as it is compared."""
+    """The fields of a record that are compared between the source and the copy."""
 
     offset: int
     timestamp_ms: int
@@ -40,11 +40,11 @@ class Record(NamedTuple):
 
 
 class Piece(NamedTuple):
-    """One batch of either side.
+    """One record batch from the source or the copy, prepared for comparison.
 
     Attributes:
-        facts: The header's fields about the records. Equal facts and equal bytes mean equal
-            records.
+        facts: The batch header fields that describe the records. Batches with equal ``facts`` and
+            ``section`` have equal records.
         section: The records as they are encoded.
         record_count: The number of records.
         open: Decodes the records.
@@ -127,14 +127,14 @@ class Comparison:
 
     Args:
         start: The first offset that is compared.
-        stop: Where the comparison ends.
+        stop: The offset at which the comparison ends.
         source_compacts: Whether the source may have removed superseded records.
         copy_compacts: Whether the copy may have removed superseded records.
 
     Attributes:
         record_count: Records that are the same on both sides.
         differences: The first records that differ.
-        difference_count: All records that differ.
+        difference_count: The total number of records that differ.
         compacted_count: Records that one side has removed by compaction.
     """
 
@@ -155,7 +155,7 @@ class Comparison:
         return self._source.hash.hexdigest(), self._copy.hash.hexdigest()
 
     def add(self, source: Iterable[Piece], copy: Iterable[Piece]) -> None:
-        """Add pieces from both sides, and compare as far as both have records."""
+        """Add batches from the source and the copy, and compare as far as both have records."""
         self._source.pieces.extend(source)
         self._copy.pieces.extend(copy)
         ours, theirs = self._source, self._copy
@@ -167,7 +167,7 @@ class Comparison:
                 self._compare_records()
 
     def drain(self) -> None:
-        """Count the waiting records as missing on the other side, which has ended."""
+        """Treat all records not yet compared as missing from the other log, which has ended."""
         for side in (self._source, self._copy):
             while side.pieces or side.records:
                 if side.records:
@@ -187,7 +187,7 @@ class Comparison:
 
     @property
     def waiting(self) -> tuple[int, int]:
-        """How many batches of source and copy wait for the other side."""
+        """The numbers of source batches and of copy batches that are not compared yet."""
         return len(self._source.pieces), len(self._copy.pieces)
 
     def _same_piece(self) -> bool:
@@ -248,7 +248,7 @@ class Comparison:
 
 
 def records_of(columns: Columns) -> Iterable[Record]:
-    """Return the records of an opened batch, one by one."""
+    """Return the individual records of a decoded batch."""
     count = len(columns.values)
     headers = columns.flat_headers or [None] * count
     rows = zip(

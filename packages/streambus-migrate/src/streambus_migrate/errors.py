@@ -1,4 +1,6 @@
-"""Errors of the migration tool: one root; each names the file, the problem and a remedy.
+"""Errors of the migration tool, all derived from `MigrateError`.
+
+Each message names the file, the problem and a remedy.
 
 Nothing has been written when one of these is raised.
 """
@@ -127,13 +129,15 @@ class SourceRefusalError(SourceError):
 
 
 class PlanError(MigrateError):
-    """A plan cannot be used as it is. Generate it again, or correct the line."""
+    """The migration plan is invalid. Generate it again, or correct it by hand."""
 
     exit_code = 2
 
 
 class StoppedError(MigrateError):
-    """A topic was stopped, because its copy would no longer match the source. Nothing was skipped.
+    """A topic's migration was stopped, because its copy would no longer match the source.
+
+    No records were skipped.
 
     Attributes:
         topic: The topic that was stopped.

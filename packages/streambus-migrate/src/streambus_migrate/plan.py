@@ -25,7 +25,7 @@ _TOML_TYPES: dict[str, tuple[type, type | None, str]] = {
     "tuple[str, ...]": (list, str, 'a list of names, such as ["a", "b"]'),
     "tuple[PlannedTopic, ...]": (list, dict, "a list of [[topics]] tables"),
 }
-"""For each annotation of a field: its type in the file, the type of its items, and their name."""
+"""Maps a field's annotation to its TOML type, its item type, and a description for errors."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +59,7 @@ class PlannedTopic:
 
     @property
     def compacts(self) -> bool:
-        """Whether a record supersedes the earlier ones with its key."""
+        """Whether the topic is compacted."""
         return "compact" in str(self.settings.get("cleanup_policy"))
 
     def change(self, found: MetadataResponseTopic | None) -> str:
@@ -104,7 +104,7 @@ class Plan:
         return tuple(topic for topic in self.topics if topic.moves)
 
     def provenance(self, topic: PlannedTopic) -> str:
-        """The text with which a copy records its origin."""
+        """Return the ``imported_from`` value, which identifies the Kafka topic behind a copy."""
         return f"kafka:{self.source_cluster}/{topic.id}"
 
     def chosen(self, names: list[str]) -> tuple[PlannedTopic, ...]:

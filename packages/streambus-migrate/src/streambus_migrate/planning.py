@@ -39,10 +39,10 @@ async def make_plan(
 
     Args:
         source: The Kafka cluster to inspect.
-        brokers: Its addresses, as they are written into the plan.
-        config: The properties file with which it was reached; empty for none.
+        brokers: The Kafka bootstrap addresses, as they are written into the plan.
+        config: The client properties file used to connect to Kafka; empty for none.
         target: Addresses of StreamBus.
-        patterns: Names of topics to move, with ``*`` and ``?``; none for all.
+        patterns: Topics to migrate, with the wildcards ``*`` and ``?``; empty for all topics.
         watch_s: How long to measure the topics' write rates; 0 skips the measurement.
 
     Raises:
@@ -99,8 +99,8 @@ async def _rates(
 def planned_settings(name: str, given: dict[str, str]) -> tuple[dict[str, Value], list[str]]:
     """Convert a topic's explicit settings; list those without a counterpart. Pure.
 
-    A dropped setting would mean the target's default. So a retention or size limit beyond
-    StreamBus's range is clamped to the nearest supported value.
+    Omitting a setting would apply the target's default. To avoid that, a retention or size limit
+    beyond StreamBus's range is clamped to the nearest supported value.
     """
     if given.get("cleanup.policy") == "":  # Kafka neither deletes nor compacts such a topic
         given = given | {"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}

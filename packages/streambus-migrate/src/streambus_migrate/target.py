@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class State(StrEnum):
-    """A target topic's state within a plan, as its settings record it."""
+    """The migration state of a topic on the target, as recorded in the topic's settings."""
 
     MISSING = "not created"
     COPYING = "copying"
@@ -45,12 +45,12 @@ _BLOCKERS = {
 
 
 def rolled_back(provenance: str) -> str:
-    """Return the ``imported_from`` of a topic that a rollback has closed."""
+    """Return the ``imported_from`` value that marks a topic as rolled back."""
     return f"rollback:{provenance}"
 
 
 async def state_of(admin: AsyncAdmin, plan: Plan, topic: PlannedTopic) -> State:
-    """Find the state of a topic by its provenance.
+    """Determine a target topic's migration state from the origin recorded in its settings.
 
     Raises:
         ClientError: The target does not respond.
@@ -68,7 +68,7 @@ async def state_of(admin: AsyncAdmin, plan: Plan, topic: PlannedTopic) -> State:
 async def read_batches(
     importer: AsyncImporter, where: TopicPartition, start: int, stop: int, bytes_max: int = 8 << 20
 ) -> AsyncIterator[tuple[list[tuple[BatchHeader, memoryview]], int]]:
-    """Yield the committed batches between two offsets in portions, each with the next offset.
+    """Read the committed batches between two offsets; yield (batches, next offset) per fetch.
 
     The iteration ends early at an open transaction.
 
@@ -90,7 +90,9 @@ async def read_batches(
 
 
 def target_security() -> Security | None:
-    """The profile that all commands use: STREAMBUS_PROFILE, or the default one; None is no TLS.
+    """Load the target's security profile: STREAMBUS_PROFILE, or else the default profile.
+
+    A result of None means that connections do not use TLS.
 
     Raises:
         InvalidArgumentError: The named profile does not exist.
@@ -106,7 +108,7 @@ async def create_copy(admin: AsyncAdmin, plan: Plan, topic: PlannedTopic) -> str
 
     Raises:
         StoppedError: A topic with this name exists, and is not a copy of the source topic.
-        ClientError: The target refuses it.
+        ClientError: The target rejects the request.
     """
     origin = plan.provenance(topic)
     try:

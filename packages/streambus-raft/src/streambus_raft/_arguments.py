@@ -1,6 +1,6 @@
 """Validation of callers' arguments, before any state changes.
 
-Settings of a constructor raise ``ConfigError``. Arguments of a running object raise
+Invalid constructor settings raise ``ConfigError``. Invalid method arguments raise
 ``InvalidTypeError`` or ``InvalidArgumentError``.
 """
 
@@ -34,7 +34,7 @@ def take_command(command: object) -> bytes:
 
 
 def take_commands(commands: Iterable[object]) -> list[bytes]:
-    """Return a new list of the commands. Raises as :func:`take_command`."""
+    """Validate each command with :func:`take_command`, and return them as a new list."""
     taken = list(commands)
     if set(map(type, taken)) <= {bytes}:
         return taken  # type: ignore[return-value]  # all of them are bytes
@@ -57,7 +57,7 @@ def take_number(name: str, value: object, low: int, high: int = NUMBER_MAX) -> i
 
 
 def take_node(value: object) -> NodeId:
-    """Return a node id. Raises as :func:`take_number`."""
+    """Validate and return a node id; raise the same errors as :func:`take_number`."""
     return NodeId(take_number("a node id", value, 1))
 
 
@@ -113,4 +113,6 @@ def check_part(name: str, part: object, protocol: type) -> None:
         if iscoroutinefunction(found):
             raise ConfigError(f"{name}.{method} is async; it must return its result directly")
         if isgeneratorfunction(found):
-            raise ConfigError(f"{name}.{method} is a generator, which would begin to run too late")
+            raise ConfigError(
+                f"{name}.{method} is a generator, whose body would not run when it is called"
+            )

@@ -1,4 +1,4 @@
-"""Keeps programs working that were written when the status types were dataclasses."""
+"""Backward compatibility for programs that use the status types as dataclasses."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def also_dataclass(kind: _Tuple) -> _Tuple:
 
 
 def without_entries_unreadable(kind: Any) -> None:
-    """Let `ServerMetrics` be built without its field ``entries_unreadable``, which is 0 then."""
+    """Make the ``entries_unreadable`` field of `ServerMetrics` optional, with a default of 0."""
     name, build = "entries_unreadable", kind.__new__
     position = kind._fields.index(name)
 

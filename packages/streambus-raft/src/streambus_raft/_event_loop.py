@@ -42,9 +42,9 @@ class Waiter(Protocol[T]):
 
 
 class Tasks(Protocol):
-    """The background tasks of a node. If one fails, the others are cancelled, and so is the owner.
+    """A node's task group. If a task fails, the other tasks and the parent task are cancelled.
 
-    They live in a context; see :meth:`EventLoop.tasks`.
+    Create the group with :meth:`EventLoop.tasks`.
     """
 
     def start_soon(self, work: Callable[..., Coroutine[Any, Any, None]], *args: Any) -> None:
@@ -67,7 +67,7 @@ class EventLoop(Protocol):
         """Wait for a signal, with a timeout."""
 
     def tasks(self) -> AbstractAsyncContextManager[Tasks]:
-        """Return a context that ends once its tasks have ended."""
+        """Return a task group as a context manager, which waits for its tasks on exit."""
 
     def call_soon_threadsafe(self, callback: Callable[..., object], *args: object) -> None:
         """Run ``callback`` on the loop's thread soon; do nothing if the loop has ended."""

@@ -9,7 +9,7 @@ NodeId = NewType("NodeId", int)
 """A member's id: 1 to ``NUMBER_MAX``. Never reuse a current member's id for another machine."""
 
 Term = NewType("Term", int)
-"""A period with at most one leader, from 1. 0 is the term of the empty log."""
+"""An election term: a period with at most one leader. Terms start at 1; an empty log has 0."""
 
 Index: TypeAlias = int
 """A position in the log, from 1; 0 stands before the first entry.

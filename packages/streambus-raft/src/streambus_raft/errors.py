@@ -58,7 +58,7 @@ class BusyError(RaftError):
 
 
 class LeaderBusyError(BusyError):
-    """The leader rejected a forwarded proposal: too many bytes are pending. Not proposed."""
+    """The leader rejected a forwarded proposal without appending it: its backlog is full."""
 
     def __init__(self) -> None:
         super().__init__(0, 0, "uncommitted bytes")
@@ -192,7 +192,7 @@ class LogDamagedError(StorageError):
 
 
 class StorageLockedError(StorageError):
-    """Another process has the directory open, or another object in this process."""
+    """The log directory is already open in another process, or elsewhere in this process."""
 
     def __init__(self, path: str) -> None:
         self.path = path
@@ -285,7 +285,7 @@ class ProposalUnknownError(RaftError):
 class EnvelopeError(RaftError):
     """The content of an entry is malformed.
 
-    Every node skips a committed entry of that kind, and applies none of its commands. The
+    Every node skips a malformed committed entry, and applies none of its commands. The
     proposer gets this error.
     """
 
@@ -307,7 +307,7 @@ class SessionError(RaftError):
 
 
 class SessionExpiredError(SessionError):
-    """The session has expired, or never existed. Earlier attempts may be applied.
+    """The client session has expired or never existed. Earlier attempts may have been applied.
 
     Open a new session, and read the state to see whether to repeat the command.
     """
@@ -362,7 +362,7 @@ class MessageVersionError(MessageError):
 
 
 class ForeignClusterError(MessageError):
-    """A message of another cluster: two clusters share an address, or a setting is wrong."""
+    """A message came from another cluster: two clusters share an address, or a setting is wrong."""
 
     def __init__(self, cluster: str, expected: str) -> None:
         self.cluster = cluster

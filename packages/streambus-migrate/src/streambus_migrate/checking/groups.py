@@ -20,7 +20,7 @@ async def target_offsets(admin: AsyncAdmin, group: str) -> dict[tuple[str, int],
     """Return a group's offsets on the target; empty if the group is unknown there.
 
     Raises:
-        ClientError: Its coordinator does not respond.
+        ClientError: The group's coordinator does not respond.
     """
     try:
         found = await admin.describe_group(group)

@@ -23,15 +23,15 @@ def make_report(
 
     Args:
         plan: The migration plan.
-        proofs: One for each partition.
+        proofs: The comparison result of each partition.
         groups: The result of `compare_groups`.
         time: The time of the verification, in ISO 8601.
 
     Returns:
-        The report, to be written as JSON. ``holds``: the records copied so far match. ``whole``:
-        nothing is left to copy, and no group is behind its source offsets. ``seal``: SHA-256 of
-        everything else, see `seal_of`; a report that was changed afterwards no longer matches this
-        hash.
+        The report, to be written as JSON. ``holds`` is true if the records copied so far match.
+        ``whole`` is true if, in addition, nothing is left to copy, and no group is behind its
+        source offsets. ``seal`` is the SHA-256 of all other fields (see `seal_of`). A report that
+        was changed afterwards no longer matches this hash.
     """
     report: dict[str, Any] = {
         "format": FORMAT,
@@ -50,7 +50,7 @@ def make_report(
 
 
 def seal_of(report: dict[str, Any]) -> str:
-    """Hash a report without its seal: its JSON with sorted keys and no white space."""
+    """Return the checksum of a report's fields other than ``seal``, as compact, sorted JSON."""
     content = {key: value for key, value in report.items() if key != "seal"}
     text = json.dumps(content, sort_keys=True, separators=(",", ":"))
     return hashlib.sha256(text.encode()).hexdigest()

@@ -44,9 +44,9 @@ class PartitionProof:
         topic: The topic name.
         partition: The partition number.
         start: The first offset that was compared.
-        stop: Where the comparison ended.
+        stop: The offset at which the comparison ended.
         source_end: The source's end offset when the comparison began.
-        copy_end: Where the copy ended.
+        copy_end: The end offset of the copy.
         records: Records that are the same on both sides.
         compacted: Superseded records that only one side has removed so far.
         source_hash: The hash of the records of the source, from ``start`` to ``stop``.
@@ -214,7 +214,7 @@ async def _read_copy(
 
 
 class _Ahead:
-    """Reads ahead while earlier pieces are compared."""
+    """Prefetches batches while earlier batches are being compared."""
 
     def __init__(self, pieces: AsyncIterator[list[Piece]]) -> None:
         self._read: asyncio.Queue[list[Piece] | Exception | None] = asyncio.Queue(_AHEAD)

@@ -95,7 +95,7 @@ def _run(
     overwrite: bool,
     service: str | None,
 ) -> bool:
-    """Read everything, then convert, then write, then show; return whether all was converted."""
+    """Convert the files, write the output and print the report; return whether all converted."""
     from streambus_migrate.config.conversion import convert
     from streambus_migrate.config.kinds import TABLES, recognise
     from streambus_migrate.config.properties import parse, read_bytes

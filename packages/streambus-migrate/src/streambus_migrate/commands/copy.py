@@ -66,7 +66,7 @@ def run(work: Coroutine[Any, Any, int]) -> None:
 
 
 def show(rows: Sequence[dict[str, Any]], output_format: OutputFormat) -> None:
-    """Print rows with the same keys: a table, one JSON array, or a line of JSON for each."""
+    """Print rows, which all have the same keys, as a table, a JSON array or JSON lines."""
     if output_format is OutputFormat.JSON:
         print(json.dumps(list(rows), indent=2))
     elif output_format is OutputFormat.JSONL:
@@ -179,7 +179,7 @@ def plan(
 
 
 async def _others(cluster: KafkaCluster) -> list[str]:
-    """List the resources beside topics and groups, and the commands that move them."""
+    """Summarize the source's ACLs, users and quotas, with the commands that migrate them."""
     from streambus_migrate.errors import SourceRefusalError, SourceTooOldError
     from streambus_migrate.source.acls import read_quotas, read_rules, read_users
 

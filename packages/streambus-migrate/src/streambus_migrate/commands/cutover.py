@@ -130,7 +130,7 @@ def cutover(
 
 
 class _OpenToAllError(MigrateError):
-    """Any client that reaches the address could write with the plan's credentials."""
+    """The listen address would let unauthenticated clients write with the plan's credentials."""
 
     exit_code = EXIT_USAGE
 

@@ -32,7 +32,7 @@ def write_new(path: str, content: str, *, overwrite: bool) -> None:
     """Write a file atomically, through a temporary file in the same directory.
 
     Raises:
-        OutputError: It exists and ``overwrite`` is False, or it cannot be written.
+        OutputError: The file exists and ``overwrite`` is False, or it cannot be written.
     """
     folder = os.path.dirname(path) or "."
     try:

@@ -1,6 +1,6 @@
 """Convert Kafka configuration: the outcome for each key, and the StreamBus settings that result.
 
 Start with `rules` (the possible outcomes), then one of the tables (``topic_keys`` is the shortest).
-Then read `conversion` (entries and a table in, findings out, without I/O). `properties` reads
-files, `report` writes.
+Then read `conversion` (applies a table to a file's entries, without I/O). `properties` reads
+files, and `report` formats the results.
 """

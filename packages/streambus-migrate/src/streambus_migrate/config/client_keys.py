@@ -50,10 +50,10 @@ def kept_closed(values: Mapping[str, str]) -> dict[str, str]:
     """List settings to omit, so that a TLS or SASL client does not fall back to plaintext.
 
     Args:
-        values: Kafka key → value, of the whole file.
+        values: All Kafka settings in the file, by key.
 
     Returns:
-        Setting → reason; empty if nothing was protected.
+        The reason for omitting each setting; empty if the client uses neither TLS nor SASL.
     """
     protected = values.get("security.protocol", "").upper() not in ("", "PLAINTEXT")
     return {"brokers": CLOSED} if protected else {}

@@ -52,7 +52,7 @@ CONSUMER_TARGETS = {
 
 
 def start(value: str) -> str:
-    """Convert ``auto.offset.reset`` for a partition without a position."""
+    """Convert ``auto.offset.reset`` for a partition without a committed offset."""
     word = value.lower()
     if word == "none":
         raise NoCounterpartError(
@@ -62,7 +62,7 @@ def start(value: str) -> str:
 
 
 def out_of_range(value: str) -> str:
-    """Convert ``auto.offset.reset`` for a position that the log no longer has."""
+    """Convert ``auto.offset.reset`` for an offset that is out of range."""
     word = value.lower()
     return "error" if word == "none" else _reset(word)
 
@@ -76,7 +76,7 @@ def _reset(word: str) -> str:
 
 
 def fetch_bytes(value: str) -> int:
-    """Convert a response's size limit, capped at the size of a frame."""
+    """Convert a fetch size limit, capped at the maximum size of a StreamBus protocol frame."""
     return min(integer(value), FRAME_BYTES_MAX)
 
 
@@ -117,12 +117,17 @@ CONSUMER = Table(
         becomes("auto.offset.reset", "out_of_range", out_of_range, "if the offset is out of range"),
         becomes("fetch.max.wait.ms", "fetch_wait_ms", integer),
         becomes("fetch.min.bytes", "fetch_bytes_min", fetch_minimum),
-        becomes("fetch.max.bytes", "fetch_bytes_max", fetch_bytes, "at most 16 MiB, a frame"),
+        becomes(
+            "fetch.max.bytes",
+            "fetch_bytes_max",
+            fetch_bytes,
+            "at most 16 MiB, the maximum frame size",
+        ),
         becomes(
             "max.partition.fetch.bytes",
             "partition_bytes_max",
             fetch_bytes,
-            "at most 16 MiB, a frame",
+            "at most 16 MiB, the maximum frame size",
         ),
         not_needed("set it per call: poll(max_records=…)", "max.poll.records"),
         not_needed("each blocking call takes its own timeout", "default.api.timeout.ms"),

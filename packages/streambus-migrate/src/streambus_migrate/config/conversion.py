@@ -1,4 +1,4 @@
-"""Apply a table to the entries of a file: pure; every entry ends in at least one finding.
+"""Apply conversion rules to a file's entries, without I/O, and report each entry's outcome.
 
 Rules:
 
@@ -8,7 +8,7 @@ Rules:
 - If Kafka's default behaves differently from StreamBus's, it is converted as if the file had stated
   it. Its finding has line 0.
 - No setting is written that would expose a listener that Kafka protected.
-- A value that may be secret never enters a finding, nor does the value of an unknown key.
+- A value that may be secret is never reported, nor is the value of an unknown key.
 """
 
 from __future__ import annotations
@@ -30,16 +30,16 @@ _KEY_SHAPE = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """The outcome for one line, or for one of Kafka's defaults.
+    """The conversion outcome for one configuration line, or for one of Kafka's defaults.
 
     Attributes:
-        line: Its number from 1; 0 for a default of Kafka that the file does not hold.
-        key: As written; a placeholder if it does not look like a key and may be a secret.
+        line: The line number, from 1; 0 for a Kafka default that is not in the file.
+        key: The key as written; a placeholder if it does not look like a key and may be a secret.
         fate: The outcome of the conversion.
-        reason: Why, or how it was converted; may be empty if nothing needs saying.
+        reason: An explanation of the outcome; may be empty.
         given: The value as written; None if it must not be shown.
         setting: Name of the StreamBus setting; empty if none results.
-        value: Its value; None if none results.
+        value: The value of the StreamBus setting; None if none results.
     """
 
     line: int
@@ -53,12 +53,12 @@ class Finding:
 
 @dataclass(frozen=True, slots=True)
 class Conversion:
-    """The result for one section.
+    """The result of converting the configuration of one broker, topic or client.
 
     Attributes:
-        kind: Which table was used.
-        name: The entity that a listing named; empty for a file.
-        findings: In order of lines; defaults last.
+        kind: ``server``, ``topic``, ``producer`` or ``consumer``.
+        name: The entity's name, as in ``kafka-configs --describe``; empty for a properties file.
+        findings: The outcome for each line, in file order, and then for Kafka's defaults.
         settings: The resulting StreamBus settings, in order of lines.
     """
 
@@ -168,7 +168,7 @@ def _written(value: Value) -> str:
 
 
 def _unknown(entry: Entry) -> Finding:
-    """Report a key that no table knows, without repeating text that may be part of a secret."""
+    """Report an unknown key, without repeating text that may be part of a secret."""
     if entry.key.startswith((BYTE_ORDER_MARK, "\ufeff")):
         reason = "the file begins with a byte order mark, which Kafka reads as part of this key"
     elif not entry.value and not _KEY_SHAPE.fullmatch(entry.key):
@@ -201,7 +201,7 @@ def _overridden(entry: Entry, reason: str) -> Finding:
 
 
 def _resolve_ranks(findings: list[Finding], ranks: dict[int, int]) -> list[Finding]:
-    """If several keys feed one setting, keep the key that Kafka would obey."""
+    """If several Kafka keys map to one setting, keep the key that has precedence in Kafka."""
     winners: dict[str, int] = {}
     for index, finding in enumerate(findings):
         if finding.setting and (
@@ -238,7 +238,7 @@ def _defaults(findings: list[Finding], given: dict[str, Entry], table: Table) ->
 
 
 def _order_pairs(settings: dict[str, Value], table: Table) -> list[Finding]:
-    """Cap the first setting of each pair at the second, as StreamBus requires."""
+    """For each pair in ``table.pairs``, lower the first setting if it exceeds the second."""
     lowered = []
     for low_name, high_name in table.pairs:
         low = settings.get(low_name, table.targets[low_name].default)

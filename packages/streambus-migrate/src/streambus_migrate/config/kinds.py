@@ -1,4 +1,4 @@
-"""Detect a file's kind from its keys."""
+"""Detect from its keys whether a file configures a broker, topic, producer or consumer."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ TABLES: dict[str, Table] = {table.kind: table for table in (SERVER, TOPIC, PRODU
 
 
 def recognise(path: str, section: Section) -> Table:
-    """Choose the table that knows the most keys of a section.
+    """Choose the rule table (server, topic, producer or consumer) that matches the most keys.
 
     Raises:
         UnknownKindError: No table knows any key, or several tables tie.

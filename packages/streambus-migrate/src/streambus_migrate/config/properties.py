@@ -29,7 +29,9 @@ BYTE_ORDER_MARK = BOM_UTF8.decode("latin-1")
 FILE_BYTES_MAX = 256 * 1024  # Kafka's own longest sample has 8 KiB
 JOINING_BYTES_MAX = 32 * 1024 * 1024
 """The limit on bytes scanned to join continuation lines; each line rescans the preceding text.
-1,000 lines of certificates cost this much; half a file of backslashes costs far more."""
+The limit allows about 1,000 continued lines of certificates, but not a large file that consists of
+continuation lines.
+"""
 EXIT_NOT_FOUND, EXIT_NOT_ALLOWED, EXIT_USAGE = 5, 4, 2
 
 _DESCRIBE_HEADING = re.compile(
@@ -49,9 +51,9 @@ class Entry:
 
     Attributes:
         line: Number of the line on which it begins, from 1.
-        key: Unescaped; never empty in a useful file, but Java allows it.
-        value: Unescaped; white space at its end is kept, as Java keeps it.
-        hidden: True if the source itself says that the value is secret.
+        key: The unescaped key; Java allows it to be empty.
+        value: The unescaped value; trailing white space is kept, as Java keeps it.
+        hidden: True if the input marks the value as sensitive.
     """
 
     line: int
@@ -62,12 +64,12 @@ class Entry:
 
 @dataclass(frozen=True, slots=True)
 class Section:
-    """Entries that configure one thing.
+    """The configuration entries of one broker, topic or client.
 
     Attributes:
-        name: The entity a listing names; empty for a properties file.
-        kind: ``server`` or ``topic`` if a listing says so, else None.
-        entries: In order of lines, duplicates included.
+        name: The entity's name, as in ``kafka-configs --describe``; empty for a properties file.
+        kind: ``server`` or ``topic`` if the input states the kind, else None.
+        entries: The entries in file order, duplicates included.
         ignored: Lines that are neither entries nor comments: ``(line, why)``.
         unneeded: Variables that configure a container image, not Kafka: ``(line, name)``.
     """
@@ -108,7 +110,7 @@ def parse(path: str, content: bytes) -> list[Section]:
     r"""Parse configuration text into sections; a properties file is one section.
 
     Args:
-        path: Named in errors only.
+        path: The file's path, used only in error messages.
         content: The bytes of the file.
 
     Raises:
@@ -157,7 +159,9 @@ def _line_count(source: str) -> int:
 
 
 def _parse_description(lines: list[str]) -> list[Section]:
-    """Split a listing at its headings; lines before the first heading make a section of their own.
+    """Split the output of ``kafka-configs --describe`` into one section per heading.
+
+    Lines before the first heading form a section of their own.
 
     Kafka prints ``null`` for a secret value; such an entry is marked hidden.
     """

@@ -38,7 +38,7 @@ _USAGE = {
 
 
 def as_object(path: str, conversion: Conversion) -> dict[str, Any]:
-    """Convert one conversion to a JSON object."""
+    """Return a conversion result as a JSON object."""
     return {
         "file": path,
         "entity": conversion.name or None,
@@ -51,7 +51,7 @@ def as_object(path: str, conversion: Conversion) -> dict[str, Any]:
 
 
 def finding_object(finding: Finding) -> dict[str, Any]:
-    """Convert one finding to a JSON object; ``line`` is null for a Kafka default."""
+    """Return one key's outcome as a JSON object; ``line`` is null for a Kafka default."""
     return {
         "line": finding.line or None,
         "key": finding.key,
@@ -109,7 +109,7 @@ def summary(conversion: Conversion) -> str:
 
 
 def as_toml(path: str, conversion: Conversion) -> str:
-    """Write the settings as TOML, and as comments everything that has no counterpart."""
+    """Format the settings as TOML; keys with no StreamBus counterpart are listed in comments."""
     source = printable(f"{path} {conversion.name}".strip())
     lines = [
         f"# StreamBus {conversion.kind} settings, converted from Kafka: {source}",

@@ -1,6 +1,6 @@
-"""The possible outcomes for a Kafka key: the vocabulary in which the tables are written.
+"""Rules and rule tables, which define how each Kafka configuration key is converted.
 
-A table maps each key to its `Rule`; to several only if one key feeds several settings. A rule
+A table maps each key to one `Rule`, or to several if the key converts to several settings. A rule
 either converts (``convert`` and ``target``), or states an outcome with its reason. ``harmless``
 recognises the values of an unsupported key that match StreamBus's behaviour anyway.
 """
@@ -53,7 +53,7 @@ class Target:
     default: Value | None = None
 
     def problem(self, value: Value) -> str:
-        """Say why ``value`` does not fit, or return an empty string."""
+        """Explain why ``value`` is invalid for this setting; return an empty string if valid."""
         if self.choices and value not in self.choices:
             return f"takes only {', '.join(self.choices)}"
         if self.type is not int or not isinstance(value, int) or (self.unlimited and value == -1):
@@ -70,11 +70,12 @@ class Rule:
     """How one key is converted.
 
     Attributes:
-        fate: The outcome; CONVERTED if there is a ``target`` (which may turn out SAME).
-        reason: Why, or how it is converted; one sentence without a full stop.
+        fate: The outcome; CONVERTED if there is a ``target`` (the conversion may still report
+            SAME).
+        reason: An explanation of the outcome, as one sentence without a full stop.
         target: Name of the StreamBus setting.
-        convert: Text to value; raises the errors of `values`.
-        rank: If several keys feed one target, the lowest rank wins, as in Kafka.
+        convert: Converts Kafka's text to the StreamBus value; raises the errors of `values`.
+        rank: If several keys map to one setting, the lowest rank wins, as in Kafka.
         harmless: Whether a value (in lower case) matches StreamBus's behaviour.
     """
 
@@ -88,18 +89,18 @@ class Rule:
 
 @dataclass(frozen=True, slots=True)
 class Table:
-    """All keys of one kind of configuration.
+    """The conversion rules for all keys of one kind of configuration.
 
     Attributes:
         kind: ``server``, ``topic``, ``producer`` or ``consumer``.
         rules: Key → its rules, at least one.
-        families: Beginning of keys (``*`` stands for any part) → rule, tried in order.
+        families: Rules by key prefix, in which ``*`` is a wildcard; tried in order.
         targets: The settings that rules may name.
         defaults: Kafka key → Kafka's default, for keys whose StreamBus default behaves noticeably
             differently.
-        pairs: Settings of which the first must not exceed the second.
-        withheld: Kafka keys and values of a file → settings that must not result from it, each with
-            the reason: they would expose a protected listener.
+        pairs: Pairs of settings in which the first must not exceed the second.
+        withheld: Given a file's Kafka settings, returns the StreamBus settings to omit because they
+            would expose a protected listener, each with the reason.
     """
 
     kind: str
@@ -129,7 +130,7 @@ def becomes(
     how: str = "",
     rank: int = 0,
 ) -> Rows:
-    """State that ``key`` turns into the setting ``target``."""
+    """Define a rule that converts the Kafka ``key`` to the StreamBus setting ``target``."""
     yield key, Rule(Disposition.CONVERTED, how, target, convert, rank)
 
 
@@ -149,7 +150,7 @@ def not_supported(
 
 
 def table(*groups: Rows) -> dict[str, list[Rule]]:
-    """Collect rows.
+    """Build the mapping from each Kafka key to its conversion rules.
 
     Raises:
         ValueError: A key appears twice without converting to two settings: a mistake in the table.

@@ -96,7 +96,7 @@ def _replication() -> Rows:
     yield from becomes("replica.lag.time.max.ms", "replica_lag_ms_max", integer)
     yield from becomes("broker.session.timeout.ms", "broker_timeout_ms", integer)
     yield from becomes(
-        "leader.imbalance.check.interval.seconds", "leader_balance_ms", seconds, "s into ms"
+        "leader.imbalance.check.interval.seconds", "leader_balance_ms", seconds, "seconds into ms"
     )
     yield from becomes(
         "leader.replication.throttled.rate",
@@ -238,7 +238,7 @@ def _groups_and_transactions() -> Rows:
         "transaction.max.timeout.ms",
         "transaction_timeout_ms",
         integer,
-        "StreamBus's producers have no timeout of their own, so this one applies to them",
+        "StreamBus's producers have no timeout of their own, so this setting applies to them",
     )
     yield from becomes("producer.id.expiration.ms", "producer_idle_ms_max", integer)
     yield from not_needed(

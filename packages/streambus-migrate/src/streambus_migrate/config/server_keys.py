@@ -1,4 +1,4 @@
-"""Kafka's broker settings: the rules for keys with a counterpart, and the whole table.
+"""The rule table for Kafka's broker settings, and the rules for keys with a counterpart.
 
 Source: SocketServerConfigs, ServerLogConfigs, ServerConfigs, KRaftConfigs of Kafka 3.9.
 """

@@ -42,7 +42,7 @@ RULED = (
 
 
 def listen(value: str) -> str:
-    """Convert ``listeners``: the one listener for clients."""
+    """Convert ``listeners`` to the address of the single listener that serves clients."""
     return _client_address(
         value,
         "the broker has one listener for each protocol: set listen for StreamBus's"
@@ -51,7 +51,7 @@ def listen(value: str) -> str:
 
 
 def advertise(value: str) -> str:
-    """Convert ``advertised.listeners``: the address of that listener."""
+    """Convert ``advertised.listeners`` to the advertised address of the client listener."""
     return _client_address(
         value, "a broker has one address for each protocol: set advertise and kafka_advertise"
     )
@@ -70,10 +70,10 @@ def kept_closed(values: Mapping[str, str]) -> dict[str, str]:
     """List the settings to omit, because they would expose a listener that Kafka protected.
 
     Args:
-        values: Kafka key → value, of the whole file.
+        values: All Kafka settings in the file, by key.
 
     Returns:
-        Setting → reason; empty if nothing was protected.
+        The reason for omitting each setting; empty if the listener was not protected.
     """
     reason = _protection(values)
     return dict.fromkeys(SETTINGS, reason) if reason else {}

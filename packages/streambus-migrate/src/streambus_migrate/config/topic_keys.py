@@ -66,7 +66,7 @@ def cleanup_policy(value: str) -> str:
 
 
 def compaction_lag(value: str) -> int:
-    """Convert ``max.compaction.lag.ms``: Kafka writes the largest number for no limit."""
+    """Convert ``max.compaction.lag.ms``, where Kafka uses ``Long.MAX_VALUE`` for no limit."""
     lag_ms = integer(value)
     return -1 if lag_ms == INT64_MAX else lag_ms
 

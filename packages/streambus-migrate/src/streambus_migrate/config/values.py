@@ -55,17 +55,17 @@ def items(value: str) -> list[str]:
 
 
 def seconds(value: str) -> int:
-    """Turn seconds into milliseconds; -1 stays no limit."""
+    """Convert seconds to milliseconds; -1 (no limit) is preserved."""
     return _scaled(value, SECOND_MS)
 
 
 def minutes(value: str) -> int:
-    """Turn minutes into milliseconds; -1 stays no limit."""
+    """Convert minutes to milliseconds; -1 (no limit) is preserved."""
     return _scaled(value, MINUTE_MS)
 
 
 def hours(value: str) -> int:
-    """Turn hours into milliseconds; -1 stays no limit."""
+    """Convert hours to milliseconds; -1 (no limit) is preserved."""
     return _scaled(value, HOUR_MS)
 
 

@@ -30,7 +30,7 @@ _IMAGE_VARIABLE = re.compile(
 _BROKER_KEYS = frozenset(
     {"broker.id", "node.id", "listeners", "advertised.listeners", "process.roles"}
 )
-"""Keys that distinguish a broker from consoles and proxies, which use the same prefix."""
+"""Keys that distinguish a broker from consoles and proxies that also use ``KAFKA_*`` variables."""
 
 _COMPOSE_FILE = re.compile(rb"^[ \t]+(?:environment|env_file)[ \t]*:|^services:\s*$", re.MULTILINE)
 _ENV_FILE = re.compile(rb"^(?:\xef\xbb\xbf)?[ \t]*(?:export[ \t]+)?KAFKA_\w+[ \t]*=", re.MULTILINE)
@@ -84,7 +84,7 @@ def _parse_env_file(text: str) -> Section:
 
 
 def _marked(name: str, value: str | None) -> str:
-    """Write each reference to the host's environment as ``${NAME}``, which conversion reports."""
+    """Normalize environment references to ``${NAME}``, which is later reported as unresolved."""
     if value is None:
         return f"${{{name}}}"
     return re.sub(r"\$(\$|[A-Za-z_]\w*)", lambda m: "$" if m[1] == "$" else f"${{{m[1]}}}", value)
@@ -156,7 +156,7 @@ class _ComposeFile:
                     yield Entry(_line(item), name, _marked(name, text if equals else None))
 
     def _mapping(self, node: yaml.Node | None) -> dict[str, yaml.Node]:
-        """Return a mapping's values by key, with ``<<`` merged; other nodes have none."""
+        """Return a YAML mapping's values by key, with ``<<`` merged; empty for other nodes."""
         found: dict[str, yaml.Node] = {}
         if isinstance(node, yaml.MappingNode):
             for key, value in self._children(node):

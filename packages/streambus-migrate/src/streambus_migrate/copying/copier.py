@@ -1,4 +1,4 @@
-"""Copy topics from Kafka, and follow them: one loop for each source broker, a writer per partition.
+"""Copy topics from Kafka continuously, with a fetch loop per broker and a writer per partition.
 
 A loop reads ahead while earlier batches are written; memory is bounded. An error stops only its own
 topic, with the reason. Nothing is ever skipped.
@@ -49,7 +49,7 @@ _MOVED = MOVED | {
 
 
 class Copier:
-    """Copies the topics of a plan, and follows their new records.
+    """Copies the topics of a plan, and keeps copying new records as they arrive.
 
     Args:
         clusters: Source and target.
@@ -191,7 +191,7 @@ class Copier:
         if self._source.cluster_id != self._plan.source_cluster:
             cluster = self._source.cluster_id
             problem = (
-                f"the plan is for Kafka cluster {self._plan.source_cluster}, this is {cluster}"
+                f"the plan is for Kafka cluster {self._plan.source_cluster}, not for {cluster}"
             )
             raise StoppedError("everything", problem)
         for name in going:
@@ -199,7 +199,7 @@ class Copier:
                 self.stop(name, change)
 
     async def _begin(self) -> None:
-        """Check the provenance of each copy, and find out from its log where to continue."""
+        """Check that each target topic is a copy of its source, and find its resume offsets."""
         topics = [topic for topic in self._topics.values() if topic.name not in self.stopped]
         places = [where for topic in topics for where in topic.places]
         starts = await offsets_at(self._source, places, EARLIEST)

@@ -29,7 +29,7 @@ class Chunk(NamedTuple):
     Attributes:
         start: The copy's end offset before these batches.
         end: The copy's end offset after these batches.
-        epoch: The source's leader epoch before ``end``.
+        epoch: The source's leader epoch at the last offset before ``end``.
         batches: The concatenated batches.
         record_count: The number of records in the batches.
     """
@@ -45,21 +45,21 @@ class PartitionCopy:
     """The progress of one partition's copy.
 
     Args:
-        where: The partition, on both sides.
+        where: The topic and partition number, which are equal on both clusters.
         begun: The position of the copy's log at the start.
         source_start: The first offset of the source.
-        source_end: Where the source's committed records end.
+        source_end: The source's last stable offset when copying starts.
 
     Attributes:
         position: The offset to read next from the source.
         epoch: The leader epoch of the last record read; -1 before the first.
         source_start: The first offset that the source has now.
-        source_end: Where the source's committed records end.
-        goal: The offsets that the source had at the start.
+        source_end: The source's last stable offset, as last seen.
+        goal: The source's offset range when copying started.
         served: The number of the last fetch that brought records; 0 for none.
         is_checked: Whether the source has confirmed that its log continues where the copy ends.
         copy_start: The first offset that the copy has.
-        written: The end of the copy.
+        written: The end offset of the copy.
         chunks: The chunks that are read and not yet written.
         waiting_bytes: The total size of ``chunks``.
     """
@@ -97,7 +97,7 @@ class PartitionCopy:
             self.position = source_start
 
     def resume(self, reached: ImportPosition) -> None:
-        """Resume at the end of the copy, and drop the chunks read beyond it."""
+        """Resume at the copy's end offset, and discard batches that were fetched beyond it."""
         self.chunks.clear()
         self.waiting_bytes = 0
         self.position = self.written = self._read_to = reached.next_offset

@@ -59,7 +59,9 @@ _READ_BYTES = 256 * 1024
 _IN_FLIGHT_MAX = 100
 _CLOSING_S = 15.0
 _PRODUCERS_ONLY = "this address is for producers: consumers read from one of the clusters"
-_NO_TRANSACTIONS = "a transaction cannot span two clusters: give this producer the address of one"
+_NO_TRANSACTIONS = (
+    "a transaction cannot span two clusters: connect this producer directly to one cluster"
+)
 
 
 class Gateway:
@@ -67,7 +69,7 @@ class Gateway:
 
     Args:
         source: Kafka, which knows all topics and allocates producer ids.
-        router: Takes the records.
+        router: Forwards each batch to its topic's primary cluster.
         tell: Called with a message about each rejected client.
     """
 
@@ -86,7 +88,7 @@ class Gateway:
 
         Args:
             host: A name or an address of this machine.
-            port: 0 takes a free one.
+            port: The port to bind; 0 selects a free port.
             advertised: Host and port to advertise to producers, if different.
 
         Returns:
@@ -165,7 +167,7 @@ class Gateway:
 
         Raises:
             KafkaProtocolError: The frame is not a valid request.
-            _WrongPlaceError: The gateway does not serve this API.
+            _UnsupportedApiError: The gateway does not serve this API.
         """
         if header.api_key == _API_VERSIONS and header.api_version > _OFFERED["ApiVersions"]:
             return _versions(KafkaErrorCode.UNSUPPORTED_VERSION)

@@ -35,7 +35,7 @@ class Follower:
         tell: Called with each message for the operator.
 
     Attributes:
-        stopped: Topics that are not followed any more, with the reason.
+        stopped: Topics that are no longer replicated, with the reason.
     """
 
     def __init__(
@@ -83,9 +83,9 @@ class Follower:
         await asyncio.sleep(_RETRY_S)
 
     async def _follow(self, topic: PlannedTopic) -> None:
-        """Copy StreamBus's new records back, partition by partition.
+        """Copy a topic's new records from StreamBus back to Kafka, partition by partition.
 
-        After an error the checkpoints tell how much has arrived: a response may have been lost.
+        After an error, copying resumes from the checkpoints, because a response may have been lost.
         """
         try:
             while True:

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     Responses = dict[tuple[str, int], PartitionProduceResponse]
 
 FOREIGN_ID = 1 << 62
-"""Set in the producer ids that StreamBus sees."""
+"""The bit set in producer ids forwarded to StreamBus, to avoid collisions with its own ids."""
 _LANES = 16
 _LEADER = 1
 _GRACE_S = 10.0
@@ -47,8 +47,8 @@ class Router:
     """Forwards each batch to its topic's primary cluster.
 
     Args:
-        source: Kafka.
-        target: StreamBus, by its port for Kafka's clients.
+        source: The client of the Kafka cluster.
+        target: The client of StreamBus's Kafka listener.
         at_target: Names of the topics whose primary is StreamBus. Kafka is the primary of all
             others.
         wrote: Called with each partition that got records.
@@ -73,7 +73,7 @@ class Router:
 
         Args:
             request: A non-transactional produce request that names its topics.
-            client: A number for each connection.
+            client: A number that identifies the producer's connection.
         """
         responses: Responses = {}
         under_way = []

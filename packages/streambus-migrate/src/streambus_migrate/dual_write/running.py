@@ -28,12 +28,12 @@ _DECIDES = {State.COPYING: "Kafka", State.SWITCHED: "StreamBus"}
 
 
 class Writing(NamedTuple):
-    """The value that `writing_to_both` yields.
+    """A running dual-write gateway, as yielded by `writing_to_both`.
 
     Attributes:
         address: ``host:port`` for producers.
         decides: Each topic's primary cluster, ``Kafka`` or ``StreamBus``.
-        follower: Keeps the other cluster current.
+        follower: Replicates each topic to its secondary cluster.
         ended: Completes with the error that closes the gateway.
     """
 
@@ -57,7 +57,7 @@ async def writing_to_both(
 
     Args:
         plan: The migration plan. `migrate topics` has created its topics.
-        target: StreamBus, by its port for Kafka's clients.
+        target: The client of StreamBus's Kafka listener.
         listen: Host and port; port 0 takes a free one.
         advertised: The address advertised to producers, if it differs.
         tell: Called with each message for the operator.
@@ -130,10 +130,10 @@ def dual_write(plan_file: str, target_kafka: str, target_config: str = "") -> It
         with dual_write("plan.toml", "streambus:9094") as address:
             producer = KafkaProducer(bootstrap_servers=address)
 
-    It runs in a thread, for producers of this machine.
+    The gateway runs in a thread, and accepts only producers on this machine.
 
     Args:
-        plan_file: As `migrate plan` wrote it.
+        plan_file: The plan file written by `migrate plan`.
         target_kafka: ``host:port`` where StreamBus listens for Kafka's clients.
         target_config: A Kafka client's properties file with the target's TLS and SASL settings, or
             empty.
@@ -142,7 +142,8 @@ def dual_write(plan_file: str, target_kafka: str, target_config: str = "") -> It
         ``host:port``.
 
     Raises:
-        PlanError, StoppedError, SourceError, ClientError: As for the command.
+        PlanError, StoppedError, SourceError, ClientError: The plan is invalid, a topic is not a
+            copy made by this plan, or a cluster is unreachable or rejects a request.
     """
     from anyio.from_thread import start_blocking_portal
 

@@ -33,7 +33,7 @@ class SchemaVersion(NamedTuple):
         kind: ``AVRO``, ``PROTOBUF`` or ``JSON``.
         schema: The text.
         references: ``(name, subject, version)`` of each referenced schema.
-        deleted: Whether it is hidden from lists of versions, but still found by its id.
+        deleted: Whether the version is soft-deleted: unlisted, but still readable by id.
         more: All other fields, such as ``ruleSet`` and ``metadata``, as a canonical JSON object.
     """
 
@@ -90,7 +90,7 @@ def _differing(one: SchemaVersion, other: SchemaVersion, *, ignored: Iterable[st
 
 
 def in_order(versions: Iterable[SchemaVersion]) -> list[SchemaVersion]:
-    """Order each version after its references and after its earlier versions. Pure."""
+    """Sort schema versions so that each follows its references and earlier versions. Pure."""
     needs: dict[SchemaVersion, set[tuple[str, int]]] = {}
     before: dict[str, int] = {}
     for one in sorted(versions, key=lambda one: (one.subject, one.version)):
@@ -114,7 +114,8 @@ def missing_versions(
     """List the versions that the target lacks. Pure.
 
     Raises:
-        RegistryError: A version or an id has a different schema in the target, called ``name``.
+        RegistryError: A version or an id has a different schema in the target registry. The error
+            identifies that registry by ``name``.
     """
     places = {(one.subject, one.version): one for one in ours}
     ids = {one.id: one for one in places.values()}
@@ -136,7 +137,7 @@ def copy_schemas(source: Registry, target: Registry) -> tuple[int, int]:
     """Copy the missing schema versions, then compare both registries.
 
     Returns:
-        How many versions were copied, and how many there are.
+        How many versions were copied, and how many the source has in total.
 
     Raises:
         RegistryError: A registry rejects a request, or the target has conflicting schemas.
@@ -233,7 +234,7 @@ def _copy_configs(source: Registry, target: Registry, subjects: Iterable[str]) -
 
 
 def _lacking(wanted: Mapping[str, Any], found: Mapping[str, Any] | None) -> dict[str, Any]:
-    """The fields of ``wanted`` that differ in ``found``; false and empty values equal absence."""
+    """Return the fields of ``wanted`` that differ in ``found``; false or empty counts as unset."""
     found = found or {}
     return {
         key: value for key, value in wanted.items() if (value or None) != (found.get(key) or None)

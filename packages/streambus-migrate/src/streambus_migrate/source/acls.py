@@ -23,7 +23,7 @@ _QUOTAS = {
     "request_percentage": ("handler_percent", 1),
     "controller_mutation_rate": ("changes_per_min", 60),
 }
-"""Maps Kafka's user quotas to StreamBus's."""
+"""Maps each Kafka user quota to its StreamBus name and unit conversion factor."""
 _MECHANISMS = {1: "SCRAM-SHA-256", 2: "SCRAM-SHA-512"}
 
 

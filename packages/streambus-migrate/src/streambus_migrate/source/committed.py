@@ -43,10 +43,10 @@ def committed(
     Messages of magic 0 and 1, which old logs still hold, become batches of magic 2.
 
     Args:
-        records: As the broker sent them.
+        records: The record batches of the fetch response.
         aborted: ``(producer id, first offset)`` of aborted transactions.
-        offset: Where the fetch began; earlier records of its batch are left out.
-        end: The last stable offset; records from there on do not count yet.
+        offset: The fetch offset; earlier records in the first batch are left out.
+        end: The last stable offset; records from there on are left out.
 
     Raises:
         BatchError: The bytes are not valid batches.

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 CLIENT_ID = "streambus-migrate"
 FRAME_BYTES_MAX = 1 << 30
-"""A topic may allow very large records, but a longer frame means that the peer is not Kafka."""
+"""The maximum response size. A longer frame is taken to mean that the peer is not Kafka."""
 _RESPONSE_TIMEOUT_S = 60.0
 _CONNECT_S = 15.0
 _SOCKET_BUFFER_BYTES = 4 * 1024 * 1024
@@ -134,7 +134,7 @@ class KafkaConnection:
 
         Raises:
             SourceLostError: The connection ended, or no response came in time.
-            SourceTooOldError: The broker does not know the request.
+            SourceTooOldError: The broker does not support this API.
         """
         api = _APIS[type(request)]
         version = self.version_of(type(request))
@@ -182,7 +182,7 @@ class KafkaConnection:
         response = await self.ask(SaslHandshakeRequest(access.mechanism))
         if response.error_code:
             offered = ", ".join(response.mechanisms)
-            problem = f"it offers {offered}, and not {access.mechanism}"
+            problem = f"it offers the SASL mechanisms {offered}, and not {access.mechanism}"
             raise SourceLoginError(self.address, problem)
         if access.mechanism == "PLAIN":
             await self._authenticate(f"\0{access.user}\0{access.password}".encode())

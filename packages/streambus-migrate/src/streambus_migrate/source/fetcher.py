@@ -36,8 +36,8 @@ async def fetch_committed(
     Reads with the same `lane` share a connection to each broker.
 
     Raises:
-        SourceError: The leader is unreachable, or has nothing there.
-        BatchError: It sent corrupt batches.
+        SourceError: The leader is unreachable, or returns no records at ``offset``.
+        BatchError: The leader sent corrupt batches.
     """
     topic, number = where
     bytes_max = min(_BYTES, (stop - offset) * _OFFSET_BYTES)

@@ -53,7 +53,7 @@ _T = TypeVar("_T")
 def _retried(
     ask: Callable[Concatenate[KafkaCluster, _P], Awaitable[_T]],
 ) -> Callable[Concatenate[KafkaCluster, _P], Awaitable[_T]]:
-    """Repeat a request with fresh metadata: Kafka lists a dead broker until its session ends."""
+    """Retry with fresh metadata, because Kafka lists a dead broker until its session expires."""
 
     @functools.wraps(ask)
     async def retry(source: KafkaCluster, /, *args: _P.args, **kwargs: _P.kwargs) -> _T:

@@ -1,7 +1,8 @@
 """Switch consumer groups or producers to the target, once `verify` passes.
 
-A topic becomes writable last. Before that, its source must be quiet, the copy must have every
-record unchanged, and its groups must have moved. Otherwise the topic stays a copy.
+A topic becomes writable last. Before that, its source must have stopped receiving writes, the copy
+must have every record unchanged, and its groups must have moved. Otherwise the topic stays
+read-only.
 """
 
 from __future__ import annotations
@@ -30,7 +31,9 @@ _READING = {
 
 
 class Cutover:
-    """One cutover: call `watch`, then `switch_topic` or `switch_group` for each.
+    """A cutover from Kafka to StreamBus.
+
+    Call `watch` first, then `switch_topic` for each topic or `switch_group` for each group.
 
     Every method raises SourceError or ClientError if a cluster does not respond, and may be
     repeated afterwards.
@@ -49,7 +52,10 @@ class Cutover:
         self._committed: dict[str, dict[tuple[str, int], int]] = {}
 
     async def watch(self, topics: Sequence[PlannedTopic], quiet_s: float) -> None:
-        """Record the source's end offsets and group offsets, then wait; neither may change."""
+        """Record the source's end offsets and group offsets, then wait for ``quiet_s`` seconds.
+
+        The cutover later checks that these offsets have not changed.
+        """
         source = self._clusters.source
         places = [where for topic in topics for where in topic.places if where in source.leaders]
         self._ends = await high_watermarks(source, places)
@@ -63,7 +69,7 @@ class Cutover:
         """Make a copied topic writable.
 
         Raises:
-            StoppedError: A condition does not hold; the topic stays a copy.
+            StoppedError: A cutover check failed; the topic stays read-only.
         """
         clusters = self._clusters
         if await state_of(clusters.admin, self._plan, topic) is State.SWITCHED:
@@ -84,10 +90,10 @@ class Cutover:
         self._notify(f"{topic.name}: cut over; start its producers and consumers on the target")
 
     async def switch_group(self, group: str) -> None:
-        """Move a group to the copies, while producers continue writing to Kafka.
+        """Move a consumer group to the target, while producers continue writing to Kafka.
 
         Raises:
-            StoppedError: A condition does not hold; the group has to stay with Kafka.
+            StoppedError: A cutover check failed; the group has to stay with Kafka.
         """
         names = {name for name, _ in self._committed.get(group, ())}
         topics = [topic for topic in self._plan.moving if topic.name in names]

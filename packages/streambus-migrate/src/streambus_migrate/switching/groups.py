@@ -23,12 +23,12 @@ def offsets_to_set(
     ours: Mapping[tuple[str, int], int],
     ends: Mapping[tuple[str, int], int],
 ) -> tuple[dict[TopicPartition, int], list[TopicPartition]]:
-    """Decide which offsets of a group to set. Pure.
+    """Decide which of a consumer group's offsets to commit on the target. Pure.
 
     Args:
         theirs: The group's offsets in the source, for the topics that move.
         ours: The group's offsets in the target, which are never rewound.
-        ends: Where the copies end.
+        ends: The end offset of each partition on the target.
 
     Returns:
         The offsets to set, and the partitions whose copy does not reach the offset yet.

@@ -45,10 +45,10 @@ _REFUSALS: dict[int, str] = {
 
 
 class ReverseCopy:
-    """The reverse copy of one partition; create it with `open`.
+    """Copies one partition's new records from StreamBus back to Kafka; create it with `open`.
 
     Attributes:
-        where: The partition, on both sides.
+        where: The topic and partition number, which are equal on both clusters.
         checkpoint: The progress of the reverse copy.
         log: The target's start and end offsets at the last request.
     """
@@ -69,7 +69,7 @@ class ReverseCopy:
         Args:
             clusters: Source and target.
             where: The partition.
-            source_end: Its high watermark in Kafka.
+            source_end: The partition's high watermark in Kafka.
 
         Raises:
             StoppedError: Kafka has lost records, or holds records of another producer.
@@ -189,7 +189,7 @@ class ReverseCopy:
         return {offset: min(end, max(found, offset - shift)) for offset, found in counted.items()}
 
     async def _read(self, start: int) -> AsyncIterator[tuple[list[Record], int, int]]:
-        """Yield the target's committed records in portions, with a codec and the next offset."""
+        """Read the target's committed records; yield (records, compression codec, next offset)."""
         start, stop = max(start, self.log.log_start_offset), self.log.next_offset
         importer = self._clusters.importer
         async for batches, reached in read_batches(importer, self.where, start, stop, _READ_BYTES):
@@ -202,7 +202,7 @@ class ReverseCopy:
             yield records, max((header.codec for header, _ in batches), default=0), reached
 
     async def _send(self, records: list[Record], codec: int) -> None:
-        """Checkpoint and append one batch; halve it if Kafka rejects its size or a record."""
+        """Checkpoint and append a batch; split it in two if Kafka rejects its size or a record."""
         source, before = self._clusters.source, self.checkpoint
         producer_id = before.producer_id
         if producer_id < 0:

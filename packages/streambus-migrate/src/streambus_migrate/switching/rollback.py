@@ -32,7 +32,7 @@ async def open_reverse_copies(clusters: Clusters, topic: PlannedTopic) -> list[R
     """Open a reverse copy for each partition of a topic. Nothing is written.
 
     Raises:
-        StoppedError: Kafka's topic is not as the cutover left it, or has too few partitions.
+        StoppedError: Kafka's topic has changed since the cutover, or has too few partitions.
         SourceError, ClientError: One of the clusters does not respond.
     """
     count = len((await clusters.admin.describe_topic(topic.name)).partitions)
@@ -77,7 +77,9 @@ class Rollback:
                     self._committed.setdefault(where, {})[group.name] = offset
 
     async def take_back(self, topic: PlannedTopic) -> list[dict[str, Any]]:
-        """Copy a topic's new records back; return a row for each partition that may have any.
+        """Copy a topic's new records back to Kafka.
+
+        The result has a report row for each partition that may have new records.
 
         Raises:
             StoppedError: Records cannot be copied back. The topic stays writable if this was
@@ -135,7 +137,10 @@ class Rollback:
         return _row(way) | {"brought back": brought, "source end": way.checkpoint.source_end}
 
     async def _fence(self, where: TopicPartition) -> None:
-        """Wait until the leader refuses producers: only then does it accept an empty import."""
+        """Wait until the partition's leader on the target rejects writes from producers.
+
+        This is probed with an empty import request, which succeeds only in that state.
+        """
         importer = self._clusters.importer
         for _ in range(_FENCE_ATTEMPTS):
             end = (await importer.position(where)).next_offset

@@ -22,7 +22,7 @@ _NEGATIVE_LAG = {
 async def topic_rows(clusters: Clusters, plan: Plan) -> list[dict[str, Any]]:
     """Return each topic's end offsets on both clusters, and the secondary's lag.
 
-    The source's end and the lag are None for a topic that is no longer the planned one.
+    The source's end and the lag are None for a topic that has changed in Kafka since planning.
 
     Raises:
         SourceError, ClientError: One of the clusters does not respond.

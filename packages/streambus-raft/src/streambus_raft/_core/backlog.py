@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
 
 class Backlog:
-    """Groups of entries, oldest first.
+    """Tracks the size of outstanding log entries, in groups ordered from oldest to newest.
 
     Attributes:
         groups: The last index and the size in bytes of each group.

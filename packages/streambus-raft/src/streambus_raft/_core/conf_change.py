@@ -7,8 +7,8 @@ Rules:
   majority (the bug of 2015 in single-server changes).
 - Exactly one more entry ends a joint configuration. The leader appends it once the joint
   configuration is committed; a new leader that finds it committed does so, too.
-- A leader that the new configuration leaves out stays until it is committed. It does not count for
-  the majority meanwhile, and then transfers leadership.
+- A leader that is being removed keeps leading until the new configuration is committed. It does not
+  count for the majority meanwhile, and then transfers leadership.
 """
 
 from __future__ import annotations

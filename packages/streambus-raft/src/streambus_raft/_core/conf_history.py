@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
 
 class MembershipHistory:
-    """The configuration of the snapshot and each later one in the log, in ascending order.
+    """The membership configurations in the snapshot and the log, ordered by log index.
 
     The last one is active, committed or not. When its entry is truncated, the one before it is
     active again (paper, section 6).
@@ -45,7 +45,7 @@ class MembershipHistory:
         self._history = [(index, membership)]
 
     def at(self, index: Index) -> Membership:
-        """The active configuration at ``index``, which is not compacted."""
+        """Return the configuration that was active at ``index``, which must not be compacted."""
         for start, membership in reversed(self._history):
             if start <= index:
                 return membership

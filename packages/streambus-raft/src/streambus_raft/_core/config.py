@@ -33,13 +33,17 @@ class Config:
     ``election_ticks`` more. 0 never campaigns. This is a preference, not a veto: such a node can
     still win, and its later campaigns wait no longer than others'."""
     pre_vote: bool = True
-    """Ask the voters before a campaign whether it could win. So a partitioned node does not
-    depose the leader when it returns (thesis, section 9.6)."""
+    """Whether a node checks that it could win an election before it increments its term.
+
+    This keeps a partitioned node from deposing the leader when it reconnects (thesis, section 9.6).
+    """
     check_quorum: bool = True
     """A leader steps down after ``election_ticks`` without contact to a quorum. Followers of a live
     leader ignore candidates (thesis, sections 4.2.3 and 6.2). Lease reads need it."""
     quorum_ticks: int = 1
-    """With ``check_quorum``: how long a leader waits for a quorum, if above ``election_ticks``.
+    """How many ticks a leader may go without contact to a quorum before it steps down.
+
+    Applies only with ``check_quorum``, and only if greater than ``election_ticks``.
 
     Followers on busy machines respond late, and re-electing the same leader gains nothing. A
     partitioned leader takes longer to step down; its followers' election timeout is unaffected.
@@ -57,20 +61,22 @@ class Config:
     append_bytes_max: int = 1 << 20
     """Maximum bytes of entries per append message. A larger entry is sent alone."""
     inflight_appends_max: int = 64
-    """Append messages in flight to one follower."""
+    """Maximum number of append messages in flight to one follower."""
     inflight_bytes_max: int = 16 << 20
-    """Bytes of entries in flight to one follower."""
+    """Maximum bytes of entries in flight to one follower."""
     command_bytes_max: int = 16 << 20
-    """Bytes of one proposed command."""
+    """Maximum size of one proposed command, in bytes."""
     uncommitted_bytes_max: int = 64 << 20
-    """Bytes proposed and not yet committed. Above it, proposals raise ``BusyError``."""
+    """Maximum bytes proposed but not yet committed; further proposals raise ``BusyError``."""
     apply_bytes_max: int = 16 << 20
     """Maximum bytes of entries returned for applying and not yet reported as applied."""
     snapshot_chunk_bytes: int = 1 << 20
     """Bytes of one chunk of a snapshot."""
     pending_reads_max: int = 100_000
-    """Reads that wait for a quorum or for the first commit of a term. Above it, reads raise
-    ``BusyError``."""
+    """Maximum number of pending reads; further reads raise ``BusyError``.
+
+    A read is pending while it waits for a quorum or for the leader's first commit in its term.
+    """
 
     def __post_init__(self) -> None:
         for name, low, high in (
@@ -112,8 +118,11 @@ class Config:
 
     @property
     def lease_seconds(self) -> float:
-        """How long after the start of a confirmed heartbeat round no other leader can be elected.
+        """The length of a leader lease, from the start of an acknowledged heartbeat round.
 
-        One tick less than ``election_ticks``, because a follower's next tick may come at once.
+        No other leader can be elected during the lease.
+
+        The lease is based on one tick less than ``election_ticks``, because a follower's next tick
+        may come at once.
         """
         return (self.election_ticks - 1) * self.tick_seconds / (1 + self.clock_drift_max)

@@ -76,9 +76,10 @@ class RaftCore:
     Args:
         config: this node's settings.
         storage: the durable log; the core reads it, and never writes.
-        random: chooses election timeouts and the first ticket; nothing else is random.
-        applied: the last entry that the state machine has applied already. With None the
-            storage's snapshot is handed out first.
+        random: chooses election timeouts and the first read ticket (request id); nothing else is
+            random.
+        applied: the last entry that the state machine has applied already. With None, the state
+            machine is first asked to restore the stored snapshot.
 
     If the storage has lost entries, the node starts in quarantine. It does not participate, and
     reports the reason in ``status()`` and to its peers.
@@ -97,7 +98,7 @@ class RaftCore:
         """Tell the core that ``tick_seconds`` have passed.
 
         Args:
-            now_seconds: the time by a clock that never goes back; for leases only.
+            now_seconds: the current time on a monotonic clock; used only for leases.
         """
         node = self._node
         node.ticks += 1
@@ -218,14 +219,15 @@ class RaftCore:
         return Proposal(first, node.term)
 
     def propose_membership(self, changes: Iterable[Change]) -> Proposal:
-        """Append the configuration that follows from ``changes``; it is active at once.
+        """Append a configuration entry with ``changes`` applied; it takes effect immediately.
 
-        If more than one voter changes, this is a joint configuration. The leader ends it by
-        itself.
+        If more than one voter changes, this is a joint configuration. The leader leaves the joint
+        configuration automatically.
 
         Raises:
             NotLeaderError, QuarantinedError: as for ``propose_many``.
-            MembershipPendingError: a change is in progress, or the leader is too new.
+            MembershipPendingError: a change is in progress, or the leader has not yet committed an
+                entry in its term.
             TransferPendingError: leadership is being transferred.
             MembershipError, InvalidTypeError: the changes are invalid.
         """
@@ -254,7 +256,8 @@ class RaftCore:
         """Begin a linearizable read, at any node.
 
         Returns:
-            A ticket. It comes back once, in ``Ready.reads`` or ``Ready.reads_failed``.
+            A ticket that identifies the read. The ticket later appears exactly once, in
+            ``Ready.reads`` or ``Ready.reads_failed``.
 
         Raises:
             BusyError: ``pending_reads_max`` reads are already pending.
@@ -268,10 +271,10 @@ class RaftCore:
         return _reads.start_read(node)
 
     def read_lease(self, now_seconds: float) -> Index | None:
-        """Return the index at which a read is linearizable now, without a message.
+        """Return a linearizable read index from the leader's lease, without contacting peers.
 
         Args:
-            now_seconds: the clock of ``tick``, now; not the last tick's.
+            now_seconds: a fresh reading of the clock that is used for ``tick``.
 
         Returns:
             An index: serve the read once it is applied. None if no lease holds, because this
@@ -286,11 +289,12 @@ class RaftCore:
         """Return the last time at which this node was confirmed as leader in ``term``.
 
         A quorum has acknowledged the heartbeats that the leader sent at that time, so no other node
-        was elected before it. For the only voter it is ``now_seconds``.
+        was elected before it. If this node is the only voter, the result is ``now_seconds``.
 
         Args:
             term: The term in question.
-            now_seconds: the clock of ``tick``, now. None stands for the last tick's time.
+            now_seconds: a fresh reading of the clock that is used for ``tick``. None stands for the
+                last tick's time.
 
         Returns:
             A time by the clock of ``tick``. None if this node is not the leader in ``term``, or has
@@ -373,7 +377,9 @@ class RaftCore:
         """
         node = self._node
         if index > node.handed_out:
-            raise InvalidArgumentError(f"{index} is not applied: only {node.handed_out} was given")
+            raise InvalidArgumentError(
+                f"cannot mark {index} as applied: ready() returned entries up to {node.handed_out}"
+            )
         node.applied = max(node.applied, index)
         node.applying.release(index)
 
@@ -388,7 +394,7 @@ class RaftCore:
             become_follower(node, node.term, NO_NODE)
 
     def compacted(self) -> None:
-        """Report that the storage dropped entries, and drop the configurations before them."""
+        """Report a log compaction, so that the core discards obsolete configurations."""
         self._node.track.compact(self._node.storage.first_index() - 1)
 
     def _settle(self) -> None:
@@ -406,7 +412,7 @@ class RaftCore:
     # The owner's pending work
 
     def has_ready(self) -> bool:
-        """Whether ``ready`` has work for the owner."""
+        """Whether ``ready`` would return any work for the caller."""
         node = self._node
         # Check the cheap and likely conditions first: owners call this after every event.
         if node.messages or node.reads.answered or node.reads.failed or node.reads.round_wanted:
@@ -450,7 +456,7 @@ class RaftCore:
         return False
 
     def ready(self) -> Ready:
-        """Return the next batch of work for the owner."""
+        """Return the next batch of work: data to persist, messages to send, entries to apply."""
         node = self._node
         if node.role == Role.LEADER:
             replication.broadcast_appends(node)
@@ -544,11 +550,11 @@ class RaftCore:
         return self._node.track.current
 
     def membership_at(self, index: Index) -> Membership:
-        """Return the active configuration at ``index``; a snapshot there has to hold it.
+        """Return the configuration that was active at ``index``, for a snapshot at that index.
 
         Raises:
-            MembershipError: this node joined later, and does not know it. No snapshot is
-                possible yet.
+            MembershipError: this node joined after ``index``, and does not know that configuration.
+                No snapshot is possible yet.
         """
         membership = self._node.track.at(index)
         if not membership.voters:

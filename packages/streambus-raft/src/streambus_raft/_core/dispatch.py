@@ -173,7 +173,7 @@ def _note_refusal(node: Node, message: Refusal) -> None:
 
 
 def _timeout_now(node: Node, message: TimeoutNow) -> None:
-    """Campaign immediately for a leadership transfer, which bypasses leader stickiness."""
+    """Campaign immediately for a leadership transfer, even though the leader is still alive."""
     if node.role == Role.LEADER or message.sender != node.leader:
         node.ignored += 1
         return

@@ -2,17 +2,18 @@
 
 Rules:
 
-- A vote is durable before another node hears of it. A candidate's own vote counts only then, too
-  (paper, figure 2).
+- A vote is durable before another node hears of it. A candidate also counts its own vote only once
+  it is durable (paper, figure 2).
 - A pre-vote changes nothing at the voter. It only decides whether the asking node campaigns
   (thesis, section 9.6).
 - A node that has heard from a leader within ``election_ticks`` ignores candidates and their terms.
   The exception is a leadership transfer (thesis, section 4.2.3).
 - A node votes by its log and its earlier vote alone. It ignores its own configuration, which may
-  be older than the candidate's. The candidate counts only the voters and storages that its own
-  log names.
+  be older than the candidate's. The candidate counts only the voters and storage ids recorded in
+  its own log.
 - An election waits for slow disks. A node does not time out while it persists its vote, and then
-  allows the others as much time for theirs. A candidate that times out waits longer next time.
+  allows the others as much time to persist their votes. A candidate that times out waits longer
+  next time.
 """
 
 from __future__ import annotations
@@ -31,9 +32,12 @@ if TYPE_CHECKING:
     from streambus_raft._types import NodeId
 
 _TURN_TICKS = 2
-"""The head start of each voter over the next one, after a leader's process has ended."""
+"""Ticks between the staggered campaigns of successive voters after the leader's process exits."""
 _SYNCS_AWAITED = 3
-"""Extra sync durations to wait after a slow local sync: a voter's sync may be queued."""
+"""After a slow local fsync, an election waits this many more fsync durations for votes.
+
+Another voter's fsync may be queued behind its earlier writes.
+"""
 _DOUBLINGS_MAX = 3
 
 
@@ -127,7 +131,10 @@ def _request_votes(node: Node, term: Term, *, pre_vote: bool, transfer: bool) ->
 
 
 def handle_vote_request(node: Node, message: VoteRequest) -> None:
-    """Grant or refuse a vote. This node has already entered the term of a real request."""
+    """Grant or refuse a vote.
+
+    Unless the request is a pre-vote, this node has already advanced to the request's term.
+    """
     fits = node.log.is_up_to_date(message.last_index, message.last_term)
     free = node.leader == NO_NODE and node.vote in (NO_NODE, message.sender)
     if message.pre_vote:

@@ -30,11 +30,11 @@ if TYPE_CHECKING:
     from streambus_raft._types import NodeId
 
 REASON_CHARACTERS_MAX = 1000
-"""Longest reason that a message carries."""
+"""Maximum length of the quarantine reason sent to peers."""
 
 
 def check_storage_ids(node: Node) -> None:
-    """After a change of the configuration, recheck which members have a known storage."""
+    """After a configuration change, recheck each member's storage id against the recorded id."""
     current = node.track.current
     for member, progress in node.progress.items():
         known = current.storage_of(member)
@@ -45,7 +45,7 @@ def check_storage_ids(node: Node) -> None:
 
 
 def renew_sessions(node: Node, before: Membership) -> None:
-    """Begin new sessions with members whose storage the configuration no longer names.
+    """Reset the replication progress of members whose storage id left the configuration.
 
     Otherwise the leader would register the lost disk again, and the new disk would never count.
     """
@@ -57,10 +57,10 @@ def renew_sessions(node: Node, before: Membership) -> None:
 
 
 def admit_reply(node: Node, member: NodeId, progress: Progress, storage_id: int) -> bool:
-    """Whether a reply comes from the storage that this session began with.
+    """Whether a reply's storage id matches the member's current replication session.
 
-    If another storage responds, a new session begins. So a late response of the old storage cannot
-    count for the new one.
+    A different id means that the disk was replaced, and starts a new session. A late reply from the
+    old disk then cannot count as progress of the new disk.
     """
     if progress.storage_id == storage_id:
         return True

@@ -17,8 +17,8 @@ if TYPE_CHECKING:
 def start_transfer(node: Node, target: NodeId) -> None:
     """Bring ``target`` up to date and tell it to campaign; proposals are refused meanwhile.
 
-    A second call replaces the target. The leader itself as the target ends the transfer. A call
-    that names the same target again changes nothing, so its time is not extended.
+    A second call replaces the target. Passing the leader's own id cancels the transfer. Repeating
+    the current target has no effect, and does not extend the timeout.
 
     Raises:
         TransferError: the target is not a voter, or is quarantined. An earlier transfer continues.

@@ -120,7 +120,7 @@ class Log:
         return self.term(start - 1)
 
     def restore(self, meta: SnapshotMeta) -> None:
-        """Drop everything, and begin again after a snapshot that is being installed."""
+        """Discard all entries, and restart the log after the snapshot that is being installed."""
         self.base = meta
         self.tail.clear()
         self.offset = meta.index + 1
@@ -134,7 +134,7 @@ class Log:
             write[1] = min(write[1], last)
 
     def take_unwritten(self, sequence: int) -> list[Entry]:
-        """Return the unwritten entries, and assign them to write ``sequence``."""
+        """Return the unwritten entries, and assign them to the write numbered ``sequence``."""
         taken = self.tail[max(self.handed + 1 - self.offset, 0) :]
         self.handed = self.last
         self._writes.append([sequence, self.last])
@@ -159,9 +159,10 @@ class Log:
         )
 
     def find_match_point(self, index: Index, term: Term) -> tuple[Index, Term]:
-        """Find a possible match point: the last entry up to ``index`` with at most ``term``.
+        """Find the last entry at or before ``index`` whose term is at most ``term``.
 
-        So one exchange of messages skips a whole term instead of one entry (paper, end of 5.3).
+        The leader's and follower's logs may match there. This lets one round trip skip a whole term
+        instead of one entry (paper, end of 5.3).
         """
         index = min(index, self.last)
         while True:

@@ -59,11 +59,11 @@ class Window:
         return len(self.sent.groups) >= self.limit or self.sent.bytes >= self.bytes_max
 
     def grow(self) -> None:
-        """Record that a member accepted something new."""
+        """Widen the window, because the member acknowledged new entries."""
         self.limit = min(self.limit + 1, self.appends_max)
 
     def shrink(self) -> None:
-        """Record that a member rejected an append."""
+        """Halve the window, because the member rejected an append."""
         self.limit = max(self.limit // 2, 1)
 
 
@@ -89,14 +89,14 @@ class Progress:
 
     def __init__(self, next_index: Index, session: int, window: Window) -> None:
         self.match: Index = 0
-        """The last index that is durable at the member. Quorums count it."""
+        """The last index that is durable at the member; used to compute the commit index."""
         self.next: Index = next_index
         """The index of the next entry to send."""
         self.state = ProgressState.PROBE
         self.session = session
         self.window = window
         self.probe_sent = False
-        """In PROBE: an append is in flight. Its response, or a heartbeat's, allows the next one."""
+        """Whether a probing append is in flight; an append or heartbeat response clears this."""
         self.active = False
         """The leader has heard from this member since its last check for a quorum."""
         self.commit_sent: Index = 0
@@ -111,7 +111,7 @@ class Progress:
         self.snapshot_offset = 0
         """The byte offset of the snapshot chunk in flight."""
         self.snapshot_idle_ticks = 0
-        """Ticks since that chunk was sent."""
+        """Ticks since the in-flight snapshot chunk was sent."""
 
     def become_probe(self) -> None:
         """Probe for the last matching entry, starting from the known match."""
@@ -144,7 +144,7 @@ class Progress:
         return self.state == ProgressState.SNAPSHOT or self.probe_sent
 
     def accepted(self, index: Index) -> bool:
-        """Record that the member holds everything up to ``index``; return whether that is new."""
+        """Record an acknowledgement up to ``index``; return whether the match index advanced."""
         self.window.sent.release(index)
         if index <= self.match:
             return False
@@ -154,7 +154,7 @@ class Progress:
         return True
 
     def rejected(self, index: Index, hint: Index) -> bool:
-        """Record that the entry at ``index`` does not match; return whether that is new.
+        """Record a log mismatch at ``index``; return False if the rejection is stale.
 
         The next append follows the entry at ``hint``.
         """

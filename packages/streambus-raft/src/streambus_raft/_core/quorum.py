@@ -33,7 +33,7 @@ def majority_value(voters: Sequence[NodeId], values: Mapping[NodeId, int]) -> in
 
 
 def quorum_value(membership: Membership, values: Mapping[NodeId, int]) -> int:
-    """The largest number that a quorum of the configuration has reached: an index, or a round."""
+    """Return the highest log index or heartbeat round that a quorum has reached."""
     reached = majority_value(membership.voters, values)
     if membership.outgoing:
         reached = min(reached, majority_value(membership.outgoing, values))

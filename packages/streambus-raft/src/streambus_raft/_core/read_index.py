@@ -85,7 +85,7 @@ def enqueue_deferred(node: Node) -> None:
 
 
 def begin_round(node: Node) -> int:
-    """Begin a round of heartbeats and return its number. It counts as begun at the last tick."""
+    """Begin a heartbeat round, timestamped with the last tick's time; return its number."""
     node.reads.round += 1
     node.reads.round_wanted = False
     node.reads.round_times.append((node.reads.round, node.now))

@@ -1,4 +1,4 @@
-"""The work that the core's owner must do, and its order.
+"""The work that the caller of ``RaftCore.ready`` must do, and the required order.
 
     ready = core.ready()
     1. hand ``ready.write`` to the storage    (then, once durable: ``core.persisted(sequence)``)
@@ -44,7 +44,10 @@ class Standing(NamedTuple):
 
 
 class Ready(NamedTuple):
-    """A batch of work for the core's owner; the module docstring gives the order."""
+    """A batch of work for the caller of ``RaftCore.ready``.
+
+    The module docstring gives the order in which to process the fields.
+    """
 
     write: Write | None
     """Data to store, in ``sequence`` order. Call ``persisted`` only once the write is durable."""
@@ -63,9 +66,11 @@ class Ready(NamedTuple):
     reads_failed: list[int]
     """Tickets of reads that failed after a leader change or a lost message. Retry these reads."""
     standing: Standing | None
-    """Set if role, term or leader changed."""
+    """The new role, term and leader if any of them changed; otherwise None."""
     quarantine: str | None
-    """The quarantine reason; set once. The core emits only refusals afterwards.
+    """Why the node was quarantined; set in one ``Ready`` only.
+
+    From then on, the core sends only ``Refusal`` messages.
 
     Call ``LogStorage.condemn``, so that the quarantine survives a restart.
     """

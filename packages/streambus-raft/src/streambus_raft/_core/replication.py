@@ -60,7 +60,7 @@ def _adopt_memberships(node: Node, memberships: list[tuple[Index, Membership]]) 
 
 
 def reconcile_progress(node: Node) -> None:
-    """Keep one progress for each other member; a new member begins a new session."""
+    """Keep a ``Progress`` for each other member; a new member gets a new replication session."""
     members = node.track.current.members()
     node.is_leaving = not node.is_voter()
     for member in [each for each in node.progress if each not in members]:

@@ -44,7 +44,7 @@ def _find_loss(node: Node, applied: Index | None) -> str | None:
     if applied is not None and applied > log.last:
         return f"entry {applied} was applied, but the log ends at {log.last}"
     if log.last_term > hard_state.term:
-        return f"the log is of term {log.last_term}, but the vote is of {hard_state.term}"
+        return f"the log has term {log.last_term}, but the stored term is only {hard_state.term}"
     return None
 
 

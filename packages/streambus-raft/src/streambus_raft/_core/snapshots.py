@@ -54,7 +54,7 @@ def resend_if_idle(node: Node, member: NodeId, progress: Progress) -> None:
 
 
 def count_idle_tick(progress: Progress) -> None:
-    """Count a tick for a chunk that is in flight."""
+    """Advance the resend timer of the in-flight snapshot chunk by one tick."""
     if progress.state == ProgressState.SNAPSHOT:
         progress.snapshot_idle_ticks += 1
 
@@ -139,7 +139,10 @@ def _reply(node: Node, message: SnapshotChunk, offset: int, *, done: bool) -> No
 
 
 def _install(node: Node) -> None:
-    """Replace the log and its configurations; the state machine follows when that is durable."""
+    """Replace the log and its configurations with the received snapshot.
+
+    The state machine restores the snapshot once it is durable.
+    """
     meta = node.partial
     assert meta is not None
     node.writes.install = meta

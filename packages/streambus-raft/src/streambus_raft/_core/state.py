@@ -27,7 +27,10 @@ if TYPE_CHECKING:
 
 
 ROUNDS_MAX = 1024
-"""Maximum heartbeat rounds whose start time is kept. A lease expires with its round's record."""
+"""Maximum number of heartbeat rounds whose start time is kept.
+
+If a round's start time is evicted, a lease based on that round is no longer valid.
+"""
 
 
 class Reads:
@@ -37,19 +40,22 @@ class Reads:
         self.round = 0
         """The leader's latest round of heartbeats."""
         self.round_wanted = False
-        """A read waits for a new round."""
+        """Whether a pending read needs a new heartbeat round."""
         self.rounds_acked: dict[NodeId, int] = {}
         """The latest round that each member has acknowledged."""
         self.round_times: deque[tuple[int, float]] = deque(maxlen=ROUNDS_MAX)
-        """(round, clock at its start), from the last confirmed round on."""
+        """(round number, start time) of the last confirmed heartbeat round and all later ones."""
         self.deferred: list[tuple[NodeId, int]] = []
-        """(origin, ticket). They wait for the first commit of this leader's term."""
+        """Reads that wait for the leader's first commit in its term, as (origin node, ticket)."""
         self.waiting: deque[tuple[int, Index, NodeId, int]] = deque()
-        """(round, index, origin, ticket). They wait until a quorum has acknowledged the round."""
+        """Reads that wait for a quorum to acknowledge a heartbeat round.
+
+        Each is (round number, read index, origin node, ticket).
+        """
         self.forwarded: dict[int, int] = {}
         """Maps each forwarded read's ticket to the tick at which the read was sent."""
         self.next_ticket = random.randrange(1, NUMBER_MAX // 2)
-        """Starts at random, so that responses from before a restart match no ticket."""
+        """The next read's id. It starts at random, so replies from before a restart never match."""
         self.answered: list[ReadState] = []
         """Confirmed reads, for the next ``Ready``."""
         self.failed: list[int] = []
@@ -67,9 +73,9 @@ class Writes:
         self.hint_wanted = False
         """The next ``Ready`` must persist the commit index, even with nothing else to write."""
         self.pieces: list[SnapshotPiece] = []
-        """For the next write: parts of a snapshot that arrived."""
+        """Received snapshot chunks to include in the next write."""
         self.install: SnapshotMeta | None = None
-        """For the next write: a snapshot that is complete."""
+        """A fully received snapshot for the next write to install."""
         self.installing: dict[int, SnapshotMeta] = {}
         """Maps a write's sequence number to the snapshot that the write installs."""
         self.under_way: deque[tuple[int, int]] = deque()
@@ -89,7 +95,7 @@ class Transfer:
         self.ticks = 0
         """Ticks since the transfer began."""
         self.notified = False
-        """The target was told to campaign, since the last heartbeat."""
+        """Whether ``TimeoutNow`` was sent to the target since the last heartbeat."""
 
 
 class Node:
@@ -145,16 +151,16 @@ class Node:
         # Leadership. All of it is empty while this node is not the leader.
         self.progress: dict[NodeId, Progress] = {}
         self.sessions = 0
-        """Sessions with members begun in this term."""
+        """The number of replication sessions that this leader has started in its term."""
         self.term_start: Index = 0
-        """The entry that opened this leader's term."""
+        """The index of the first entry of this leader's term."""
         self.proposed = Backlog()
-        """Proposed in this term and not yet committed."""
+        """The sizes of the entries proposed in this term and not yet committed."""
         self.is_leaving = False
-        """The active configuration leaves this leader out."""
+        """Whether the active configuration excludes this leader."""
         self.transfer = Transfer()
         self.lease_forfeited = False
-        """A member was told to campaign at once, so no lease protects this term any more."""
+        """Whether leases are disabled for this term, because ``TimeoutNow`` was sent."""
 
         self.reads = Reads(random)
         self.writes = Writes(HardState(self.term, self.vote, state.hard_state.commit))
@@ -169,11 +175,11 @@ class Node:
     # Configuration
 
     def is_voter(self) -> bool:
-        """Whether this node counts in the active configuration."""
+        """Whether this node is a voter in the active configuration."""
         return self.track.current.is_voter(self.id)
 
     def is_only_voter(self) -> bool:
-        """Whether no other node can be elected: each election needs this node's vote."""
+        """Whether this node is the cluster's only voter, so no other node can be elected."""
         current = self.track.current
         return current.voters == (self.id,) and not current.outgoing
 
@@ -199,7 +205,7 @@ class Node:
         )
 
     def is_stalled(self) -> bool:
-        """Whether a write has been in progress for longer than a leader may wait."""
+        """Whether a write has been in progress for longer than ``storage_stall_ticks``."""
         under_way = self.writes.under_way
         return bool(under_way) and self.ticks - under_way[0][1] > self.config.storage_stall_ticks
 
@@ -241,24 +247,24 @@ class Node:
     # Leadership
 
     def new_progress(self, next_index: Index) -> Progress:
-        """Begin a session with a member."""
+        """Start a new replication session with a member, and return its progress tracker."""
         self.sessions += 1
         window = Window(self.config.inflight_appends_max, self.config.inflight_bytes_max)
         return Progress(next_index, self.sessions, window)
 
     def matches(self) -> dict[NodeId, int]:
-        """Map each member that counts to the last index that it holds durably."""
+        """Map each member to its last durable index, omitting members with a replaced disk."""
         found = {node: each.match for node, each in self.progress.items() if not each.foreign}
         found[self.id] = self.log.stable
         return found
 
     def committed_in_term(self) -> bool:
-        """Whether this leader knows every entry that earlier leaders committed."""
+        """Whether this node is the leader, and has committed an entry in its current term."""
         return self.role == Role.LEADER and self.commit >= self.term_start
 
 
 def become_follower(node: Node, term: Term, leader: NodeId) -> None:
-    """Follow ``leader``, or no leader yet, in ``term``, which is never below the current one."""
+    """Become a follower of ``leader`` (``NO_NODE`` if unknown); ``term`` must not decrease."""
     assert term >= node.term
     if term > node.term:
         _enter_term(node, term)

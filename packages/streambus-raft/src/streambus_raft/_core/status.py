@@ -32,7 +32,7 @@ class MemberStatus(NamedTuple):
     refusal: str | None
     """The quarantine reason that the member reported."""
     snapshot_offset: int
-    """While a snapshot is being sent: the bytes of it that the member is known to hold."""
+    """The bytes of the current snapshot transfer that the member has acknowledged."""
     inflight_bytes: int
 
 
@@ -57,7 +57,7 @@ class Status(NamedTuple):
     """The active configuration, committed or not."""
     membership_index: Index
     membership_pending: bool
-    """The configuration is not committed, or joint."""
+    """Whether a membership change is in progress: the configuration is uncommitted or joint."""
     quarantine: str | None
     """The reason why this node is quarantined."""
     uncommitted_bytes: int
@@ -66,7 +66,7 @@ class Status(NamedTuple):
     ignored: int
     """The number of ignored messages: stale, or from an unknown node."""
     members: dict[NodeId, MemberStatus]
-    """All other members, at the leader; empty at a follower."""
+    """On the leader, the status of every other member; empty on a follower."""
 
 
 def status_of(node: Node) -> Status:

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 FORMAT_VERSION = 1
 TEXT_CHARACTERS_MAX = 1000
-"""Longest name of a cluster, and longest reason."""
+"""Maximum length of a cluster name or a quarantine reason in a message."""
 
 _term_of, _kind_of, _data_of = itemgetter(1), itemgetter(2), itemgetter(3)
 _KINDS = frozenset(map(int, EntryKind))
@@ -125,10 +125,13 @@ _FIELDS: dict[type, tuple[Callable[[object], object], ...]] = {
     messages.ReadReply: (_number, _number),
     messages.Refusal: (_node, _text),
 }
-"""Checks for the fields after sender, to and term. The order gives the codes on the wire."""
+"""Per message type, the validators of the fields after ``sender``, ``to`` and ``term``.
+
+A type's position in this dictionary determines its wire code.
+"""
 
 _CHECKS = {kind: (_node, _node, _number, *checks) for kind, checks in _FIELDS.items()}
-"""Checks for all fields."""
+"""Per message type, the validators of all its fields."""
 
 _KIND_OF_CLASS = {message_class: code for code, message_class in enumerate(_FIELDS, 1)}
 _CLASS_OF_KIND = {code: message_class for message_class, code in _KIND_OF_CLASS.items()}
@@ -193,7 +196,7 @@ class Codec:
     def _build(self, message_class: type, fields: list[object]) -> Message:
         checks = _CHECKS[message_class]
         if len(fields) != len(checks):
-            raise MessageMalformedError(f"{message_class.__name__} has {len(checks)} fields")
+            raise MessageMalformedError(f"{message_class.__name__} must have {len(checks)} fields")
         checked = [check(field) for check, field in zip(checks, fields, strict=True)]
         if message_class is messages.AppendRequest:
             checked[-1] = _entries(checked)

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from streambus_raft._types import Index, Term
 
 ENTRY_OVERHEAD_BYTES = 16
-"""The size charged to an entry beside its data, so that empty entries count, too."""
+"""Bytes added to each entry's size in accounting, so that empty entries count towards limits."""
 
 
 class EntryKind(IntEnum):

@@ -1,8 +1,8 @@
 """The content of a command entry: the proposals of one event-loop turn, as msgpack columns.
 
-Core, log and wire work once for each entry, so one entry holds many proposals. The entry names
-its origin. So the node that took the proposals finds its waiting callers again, even if another
-node appended the entry.
+Consensus, storage and transport have a cost per entry, so many proposals are batched into one
+entry. The entry records the node that accepted the proposals. That node can therefore return the
+results to its callers, even if another node appended the entry.
 
 Grammar (msgpack): ``[version, node, ticket, commands]``, or ``[version, node, ticket, commands,
 requests]`` if a command belongs to a client session. ``requests[i]`` is ``nil`` or ``[session,
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 VERSION: Final = 1
 OPEN_SESSION: Final = 0
-"""In place of a session's number: the request opens a session."""
+"""The reserved session number that marks a request to open a new session."""
 
 
 class SessionRequest(NamedTuple):
@@ -45,7 +45,7 @@ class SessionRequest(NamedTuple):
 
 
 def take_request(request: object) -> SessionRequest:
-    """Return a caller's session request, checked.
+    """Validate and return a caller's session request.
 
     Raises:
         InvalidTypeError: the request is not three integers.
@@ -63,7 +63,7 @@ def take_request(request: object) -> SessionRequest:
 
 
 class Envelope(NamedTuple):
-    """The proposals of one entry.
+    """The batch of proposals that one log entry contains.
 
     Attributes:
         node: The node whose callers wait for the results.
@@ -79,7 +79,7 @@ class Envelope(NamedTuple):
 
 
 def encode_envelope(envelope: Envelope) -> bytes:
-    """Encode for the log. Cost: one copy of the commands."""
+    """Encode an envelope as the data of a log entry. Cost: one copy of the commands."""
     parts = envelope[:3] if envelope.requests is None else envelope
     packer = msgpack.Packer(buf_size=256 * (len(envelope.commands) + 1))  # it grows as needed
     packed: bytes = packer.pack((VERSION, *parts))
@@ -107,7 +107,7 @@ def decode_envelope(data: bytes) -> Envelope:
     if fields[0] != VERSION:
         raise EnvelopeError(f"a committed entry has the unknown envelope version {fields[0]}")
     if len(fields) not in (4, 5):
-        raise EnvelopeError(f"an envelope has {len(fields)} fields")
+        raise EnvelopeError(f"an envelope has {len(fields)} fields; expected 4 or 5")
     node, ticket, commands = fields[1:4]
     if not _is_number(node) or not _is_number(ticket) or not _all_bytes(commands):
         raise EnvelopeError("an envelope's field has a wrong type")

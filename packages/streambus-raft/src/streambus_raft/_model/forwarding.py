@@ -28,7 +28,7 @@ class Forward(NamedTuple):
     """A request to append proposals.
 
     Attributes:
-        sender: The node whose callers wait.
+        sender: The node that accepted the proposals from its callers.
         to: The leader, as far as the sender knows.
         data: An encoded envelope whose node is ``sender``.
     """
@@ -39,14 +39,14 @@ class Forward(NamedTuple):
 
 
 class ForwardRefused(NamedTuple):
-    """The leader has not appended a group of proposals, and will not.
+    """A rejection of forwarded proposals, which were not appended and will not be.
 
     Attributes:
         sender: The node that refuses.
-        to: The node that asked.
-        ticket: The envelope's ticket.
+        to: The node that forwarded the proposals.
+        ticket: The id that the forwarding node gave to the batch of proposals.
         reason: ``NOT_LEADER``, ``BUSY`` or ``TOO_LARGE``.
-        leader: The node to ask instead; 0 if it is unknown.
+        leader: The node to retry at; 0 if it is unknown.
     """
 
     sender: NodeId
@@ -64,7 +64,7 @@ PeerMessage: TypeAlias = Message | ForwardMessage
 
 
 def encode_forward(message: ForwardMessage) -> bytes:
-    """Encode for the wire: a number for the class, then its fields, as one array."""
+    """Encode a forwarding message as one array: its type code, then its fields."""
     kind = _FORWARD if isinstance(message, Forward) else _REFUSED
     packed: bytes = msgpack.packb((kind, *message))
     return packed
@@ -79,9 +79,9 @@ def decode_forward(data: bytes | memoryview) -> ForwardMessage:
     try:
         fields = msgpack.unpackb(data, use_list=False)
     except UNPACK_ERRORS as exc:
-        raise MessageMalformedError(f"a forward is not valid msgpack: {exc}") from exc
+        raise MessageMalformedError(f"a forwarding message is not valid msgpack: {exc}") from exc
     if not isinstance(fields, tuple) or not fields:
-        raise MessageMalformedError("a forward is not an array")
+        raise MessageMalformedError("a forwarding message is not an array")
     kind, *rest = fields
     if kind == _FORWARD and len(rest) == 3 and type(rest[2]) is bytes:
         _check_numbers(rest[:2])
@@ -90,15 +90,17 @@ def decode_forward(data: bytes | memoryview) -> ForwardMessage:
         except EnvelopeError as exc:
             raise MessageMalformedError(str(exc)) from exc
         if origin != rest[0]:
-            raise MessageMalformedError(f"node {rest[0]} forwards in the name of node {origin}")
+            raise MessageMalformedError(
+                f"node {rest[0]} forwarded proposals that belong to node {origin}"
+            )
         return Forward._make(rest)
     if kind == _REFUSED and len(rest) == 5:
         _check_numbers(rest)
         return ForwardRefused._make(rest)
-    raise MessageMalformedError("a forward of unknown kind or shape")
+    raise MessageMalformedError("a forwarding message has an unknown kind or shape")
 
 
 def _check_numbers(values: list[object]) -> None:
     for value in values:
         if type(value) is not int or not 0 <= value <= NUMBER_MAX:
-            raise MessageMalformedError("a forward's number is out of range")
+            raise MessageMalformedError("a number in a forwarding message is out of range")

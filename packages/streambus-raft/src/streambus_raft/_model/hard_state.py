@@ -8,11 +8,13 @@ from streambus_raft._types import NO_NODE, Index, NodeId, Term
 
 
 class HardState(NamedTuple):
-    """Term, vote and commit. Term and vote must be durable before another node hears of them.
+    """The persisted term, vote and commit index.
+
+    The term and vote must be durable before they are sent to another node.
 
     ``commit`` may lag behind the true commit index. It never exceeds the index that was durable
-    when it was written. So a log that ends before it has lost acknowledged entries, and the core
-    goes into quarantine.
+    when it was written. So a log that ends before ``commit`` has lost acknowledged entries, and the
+    core goes into quarantine.
     """
 
     term: Term = Term(0)

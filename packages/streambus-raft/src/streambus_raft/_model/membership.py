@@ -5,9 +5,9 @@ its entry is truncated, the previous one is active again (paper, section 6). Whi
 is not empty, the configuration is *joint*: each decision needs a majority of ``voters`` and one
 of ``outgoing``.
 
-The configuration also has the identity of each member's storage, once that is known. A member
-with another, empty storage has forgotten its votes and acknowledgements. It does not count until
-it was demoted and promoted again.
+The configuration also has the identity of each member's storage, once that is known. A member whose
+disk was replaced has forgotten its votes and acknowledgements. It does not count towards quorums
+until it is demoted and promoted again.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class ChangeKind(IntEnum):
     VOTER = 0
     """Add a voter, or promote a learner."""
     LEARNER = 1
-    """Add a learner, or demote a voter. A learner receives the log and does not count."""
+    """Add a learner, or demote a voter. A learner receives the log, but is not part of quorums."""
     REMOVE = 2
     """Remove the member."""
 
@@ -65,11 +65,11 @@ class Membership(NamedTuple):
     learners_next: tuple[NodeId, ...] = ()
     """Outgoing voters that become learners when the joint configuration is left."""
     storages: tuple[tuple[NodeId, int], ...] = ()
-    """(node, identity of its storage), as far as known."""
+    """(node id, storage id) for each member whose storage id is known."""
 
     @property
     def is_joint(self) -> bool:
-        """Whether two majorities are needed."""
+        """Whether decisions need majorities of both the old and the new voters."""
         return bool(self.outgoing)
 
     def is_voter(self, node: NodeId) -> bool:
@@ -153,7 +153,7 @@ def decode_membership(data: bytes) -> Membership:
 
 
 def membership_from_fields(fields: object) -> Membership:
-    """Check a decoded array of fields.
+    """Validate a decoded array of fields, and build a ``Membership`` from it.
 
     Raises:
         MessageMalformedError: shape, type, order or range is wrong.
@@ -174,7 +174,7 @@ def membership_from_fields(fields: object) -> Membership:
         if not isinstance(pair, tuple) or len(pair) != 2:
             raise MessageMalformedError("a membership's storages must be an array of pairs")
         if not all(type(number) is int and 0 < number <= NUMBER_MAX for number in pair):
-            raise MessageMalformedError("a membership names a storage out of range")
+            raise MessageMalformedError("a membership names a storage id out of range")
     membership = Membership(*fields)
     voters = {*membership.voters, *membership.outgoing}
     if voters & {*membership.learners} or {*membership.learners_next} - {*membership.outgoing}:
@@ -186,7 +186,7 @@ def change_membership(current: Membership, changes: Iterable[Change]) -> Members
     """Return the configuration after ``changes``; it is joint if more than one voter changes.
 
     Args:
-        current: not joint.
+        current: the active configuration, which must not be joint.
         changes: from :func:`take_changes`, at most one for each node; all take effect together.
 
     Raises:
@@ -229,7 +229,7 @@ def change_membership(current: Membership, changes: Iterable[Change]) -> Members
 
 
 def leave_joint(current: Membership) -> Membership:
-    """Return the configuration that ends a joint one: its new voters alone.
+    """Return the configuration that follows joint consensus, without the outgoing voters.
 
     Raises:
         MembershipError: ``current`` is not joint.

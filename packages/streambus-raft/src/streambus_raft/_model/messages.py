@@ -4,8 +4,8 @@ Every message begins with ``sender``, ``to`` and ``term``. The term is the sende
 pre-vote it is the term that the candidate would enter. A network may lose, repeat, delay and
 reorder messages, so each one is self-contained.
 
-A leader numbers its *sessions* with members, and replies repeat the number. A new session begins
-when a node was removed and added again. Replies of an earlier session do not count.
+A leader has a numbered replication *session* with each member, and replies echo the number. A new
+session begins when a node was removed and added again. Replies of an earlier session do not count.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class VoteRequest(NamedTuple):
-    """A candidate asks for a vote; with ``pre_vote``, whether it would get one."""
+    """A candidate's request for a vote; with ``pre_vote``, only a non-binding poll."""
 
     sender: NodeId
     to: NodeId
@@ -28,7 +28,7 @@ class VoteRequest(NamedTuple):
     last_term: Term
     pre_vote: bool
     transfer: bool
-    """The leader requested this election, so voters bypass leader stickiness."""
+    """Whether the election is a leadership transfer, so voters may vote despite a live leader."""
 
 
 class VoteReply(NamedTuple):
@@ -152,7 +152,10 @@ class ReadRequest(NamedTuple):
 
 
 class ReadReply(NamedTuple):
-    """The reader may read at ``index``, once that is applied; 0 if this node cannot serve it."""
+    """The leader's response to a ``ReadRequest``.
+
+    The follower may serve the read once it has applied ``index``. An index of 0 refuses the read.
+    """
 
     sender: NodeId
     to: NodeId

@@ -1,10 +1,10 @@
-"""The interface of a log storage: the core reads, and its owner writes.
+"""The log storage interface: the core only reads, and the code that drives the core writes.
 
-The core calls ``LogReader`` alone. The core's owner passes each ``Write`` of a ``Ready`` to
+The core calls only ``LogReader``. The driver passes each ``Write`` of a ``Ready`` to
 ``LogStorage.write``, in order. It calls ``RaftCore.persisted`` once ``sync`` has returned, or at
 once if the write asks for no sync.
 
-Every method may raise ``StorageError``. The owner then calls ``RaftCore.storage_failed`` and never
+Every method may raise ``StorageError``. The driver then calls ``RaftCore.storage_failed`` and never
 tries again: after a failed sync the disk's contents are unknown. The one exception is
 ``StorageFullError``, after which the same write may be made again.
 """
@@ -36,7 +36,7 @@ class SnapshotMeta(NamedTuple):
     index: Index  # type: ignore[assignment]  # hides tuple.index on purpose
     """The last entry whose effects the snapshot holds."""
     term: Term
-    """That entry's term."""
+    """The term of the last entry that the snapshot includes."""
     membership: Membership
     """The active configuration at ``index``."""
     size_bytes: int
@@ -74,10 +74,10 @@ class StorageState(NamedTuple):
 
 
 class Write(NamedTuple):
-    """The data that one ``Ready`` persists, in field order.
+    """The data to persist for one ``Ready``; the fields must be written in order.
 
-    After a crash the storage holds a prefix of the sequence of writes. It holds at most a prefix of
-    the first lost write, in the order of these fields.
+    After a crash the storage holds a prefix of the sequence of writes. The write after that prefix
+    may be stored in part, but only its leading fields.
     """
 
     sequence: int
@@ -86,13 +86,13 @@ class Write(NamedTuple):
     hard_state: HardState | None
     """Replaces the previous hard state."""
     pieces: tuple[SnapshotPiece, ...]
-    """Add these to the partial snapshot."""
+    """Received snapshot chunks to append to the partial snapshot."""
     snapshot: SnapshotMeta | None
     """The partial snapshot is complete. Check its size and checksum, make it the newest
     snapshot, drop the whole log, and begin a new log after it. The core asks for this only if
     the log does not hold the snapshot's last entry."""
     entries: list[Entry]
-    """Append these. First drop the log from the first entry's index on."""
+    """Entries to append, after truncating the log at the first new entry's index."""
     must_sync: bool
     """Whether the write needs a sync; a write that only updates the commit index does not."""
 
@@ -100,7 +100,7 @@ class Write(NamedTuple):
 class LogReader(Protocol):
     """The core's read access to the log.
 
-    It blocks the event loop, so keep the newest entries in memory.
+    These methods block the event loop, so keep the newest entries in memory.
     """
 
     def state(self) -> StorageState:
@@ -119,8 +119,8 @@ class LogReader(Protocol):
         """Return the term of an entry from ``first_index() - 1`` to ``last_index()``.
 
         Raises:
-            CompactedError: ``index`` lies before that.
-            UnavailableError: ``index`` lies after that.
+            CompactedError: ``index`` is below this range.
+            UnavailableError: ``index`` is above this range.
         """
         ...
 
@@ -131,7 +131,7 @@ class LogReader(Protocol):
 
         Raises:
             CompactedError: ``start`` was compacted.
-            UnavailableError: ``stop - 1`` lies after the end.
+            UnavailableError: ``stop - 1`` is beyond the end of the log.
         """
         ...
 
@@ -149,14 +149,14 @@ class LogReader(Protocol):
 
 
 class LogStorage(LogReader, Protocol):
-    """The whole interface, with the part that the core's owner calls."""
+    """The full storage interface: ``LogReader`` plus the methods that modify the log."""
 
     def write(self, write: Write) -> None:
-        """Take one write, in order. It is durable after the next ``sync``.
+        """Accept the next write in sequence. It is durable after the next ``sync``.
 
         Raises:
-            StorageFullError: there is no room now, and nothing was changed. The same write may
-                be made again, and no other.
+            StorageFullError: there is no room now, and nothing was changed. This write must be
+                retried before any other.
             StorageError: this write or an earlier one failed. The storage accepts no later one.
         """
         ...
@@ -186,7 +186,7 @@ class LogStorage(LogReader, Protocol):
     def condemn(self, reason: str) -> None:
         """Mark this storage as unusable; ``state().loss`` has the reason from then on.
 
-        It never raises. If the storage itself has failed, the mark may be missing.
+        It never raises. If the storage itself has failed, the reason may not be persisted.
         """
         ...
 

@@ -25,11 +25,11 @@ def begin_log(
     """Initialize the log if it is empty. Blocks on disk I/O.
 
     Args:
-        storage: Open, and not in use yet.
-        node_id: The node that owns it.
+        storage: An open log storage that is not in use yet.
+        node_id: The node that owns the storage.
         founders: The first configuration.
         bootstrap: Bootstrap the cluster.
-        join: Leave the log without a configuration.
+        join: Write no configuration, so that the node waits for a leader to add it.
 
     Raises:
         StorageEmptyError: the storage is empty, and neither ``bootstrap`` nor ``join`` is True.

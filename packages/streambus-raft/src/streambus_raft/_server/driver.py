@@ -70,13 +70,14 @@ class Driver:
         storage: The log.
         transport: The network.
         replica: The state machine and client sessions.
-        proposals: The callers that wait.
+        proposals: The pending proposals and their waiting callers.
         signal: Set when :meth:`turn` has something to do.
         forward: Whether proposals are forwarded to the leader.
         patience_ticks: The timeout for forwarded proposals, and for reads without a leader.
         sent_on_bytes_max: How many bytes of proposals may wait for a leader.
         on_standing: Called when role, term or leader changed.
-        on_restore: Called when a snapshot must be restored; calls :meth:`restored` at the end.
+        on_restore: Called when a snapshot must be restored. It must call :meth:`restored` when the
+            restore ends.
     """
 
     def __init__(
@@ -145,7 +146,8 @@ class Driver:
     def receive(self, messages: Sequence[PeerMessage]) -> None:
         """Receive messages from the transport.
 
-        Most heartbeat responses cause no work, and are handled here without a turn.
+        Most heartbeat responses cause no work, and are handled here without scheduling
+        :meth:`turn`.
         """
         self.catch_up()
         if len(messages) == 1 and type(messages[0]) is HeartbeatReply and self._is_idle():
@@ -163,8 +165,8 @@ class Driver:
     def tick(self, now_seconds: float) -> None:
         """Advance by one tick.
 
-        A tick that causes no work is handled here without a turn. If the loop is late or a message
-        is queued, the next turn handles the tick after the messages.
+        A tick that causes no work is handled here without scheduling :meth:`turn`. If the loop is
+        late or a message is queued, the next turn handles the tick after the messages.
         """
         self._now_seconds = now_seconds
         self._ticks_due += 1
@@ -185,7 +187,7 @@ class Driver:
         return 0 if self.reading.pending_count else self.core.quiet_ticks()
 
     def pass_quietly(self, now_seconds: float, count: int) -> None:
-        """Advance over idle ticks; at most `quiet_ticks`."""
+        """Advance by ``count`` ticks that cause no work; ``count`` is at most `quiet_ticks`."""
         self._now_seconds = now_seconds
         for _ in range(count):
             self.ticks += 1
@@ -200,7 +202,7 @@ class Driver:
             self._signal.set()
 
     def _is_idle(self) -> bool:
-        """Whether no turn is due or in progress."""
+        """Whether :meth:`turn` is neither scheduled nor running."""
         return not (self._signal.is_set or self._turning or self._halted)
 
     def persisted(self, sequence: int, failure: StorageError | None) -> None:
@@ -215,7 +217,7 @@ class Driver:
             self._signal.set()
 
     def restored(self, failure: RaftError | None) -> None:
-        """Note the end of a restore that ``on_restore`` began."""
+        """Handle the completion of a snapshot restore that ``on_restore`` started."""
         meta, self._restoring = self._restoring, None
         if failure is not None:
             self.fail(failure)
@@ -240,7 +242,7 @@ class Driver:
         return self._restoring is not None
 
     def propose_in_term(self, command: bytes, term: int, waiter: Waiter[Any]) -> None:
-        """Append a command as the leader of ``term``, now; another leader never gets it.
+        """Append a command immediately as the leader of ``term``; never forward it.
 
         Raises:
             RaftError: this node is not the leader in that term, or cannot append it. Not proposed.
@@ -313,7 +315,7 @@ class Driver:
             self._on_standing(Standing(Role.FOLLOWER, self.standing.term, NO_NODE))
 
     def _try_resume(self, ready: Ready) -> bool:
-        """Try the refused write again when it is time; return whether it succeeded."""
+        """Retry the write that a full storage rejected, if due; return whether it succeeded."""
         due, self._ticks_due = self._ticks_due, 0
         before, self.ticks = self.ticks, self.ticks + due
         if before // _FULL_TICKS == self.ticks // _FULL_TICKS or not self._write_of(ready):
@@ -328,7 +330,7 @@ class Driver:
         return True
 
     def _held_back(self) -> None:
-        """Drop received messages, as a network may, and fail waiting callers."""
+        """While the storage is full, drop received messages and fail waiting callers."""
         full = self.full
         assert full is not None
         self._inbox.clear()
@@ -503,7 +505,7 @@ class Driver:
         Args:
             index: The applied entry's index.
             term: The entry's term.
-            membership: The entry's configuration, if it is of that kind.
+            membership: The entry's configuration, if it is a membership entry.
         """
         waiting, self._membership_waiters = self._membership_waiters, []
         for proposal, waiter in waiting:

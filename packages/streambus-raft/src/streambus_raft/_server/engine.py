@@ -40,30 +40,30 @@ if TYPE_CHECKING:
 
 
 class Engine:
-    """One run of one node. Make it on the event loop that it will run on.
+    """The runtime of a node, from start to stop. Create it on the event loop that will run it.
 
     Args:
         config: The core's settings.
         state_machine: The replicated state machine.
         storage: The initialized log.
         transport: The network.
-        watch: The tasks that watch this node.
+        watch: Notifies tasks of leadership changes and of shutdown.
         random: Seeds the randomness of this run.
         forward: Whether proposals are forwarded to the leader.
         snapshot_log_bytes: Bytes of applied entries after which a snapshot is taken; 0 for
             never.
         keep_entries: Entries before a snapshot that stay in the log.
         patience_ticks: The timeout for forwarded proposals, and for reads without a leader.
-        clock: The clock of leases; None for the event loop's.
+        clock: The clock used for leases; None for the event loop's.
 
     Attributes:
         loop: The event loop.
-        clock: The clock of leases, in seconds.
+        clock: The clock used for leases, in seconds.
         signal: Set it when the driver has something to do.
         driver: Drives the core.
-        proposals: The callers that wait.
+        proposals: The pending proposals and their waiting callers.
         replica: The state machine and client sessions.
-        snapshotting: The snapshots.
+        snapshotting: Writes and restores snapshots.
     """
 
     def __init__(
@@ -169,7 +169,7 @@ class Engine:
         return self.driver.failure
 
     async def _drive(self) -> None:
-        """Run the driver's turns, one after another."""
+        """Call ``Driver.turn`` whenever the driver has work."""
         driver, signal, snapshotting = self.driver, self.signal, self.snapshotting
         limit = self._snapshot_log_bytes
         while True:

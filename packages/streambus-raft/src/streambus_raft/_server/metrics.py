@@ -30,7 +30,8 @@ class ServerMetrics(NamedTuple):
     """A point-in-time copy of a server's metrics.
 
     Attributes:
-        status: The core's state: role, term, indexes, membership, and at the leader its members.
+        status: The core's state: role, term, indexes, membership, and on the leader each member's
+            replication progress.
         applied_index: The last entry that the state machine has applied.
         commands_applied: Commands applied since the start of the server.
         proposals_pending: Groups of proposals without a result.

@@ -42,7 +42,7 @@ class PendingReads:
         return bool(self._fresh)
 
     def add(self, read: PendingRead) -> None:
-        """Add a read to the next group."""
+        """Queue a read for the next batch that is submitted to the core."""
         self._fresh.append(read)
 
     def take_fresh(self) -> list[PendingRead]:
@@ -70,7 +70,7 @@ class PendingReads:
         return bool(self._fresh)
 
     def due(self, applied: int) -> list[PendingRead]:
-        """Take the reads that may be served now."""
+        """Remove and return the confirmed reads whose read index has been applied."""
         if not self._confirmed:
             return []
         due: list[PendingRead] = []
@@ -84,7 +84,7 @@ class PendingReads:
         return due
 
     def tick(self, tick: int) -> list[PendingRead]:
-        """Retry failed reads, and take out the reads that have timed out."""
+        """Retry failed reads; remove and return the reads that have timed out."""
         if not self._retry:
             return []
         retry, self._retry = self._retry, []
@@ -92,7 +92,7 @@ class PendingReads:
         return [read for read in retry if read.deadline_tick <= tick]
 
     def take_all(self) -> list[PendingRead]:
-        """Take all reads, because no result will come."""
+        """Remove and return all pending reads, so that the caller can fail them."""
         reads = [*self._fresh, *self._retry]
         for group in self._requested.values():
             reads += group

@@ -25,7 +25,7 @@ class SelfSyncing(Protocol):
         """Make all writes so far durable, then call ``done`` exactly once.
 
         ``done`` gets None, or the failure. Call it from any thread, or before this method
-        returns. Keep the order of the calls.
+        returns. Callbacks must run in the order of the ``sync_soon`` calls.
         """
 
 
@@ -52,7 +52,7 @@ class Persister:
             self._thread.start()
 
     def request(self, sequence: int) -> None:
-        """Make all writes up to ``sequence``, the latest one, durable."""
+        """Request a sync of all writes so far; ``sequence`` is the latest write's number."""
         if self._sync_soon is None:
             self._requests.put(sequence)
         else:

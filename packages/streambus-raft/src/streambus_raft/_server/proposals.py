@@ -1,14 +1,15 @@
 """Pending proposals, and the callers that wait for their results.
 
-Pure bookkeeping. A *group* is the proposals of one event-loop turn, up to a size; one entry
-holds it. Each group has a ticket, and the entry carries it. So the node that applies the entry
-finds the group again.
+Pure bookkeeping. A *group* is a size-limited batch of the proposals of one event-loop turn, stored
+as one log entry. The entry carries the group's id, its *ticket*, by which the proposing node finds
+the waiting callers when it applies the entry.
 
 How a group ends:
 
 - Its own entry is applied. Each waiter gets its result.
 - An entry of a later term is applied first. The group is certainly *dropped*. The leader of that
-  term had another log there, and no later leader can commit an older term's entry after it.
+  term did not have the group's entry, and no later leader can commit an older term's entry after
+  it.
 - A leader refuses a forwarded group. This node sends it again, there or to another leader.
 - None of that happens in time, or a snapshot replaces its place in the log. Its outcome is
   *unknown*.
@@ -35,7 +36,7 @@ GROUP_BYTES: Final = 256 * 1024
 GROUP_COMMANDS: Final = 4096
 TURN_BYTES: Final = 4 << 20
 _HEAD_BYTES: Final = 32
-"""Bytes of an envelope without commands, at most."""
+"""The maximum size of an encoded envelope, excluding its commands."""
 _FRAMING_BYTES: Final = 33
 """Bytes that an envelope adds to each command, at most: its length and its session request."""
 
@@ -45,9 +46,9 @@ class Group:
     """Proposals that share an entry.
 
     Attributes:
-        ticket: The group's number in its entry.
+        ticket: The group's id, which is stored in its log entry.
         data: The encoded envelope.
-        waiters: Get the results; one for each command.
+        waiters: The futures that receive the results, one per command.
         term: The term in which it was appended; 0 while that is unknown, because it was
             forwarded.
         index: The entry's index; 0 while that is unknown.
@@ -69,7 +70,7 @@ class Group:
 
 
 class Proposals:
-    """The groups of one node.
+    """A node's pending proposals, batched into groups that each become one log entry.
 
     Args:
         node_id: This node; the origin of its groups.
@@ -92,16 +93,16 @@ class Proposals:
 
     @property
     def pending_count(self) -> int:
-        """How many proposals are in no group yet."""
+        """The number of proposals not yet batched into a log entry."""
         return len(self._commands)
 
     @property
     def group_count(self) -> int:
-        """The number of unfinished groups."""
+        """The number of proposal batches that have no result yet."""
         return len(self._appended) + len(self.forwarded)
 
     def add(self, command: bytes, request: SessionRequest | None, waiter: Waiter[Any]) -> None:
-        """Add a proposal to the next group."""
+        """Queue a proposal for the next batch."""
         self._commands.append(command)
         self._waiters.append(waiter)
         self.pending_bytes += len(command)
@@ -112,7 +113,7 @@ class Proposals:
             self._requests.append(request)
 
     def take_groups(self) -> list[Group]:
-        """Make groups of the added proposals; the caller appends or forwards them.
+        """Batch the queued proposals into groups, which the caller appends or forwards.
 
         One call takes about ``TURN_BYTES`` at most, so that many proposals do not delay
         heartbeats. The next call takes the rest.
@@ -159,7 +160,7 @@ class Proposals:
         self._appended.append(group)
 
     def applied(self, ticket: int | None, index: int, term: int) -> Group | None:
-        """Return the group of an entry that is applied, if this node knows it.
+        """Return the pending proposal group that an applied entry contains, if there is one.
 
         Args:
             ticket: The ticket in the entry; None if it cannot be read.
@@ -198,14 +199,14 @@ class Proposals:
         return late
 
     def take_repeatable(self) -> list[Group]:
-        """Remove and return the forwarded groups that may be sent to another leader as well."""
+        """Remove and return the forwarded proposal groups that are safe to resend."""
         again = [group for group in self.forwarded.values() if group.repeatable]
         for group in again:
             del self.forwarded[group.ticket]
         return again
 
     def take_all(self) -> tuple[list[Group], list[Waiter[Any]]]:
-        """Remove and return everything, because no result will come.
+        """Remove and return all pending proposals, so that the caller can fail them.
 
         Returns:
             The groups whose outcome is unknown, and the waiters whose proposals are in no group.
@@ -254,8 +255,8 @@ class Collector:
     """Collects many results for one waiter; a future per result would cost more than a proposal.
 
     Args:
-        waiter: Gets the list of results, or the error of the first slot that failed, in the end.
-        count: How many slots, 1 or more.
+        waiter: Receives the list of results, or the first failure, once all results are in.
+        count: The number of results to collect, 1 or more.
     """
 
     __slots__ = ("_first_failed", "_left", "_results", "_waiter", "failure")
@@ -268,7 +269,7 @@ class Collector:
         self.failure: BaseException | None = None
 
     def slots(self) -> list[Slot]:
-        """Return the slots in order. Each is a ``Waiter``, but no task awaits it."""
+        """Return one slot per result, in order: a ``Waiter`` that no task awaits directly."""
         return [Slot(self, position) for position in range(len(self._results))]
 
     def settle(self, position: int, value: Any, failure: BaseException | None) -> None:
@@ -310,4 +311,4 @@ class Slot:
         self._collector.settle(self._position, None, exception)
 
     def __await__(self) -> Generator[Any, Any, Any]:
-        raise AssertionError("the collector's waiter is awaited, not a slot")
+        raise AssertionError("a slot cannot be awaited; await the collector's waiter")

@@ -31,16 +31,16 @@ if TYPE_CHECKING:
     from streambus_raft._transport.interface import Transport
 
 SEEN_MAX: Final = 4096
-"""How many forwarded groups per node a leader remembers, to detect duplicates."""
+"""How many forwarded proposal batches a leader remembers per node, to detect duplicates."""
 _REASONS: Final = {NotLeaderError: NOT_LEADER, BusyError: BUSY, ProposalTooLargeError: TOO_LARGE}
 
 
 class Relay:
-    """Proposes the groups of one node to its core, or forwards them.
+    """Appends a node's proposal batches (groups) locally, or forwards them to the leader.
 
     Args:
-        core: Appends them while this node leads.
-        transport: Carries them to another leader.
+        core: Appends the groups while this node leads.
+        transport: Forwards the groups while another node leads.
         proposals: The groups and their waiters.
         forward: Whether groups are forwarded.
         patience_ticks: How long a group may wait for a leader and its response.
@@ -66,21 +66,21 @@ class Relay:
         self._node_id = NodeId(core.status().node_id)
         self._tick = 0
         self._waiting_bytes = 0
-        """Bytes that wait for a leader or for its response; counted again at each tick."""
+        """Bytes of proposals that await a leader or its response; recomputed at each tick."""
         self._held: list[Group] = []
-        """Groups that wait for a leader to be known."""
+        """Proposal batches that are held until a leader is known."""
         self._seen: dict[int, dict[int, None]] = {}
-        """For each sender, the tickets of the groups that this leader appended in this term."""
+        """Per sender, the ids of the forwarded batches that this leader appended in this term."""
 
     @property
     def is_holding(self) -> bool:
-        """Whether anything waits to be proposed again."""
+        """Whether any proposals are waiting for a retry."""
         return bool(self._held)
 
     # --- local proposals ---
 
     def propose(self) -> None:
-        """Propose new groups, and groups whose retry delay has expired."""
+        """Propose new batches of commands, and batches whose retry delay has expired."""
         groups = self._proposals.take_groups()
         if self._held:
             held, self._held = self._held, []
@@ -118,12 +118,12 @@ class Relay:
         self._transport.send(to, [Forward(self._node_id, to, group.data)])
 
     def _hold(self, group: Group) -> None:
-        """Keep a group for the next tick."""
+        """Keep a batch of proposals for a retry at the next tick."""
         group.pause_until_tick = self._tick + 1
         self._held.append(group)
 
     def pass_time(self, tick: int) -> None:
-        """Record the tick, and fail the groups that have timed out."""
+        """Record the tick, and fail the proposals that have timed out."""
         self._tick = tick
         if not (self._held or self._proposals.forwarded):  # nearly always
             self._waiting_bytes = 0
@@ -140,7 +140,7 @@ class Relay:
         self._waiting_bytes = sum(len(group.data) for group in waiting)
 
     def take_refusal(self, message: ForwardRefused) -> None:
-        """Handle a refusal: the leader has certainly not appended the group."""
+        """Handle the rejection of forwarded proposals, which were certainly not appended."""
         group = self._proposals.forwarded.pop(message.ticket, None)
         if group is None:
             return
@@ -154,7 +154,7 @@ class Relay:
             self._hold(group)
 
     def follow(self, standing: Standing) -> bool:
-        """Note a new role, term or leader; return whether groups wait to be proposed again."""
+        """Handle a change of role, term or leader; return whether proposals await a retry."""
         if standing.role != Role.LEADER:
             self._seen.clear()
         if standing.leader == NO_NODE:
@@ -163,7 +163,7 @@ class Relay:
         return bool(self._held)
 
     def release(self, make_error: Callable[[], Exception]) -> None:
-        """Fail the groups that are waiting for a leader."""
+        """Fail the proposals that are waiting for a leader."""
         held, self._held = self._held, []
         for group in held:
             _give_up(group, make_error)
@@ -174,7 +174,7 @@ class Relay:
         """Append another node's proposals, or refuse them.
 
         Raises:
-            EnvelopeError: it cannot be read.
+            EnvelopeError: the forwarded proposals cannot be decoded.
         """
         ticket = decode_envelope(message.data).ticket
         seen = self._seen.setdefault(message.sender, {})
@@ -194,7 +194,7 @@ class Relay:
 
 
 def _give_up(group: Group, make_error: Callable[[], Exception]) -> None:
-    """Fail a group's callers; the outcome is unknown if a leader may have appended it."""
+    """Fail a batch of proposals; the outcome is unknown if a leader may have appended it."""
     if group.unanswered:
         fail(
             group.waiters,

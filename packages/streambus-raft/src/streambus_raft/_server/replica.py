@@ -23,7 +23,7 @@ _LENGTH: Final = struct.Struct("<I")
 
 
 class Replica:
-    """Applies envelopes, and captures and restores the state that they change.
+    """Applies committed commands to the state machine, and takes and restores snapshots.
 
     Args:
         state_machine: The application's state machine.
@@ -146,7 +146,7 @@ class Replica:
 
 
 def sessions_prefix(sessions: Sessions) -> bytes:
-    """The part of a snapshot before the state machine's bytes."""
+    """Encode the client session table that precedes the state machine's bytes in a snapshot."""
     dumped = sessions.dump()
     return _LENGTH.pack(len(dumped)) + dumped
 

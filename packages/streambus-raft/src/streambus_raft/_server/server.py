@@ -5,7 +5,7 @@
         result = await server.propose(b"command")
         value = await server.read("query")
 
-``engine`` has the tasks behind it.
+The ``engine`` module runs the server's background tasks.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ if TYPE_CHECKING:
 _PAUSE_SECONDS_MIN: Final = 0.02
 _PAUSE_SECONDS_MAX: Final = 1.0
 ENVELOPE_BYTES = 128
-"""Bytes that an envelope adds to a command, at most."""
+"""The maximum overhead in bytes of encoding a command as a log entry."""
 
 
 class RaftServer:
@@ -99,8 +99,8 @@ class RaftServer:
         keep_entries: Entries before a snapshot that stay in the log, for slow followers.
         patience_ticks: The timeout for forwarded proposals, and for reads without a leader. Four
             times ``config.election_ticks`` by default.
-        clock: The clock of leases, in seconds. It must never go back, and should continue while the
-            machine sleeps. The event loop's by default.
+        clock: The clock used for leases, in seconds. It must be monotonic, and should continue
+            while the machine sleeps. The event loop's by default.
         random: Chooses election timeouts. Seed it to repeat a run under virtual time.
 
     Raises:
@@ -137,7 +137,7 @@ class RaftServer:
         check_setting("patience_ticks", patience_ticks or 1, 1)
         self.config = config or Config(node_id=NodeId(node_id))
         if self.config.node_id != node_id:
-            raise ConfigError(f"node_id is {node_id}, config.node_id is {self.config.node_id}")
+            raise ConfigError(f"node_id is {node_id}, but config.node_id is {self.config.node_id}")
         if join and (peers or bootstrap):
             raise ConfigError("join=True cannot be combined with peers or bootstrap=True")
         if not join and node_id not in peers:
@@ -225,8 +225,8 @@ class RaftServer:
         Args:
             command: The bytes for ``StateMachine.apply``; at most ``config.command_bytes_max``
                 minus 128.
-            request: The session and the number of the request; :meth:`open_session` does this
-                for you.
+            request: The client session and sequence number, used to deduplicate retries. A session
+                from :meth:`open_session` supplies them automatically.
 
         Raises:
             InvalidTypeError, InvalidArgumentError: the command is not bytes-like, or the request
@@ -237,7 +237,7 @@ class RaftServer:
             ProposalTooLargeError: the command exceeds the limit. Not proposed.
             ProposalDroppedError: the leader changed. Certainly not applied.
             ProposalUnknownError: the command may or may not be applied.
-            SessionError: the session has expired, or has forgotten the request.
+            SessionError: the session has expired, or no longer has the request's result.
             StoppedError: the server is not running, or has failed. Not proposed.
         """
         if self._stopped is not None or self._engine.driver.failure is not None:
@@ -254,7 +254,7 @@ class RaftServer:
         return await waiter
 
     async def propose_in_term(self, command: BytesLike, term: int) -> Any:
-        """Propose a command only as the leader of ``term``; another leader never gets it.
+        """Propose a command only if this node is the leader of ``term``; never forward it.
 
         Use it for a decision that may be wrong under the next leader. Once appended, the command
         may still be applied under a later leader, but before that leader serves its first read.
@@ -297,7 +297,7 @@ class RaftServer:
     ) -> ClientSession:
         """Open a client session, whose commands are applied exactly once, even if retried.
 
-        This keeps trying while there is no leader. Limit it by a cancel scope.
+        This keeps trying while there is no leader. Use a cancel scope to set a timeout.
 
         Args:
             expire_after_entries: The session expires after this many log entries without a request.
@@ -316,8 +316,9 @@ class RaftServer:
     async def read(self, query: Any, *, lease: bool = False) -> Any:
         """Serve a query from a state that includes everything acknowledged before the call.
 
-        It works at every node, and writes nothing. The leader asks a majority once for all reads
-        of a turn of the event loop. A follower first asks the leader.
+        It works at every node, and writes nothing. The leader confirms its leadership with a
+        majority once for all reads of an event-loop turn. A follower first requests a read index
+        from the leader.
 
         Args:
             query: The argument for ``StateMachine.query``.
@@ -358,12 +359,12 @@ class RaftServer:
         """Return the last time at which this node was confirmed as leader in ``term``.
 
         Use this time as the start of an application-level lease. A majority has acknowledged the
-        heartbeats that this node sent at that time, so no other node was elected before it. Costs
-        no message. The only voter of a group is always certain: for it, this is the current time.
+        heartbeats that this node sent at that time, so no other node was elected before it. The
+        call sends no message. If this node is the only voter, the result is the current time.
 
         Returns:
-            Seconds by ``clock``. None if this node is not the leader in ``term``, or has not
-            committed an entry of it yet.
+            A time on the server's ``clock``, in seconds. None if this node is not the leader in
+            ``term``, or has not committed an entry of it yet.
 
         Raises:
             StoppedError: the server is not running, or has failed.
@@ -383,7 +384,7 @@ class RaftServer:
 
         Raises:
             NotLeaderError: this node is not the leader.
-            MembershipPendingError: its turn did not come within ``patience_ticks``.
+            MembershipPendingError: the change could not start within ``patience_ticks``.
             MembershipError, InvalidTypeError: the changes are invalid.
             ProposalDroppedError: the leader changed. The change was certainly not made.
             ProposalUnknownError: the server stopped. The change may or may not have been made.
@@ -467,7 +468,7 @@ class RaftServer:
         return self._engine.driver.core.membership() if self._made else Membership()
 
     async def watch_leadership(self) -> AsyncGenerator[Leadership, None]:
-        """Yield the leader, now and after each change; a slow reader gets the newest one.
+        """Yield the current leadership and each change; a slow reader skips to the latest.
 
         If you leave the loop early, close the generator (``contextlib.aclosing``).
 
@@ -553,7 +554,9 @@ class RaftServer:
 
 
 class ClientSession:
-    """Opened by :meth:`RaftServer.open_session`. Any number of tasks may share it.
+    """A client session, whose commands are applied exactly once even if they are retried.
+
+    Create it with :meth:`RaftServer.open_session`. Any number of tasks may share it.
 
     Attributes:
         number: The session's number, equal at every node. A client that talks to several nodes
@@ -569,7 +572,7 @@ class ClientSession:
     async def propose(self, command: BytesLike) -> Any:
         """Propose a command, retrying until there is a result. The command is applied once.
 
-        This keeps trying while there is no leader. Limit it by a cancel scope, such as
+        This keeps trying while there is no leader. Set a timeout with a cancel scope, such as
         ``anyio.fail_after``.
 
         Raises:

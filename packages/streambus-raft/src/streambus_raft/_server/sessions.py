@@ -64,8 +64,9 @@ class Sessions:
         """Decide whether to apply a request at this log position.
 
         Returns:
-            None: apply the request, and give its result to :meth:`keep`. A tuple: a retry, and
-                the result that it had. An error: the request is refused.
+            None if the request is new, in which case the caller applies it and passes the result to
+            :meth:`keep`. For a retry, a tuple with the cached result. For a refused request, the
+            error.
         """
         session = self._sessions.get(request.session)
         if session is None or _expired(session, index):
@@ -85,7 +86,7 @@ class Sessions:
         """Keep the result of a request that was just applied.
 
         Raises:
-            TypeError: msgpack cannot hold the result.
+            TypeError: msgpack cannot serialize the result.
         """
         packed = msgpack.packb(result)
         session = self._sessions.get(request.session)

@@ -28,10 +28,10 @@ logger = logging.getLogger("streambus_raft.server")
 
 
 class Snapshotter:
-    """The snapshots of one node.
+    """Writes and restores the snapshots of one node.
 
     Args:
-        driver: Knows the last applied entry, and gets the results.
+        driver: Provides the last applied index, and is notified of each outcome.
         replica: The state machine and client sessions.
         storage: Keeps the snapshots.
         keep_entries: Entries before a snapshot that stay in the log.

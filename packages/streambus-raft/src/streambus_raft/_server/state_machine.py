@@ -32,12 +32,12 @@ class StateMachine(Protocol):
         Returns:
             As many results as commands. A result that is an exception is raised to the
             proposer. In a client session, a result must be serializable by msgpack, which excludes
-            exceptions; otherwise every node stops. A retry gets that value back from msgpack, which
-            does not tell tuples from lists.
+            exceptions; otherwise every node stops. A retry receives the deserialized result, and
+            msgpack does not distinguish tuples from lists.
         """
 
     def query(self, query: Any) -> Any:
-        """Serve a read without changing anything. An exception goes to the reader alone."""
+        """Serve a read without changing state. An exception fails only this read."""
 
     def snapshot(self) -> Iterable[bytes]:
         """Capture the whole state as it is now, as one stream of bytes.

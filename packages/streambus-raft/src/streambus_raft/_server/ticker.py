@@ -31,7 +31,7 @@ class Ticker:
     Args:
         driver: Gets the ticks.
         loop: The event loop.
-        clock: The clock of leases.
+        clock: The clock used for leases.
         tick_seconds: The length of a tick.
     """
 
@@ -57,7 +57,7 @@ class Ticker:
                 self._driver.tick(self._clock())
 
     def catch_up(self) -> bool:
-        """Skip the quiet ticks that have ended; return whether a tick with work has ended.
+        """Advance over elapsed idle ticks; return whether a tick that causes work is due.
 
         Call before handling a message, so that the message takes effect at the current tick.
         """

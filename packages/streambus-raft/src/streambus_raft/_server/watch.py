@@ -28,7 +28,7 @@ class Watch:
         self._watchers: dict[Signal, None] = {}
 
     def note(self, standing: Standing) -> None:
-        """Note a new role, term or leader."""
+        """Record a new role, term or leader."""
         self.leadership = Leadership(
             standing.leader or None, standing.term, standing.role == Role.LEADER
         )
@@ -41,7 +41,7 @@ class Watch:
 
     @contextmanager
     def watcher(self, loop: EventLoop) -> Iterator[Signal]:
-        """Give one task a signal, which is set at each change."""
+        """Provide a task with a signal that is set at each leadership change and at shutdown."""
         signal = Signal(loop)
         self._watchers[signal] = None
         try:

@@ -42,7 +42,7 @@ def decode_checked(magic: bytes, version: int, data: bytes) -> tuple[Any, ...]:
     if found_version != version:
         raise CheckedFileError(f"format version {found_version} is unknown (this is {version})")
     if len(body) != length:
-        raise CheckedFileError(f"{len(body)} of {length} bytes of content")
+        raise CheckedFileError(f"expected {length} bytes of content, found {len(body)}")
     if checksum != xxh3_64_intdigest(body):
         raise CheckedFileError("the checksum does not match")
     fields = msgpack.unpackb(body, use_list=False)
@@ -54,7 +54,7 @@ def decode_checked(magic: bytes, version: int, data: bytes) -> tuple[Any, ...]:
 def write_durably(files: FileSystem, directory: str, name: str, data: bytes) -> None:
     """Write a file under a temporary name, sync it, rename it, and sync the directory.
 
-    After failure: the name is as it was before, or holds all of ``data``.
+    After failure: the file is either unchanged or contains all of ``data``.
     """
     temporary = f"{directory}/{name}.tmp"
     files.unlink(temporary)

@@ -58,15 +58,15 @@ SEGMENT_BYTES_DEFAULT: Final = 64 << 20
 CACHE_BYTES_DEFAULT: Final = 64 << 20
 CONDEMNED: Final = "condemned"
 RECORD_ENTRIES_BYTES: Final = 1 << 20
-"""Size of a record with entries. To read one old entry, its whole record must be read."""
+"""Target size of a segment record of entries. Reading an uncached entry reads its whole record."""
 
 
 class FileLogStorage:
-    """The ``LogStorage`` in a directory.
+    """A ``LogStorage`` that keeps the log and snapshots as files in one directory.
 
     Opening reads the whole log, and blocks. Open it before the event loop starts, or in a
-    thread. ``write`` and the reading methods belong to one thread. Other threads may call
-    ``sync`` and ``save_snapshot``.
+    thread. ``write`` and the reading methods must all be called from one thread. Other threads may
+    call ``sync`` and ``save_snapshot``.
 
     Args:
         directory: A directory for this log alone; created if it does not exist.
@@ -263,7 +263,7 @@ class FileLogStorage:
         except RecordError as exc:
             raise LogDamagedError(path, place.position, str(exc)) from exc
         if not isinstance(record, EntriesRecord):
-            raise LogDamagedError(path, place.position, "the entries are gone")
+            raise LogDamagedError(path, place.position, "expected a record of log entries")
         return record.entries
 
     def snapshot(self) -> SnapshotMeta:
@@ -273,7 +273,7 @@ class FileLogStorage:
         return newest if pending is None or pending.index < newest.index else pending
 
     def read_snapshot(self, meta: SnapshotMeta, offset: int, bytes_max: int) -> bytes:
-        """See ``LogReader``. The bytes are checked."""
+        """See ``LogReader``. The snapshot's block checksums are verified."""
         try:
             return self._snapshots.read(meta, offset, bytes_max)
         except OSError as exc:
@@ -380,7 +380,7 @@ class FileLogStorage:
         """Make queued writes durable if possible, and release all resources.
 
         It waits for a snapshot that another thread is writing. The next owner of the directory
-        would remove the unfinished file.
+        would otherwise remove the unfinished file.
         """
         if self._closed:
             return

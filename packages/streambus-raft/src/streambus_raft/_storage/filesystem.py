@@ -8,8 +8,8 @@ Rules:
   have dropped the dirty pages, and a second sync that succeeds says nothing about them.
 - Paths are ``str``, as in :mod:`os`.
 
-:class:`RealFileSystem` is the operating system's. ``streambus_raft.testing.SimulatedFileSystem``
-loses unsynced bytes, at any call that a test names.
+:class:`RealFileSystem` uses the operating system. ``streambus_raft.testing.SimulatedFileSystem``
+simulates a power cut at any call that a test chooses.
 """
 
 from __future__ import annotations
@@ -83,7 +83,7 @@ class FileSystem(Protocol):
 
 
 class RealFileSystem:
-    """The operating system's files."""
+    """The ``FileSystem`` implementation that uses the operating system."""
 
     def make_directory(self, path: str) -> None:
         os.makedirs(path, exist_ok=True)

@@ -15,12 +15,14 @@ except ImportError:  # pragma: no cover - Windows
     fcntl = None  # type: ignore[assignment]  # missing on Windows
 
 _UNSUPPORTED = frozenset((errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY))
-"""The file system lacks ``F_FULLFSYNC``, as network file systems may. Any other error is a failed
-sync, which a second call must not hide."""
+"""Error numbers that mean the file system lacks ``F_FULLFSYNC``, as network file systems may.
+
+Any other error is a failed sync, which a fallback to plain fsync must not hide.
+"""
 
 
 def fsync(descriptor: int, *, data_only: bool = False) -> None:
-    """Sync a file or a directory; ``data_only`` may skip the times, but not the length.
+    """Sync a file or directory; ``data_only`` may skip its timestamps, but not its length.
 
     Raises:
         OSError: The sync failed.

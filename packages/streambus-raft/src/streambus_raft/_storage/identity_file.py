@@ -24,8 +24,8 @@ class Identity(NamedTuple):
 
     Attributes:
         storage_id: Drawn at random when the log was created.
-        node_id: The node that it belongs to.
-        cluster: The cluster that it belongs to.
+        node_id: The node that owns the log.
+        cluster: The cluster of that node.
     """
 
     storage_id: int

@@ -4,8 +4,9 @@ Pure bookkeeping without I/O, shared by the storages. Invariants:
 
 - ``start_index`` comes before the first entry. All entries up to it are compacted.
 - ``_cache`` holds the entries from ``cached_from`` to ``last_index``, without a gap.
-- ``_runs`` has the term of each entry, ``_places`` the record of each older one. If a later
-  record has overwritten the end of an earlier one, the later place ends the earlier one.
+- ``_runs`` has the term of each entry, and ``_places`` the location on disk of each older entry's
+  record. If two records overlap, the earlier record is valid only up to the start of the later
+  record.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ _segment_and_position = itemgetter(1, 2)
 
 
 class Place(NamedTuple):
-    """The location of an entries record."""
+    """The location in the segment files of a record that contains log entries."""
 
     first: Index
     segment: int
@@ -36,7 +37,7 @@ class Place(NamedTuple):
 
 
 class LogIndex:
-    """The entries after ``(start_index, start_term)``."""
+    """An in-memory index of the log entries after ``start_index``, the last compacted entry."""
 
     def __init__(self, start_index: Index, start_term: Term) -> None:
         self.start_index = start_index
@@ -50,7 +51,7 @@ class LogIndex:
 
     @property
     def last_term(self) -> Term:
-        """The term of the last entry, or the one before the first entry."""
+        """The term of the last entry; ``start_term`` if the log is empty."""
         return self._runs[-1][1] if self._runs else self.start_term
 
     @property
@@ -71,7 +72,7 @@ class LogIndex:
         return self._runs[bisect_right(self._runs, index, key=_first) - 1][1]
 
     def append(self, entries: list[Entry], place: Place | None) -> None:
-        """Add consecutive entries, and drop older ones from the first one's index on.
+        """Append consecutive entries, replacing all existing entries from the first new index on.
 
         Raises:
             UnavailableError: there would be a gap.
@@ -124,7 +125,7 @@ class LogIndex:
         self.last_index = first - 1
 
     def cached(self, start: Index, stop: Index, bytes_max: int) -> list[Entry] | Place:
-        """Return entries from ``start``, or the place of the record that has them.
+        """Return the cached entries from ``start``, or their location on disk if not cached.
 
         Raises as :meth:`LogReader.entries` does.
         """
@@ -149,7 +150,7 @@ class LogIndex:
         return found
 
     def valid_until(self, place: Place) -> Index:
-        """Return the last index served by ``place``; later entries are in the next record."""
+        """Return the last valid index in the record at ``place``; the next record has the rest."""
         at = bisect_right(self._places, place.first, key=_first)
         return self._places[at].first - 1 if at < len(self._places) else self.last_index
 
@@ -173,8 +174,8 @@ class LogIndex:
 
         Args:
             bytes_max: Bytes that the cache may hold, counted as by ``entries_bytes``.
-            flushed: Segment and position up to which the files have the records. Later entries
-                stay in the cache.
+            flushed: Segment and position up to which records have been written to the files. Later
+                entries stay in the cache.
 
         Cost: linear in the cache. Each call drops up to half of it, so the cost is constant on
         average.

@@ -33,13 +33,13 @@ class RecordError(Exception):
 
 
 class EntriesRecord(NamedTuple):
-    """Entries. They replace all entries from the first one's index on."""
+    """A record of log entries, which replace all existing entries from their first index on."""
 
     entries: list[Entry]
 
 
 class HardStateRecord(NamedTuple):
-    """A hard state. It replaces the previous one."""
+    """A record of the term, vote and commit index, which supersedes earlier such records."""
 
     state: HardState
 
@@ -52,7 +52,7 @@ class ResetRecord(NamedTuple):
 
 
 class CompactRecord(NamedTuple):
-    """The entries up to this one were compacted; ``term`` is this entry's."""
+    """Records a compaction of the log up to the entry with this ``index`` and ``term``."""
 
     index: Index  # type: ignore[assignment]  # hides tuple.index on purpose
     term: Term
@@ -122,7 +122,7 @@ def decode_log_record(body: bytes) -> LogRecord:
     try:
         fields = msgpack.unpackb(memoryview(body)[1:], use_list=False)
     except UNPACK_ERRORS as exc:
-        raise RecordError(f"no msgpack: {exc}") from exc
+        raise RecordError(f"invalid msgpack: {exc}") from exc
     if not isinstance(fields, tuple):
         raise RecordError("the content is not an array")
     kind = body[0]
@@ -138,12 +138,12 @@ def decode_log_record(body: bytes) -> LogRecord:
         start_index, start_term, last_index, last_term = _numbers(fields[1:], 4)
         state = _hard_state(fields[0])
         return CheckpointRecord(state, start_index, Term(start_term), last_index, Term(last_term))
-    raise RecordError(f"the record type {kind} is unknown or has {len(fields)} fields")
+    raise RecordError(f"record type {kind} is unknown, or cannot have {len(fields)} fields")
 
 
 def _entries(fields: tuple[object, ...]) -> list[Entry]:
     if len(fields) != 4:
-        raise RecordError(f"entries have {len(fields)} fields")
+        raise RecordError(f"a record of entries has {len(fields)} fields; expected 4")
     first, terms, kinds, payloads = fields
     if not isinstance(payloads, tuple) or not payloads or set(map(type, payloads)) != {bytes}:
         raise RecordError("the entries' data is not a column of bytes")
@@ -175,7 +175,7 @@ def _hard_state(fields: object) -> HardState:
 
 def _numbers(values: tuple[object, ...], count: int) -> tuple[int, ...]:
     if len(values) != count:
-        raise RecordError(f"{len(values)} numbers in place of {count}")
+        raise RecordError(f"expected {count} numbers, found {len(values)}")
     for value in values:
         if type(value) is not int or not 0 <= value <= NUMBER_MAX:
             raise RecordError(f"{value!r} is not a number from 0 to 2**63 - 1")

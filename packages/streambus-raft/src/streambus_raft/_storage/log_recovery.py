@@ -1,4 +1,4 @@
-"""Reading a log's segments after any kind of stop, and classifying their faults.
+"""Reading a log's segments after a shutdown or crash, and classifying any damage.
 
 The outcomes, worst first:
 
@@ -101,7 +101,7 @@ def recover_log(files: FileSystem, directory: str) -> Recovered:
             numbers.pop()
             break
         if number != numbers[0] and scan.predecessor_bytes != predecessor_bytes:
-            lost = f"the segment was {scan.predecessor_bytes} bytes long when it was closed"
+            lost = f"wrong size: the segment had {scan.predecessor_bytes} bytes when it was closed"
             before = f"{directory}/{segment_name(number - 1)}"
             raise LogDamagedError(before, predecessor_bytes, lost)
         if torn is not None:
@@ -129,7 +129,7 @@ class _Replay:
         self.hard_state = HardState()
         self._index: LogIndex | None = None
         self._absent_until = 0
-        """The last entry of removed segments. A compaction must cover it."""
+        """The last index that was in deleted segments; a later compaction record must cover it."""
 
     def segment(self, number: int, records: list[Record]) -> None:
         self._path = f"{self._directory}/{segment_name(number)}"

@@ -1,12 +1,13 @@
 """Writing to a log's directory: records wait in a queue, and reach the disk in order.
 
 ``LogWriter.append`` and ``LogWriter.queue`` run on the thread that owns the log, and only fill
-the queue. ``LogWriter.flush`` does the queued work in order, and may run on another thread. The
-place of a record is known when it is appended, so segments begin before anything is written.
+the queue. ``LogWriter.flush`` does the queued work in order, and may run on another thread. A
+record's segment and position are assigned when it is queued, so segment rolls are decided before
+anything is written.
 
-The order on the disk makes a stop between any two calls safe. Data comes before its directory
-entry. A snapshot comes before the record that drops the log. A compaction's record comes before the
-removal of segments.
+The order of disk writes makes a crash between any two system calls safe. Data comes before its
+directory entry. A snapshot comes before the record that drops the log. A compaction's record comes
+before the removal of segments.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ class InstallStep(NamedTuple):
 
 
 class DropStep(NamedTuple):
-    """Remove the segments before this one: no needed entry is in them."""
+    """A queued step that deletes the obsolete segments before the given segment."""
 
     segment: int
 
@@ -58,7 +59,7 @@ class LogWriter:
         files: The file system.
         directory: The log's directory.
         segment_bytes: Size at which a new segment is begun.
-        snapshots: Take the chunks that arrive.
+        snapshots: Stores the snapshot chunks received from a leader.
         snapshot_lock: Held while snapshots are written.
         checkpoint: Returns the first record of a new segment.
 
@@ -119,10 +120,10 @@ class LogWriter:
     # --- queueing ---
 
     def append(self, body: bytes) -> tuple[int, int]:
-        """Queue a record and return its place; begin a new segment if this one is full.
+        """Queue a record and return its location; roll the segment first if it is full.
 
         Raises:
-            StorageError: it is larger than a segment may be. Nothing was queued.
+            StorageError: the record exceeds the maximum segment size. Nothing was queued.
         """
         size = framed_bytes(len(body))
         if self._position + size > self._segment_bytes:
@@ -141,7 +142,7 @@ class LogWriter:
         return self.number, position
 
     def queue(self, *steps: SnapshotPiece | InstallStep | DropStep) -> None:
-        """Queue a step between the records so far and later ones."""
+        """Queue file operations to run after the records queued so far, and before later ones."""
         self._queue.extend(steps)
 
     # --- writing ---

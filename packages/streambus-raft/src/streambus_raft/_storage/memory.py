@@ -23,8 +23,9 @@ if TYPE_CHECKING:
 class MemoryLogStorage:
     """A ``LogStorage`` that lasts as long as the object.
 
-    A node whose process ends has lost its acknowledgements: remove it from the cluster, and add
-    it again. To restart a server within one process, pass the same object to the next server.
+    A node whose process exits loses the entries that it acknowledged: remove it from the cluster,
+    and add it again. To restart a server within one process, pass the same object to the next
+    server.
 
     Args:
         storage_id: The identity of this storage, from 1. Give each new storage a different number.
@@ -92,7 +93,9 @@ class MemoryLogStorage:
                 self._partial = piece.meta
                 self._partial_data.clear()
             if self._partial != piece.meta or len(self._partial_data) != piece.offset:
-                raise SnapshotMismatchError(piece.meta.index, f"a piece at {piece.offset}")
+                raise SnapshotMismatchError(
+                    piece.meta.index, f"the chunk at byte {piece.offset} is out of sequence"
+                )
             self._partial_data += piece.data
         if write.snapshot is not None:
             self._install(write.snapshot)

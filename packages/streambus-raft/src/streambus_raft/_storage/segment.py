@@ -179,7 +179,7 @@ def _describe(data: bytes, position: int) -> str:
     if length == 0 and not any(data[position : position + RECORD_BYTES]):
         return f"{left} bytes that were never written"
     if length == 0 or length > BODY_BYTES_MAX:
-        return f"a record claims a length of {length} bytes"
+        return f"a record has an invalid length of {length} bytes"
     if framed_bytes(length) > left:
         return f"a record of {length} bytes is cut off after {left - RECORD_BYTES}"
     return "a record's checksum does not match"

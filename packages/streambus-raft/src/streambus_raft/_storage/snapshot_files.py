@@ -7,7 +7,7 @@ block of ``BLOCK_BYTES``. So each part can be checked alone when it is read.
 ``incoming.data`` collects the chunks from a leader, and ``incoming.pieces`` has their checksums.
 After a crash a transfer continues after the last durable, valid chunk.
 
-The owner holds a lock for writing. Reading needs none.
+The caller must hold a lock while writing. Reading needs no lock.
 """
 
 from __future__ import annotations
@@ -109,7 +109,9 @@ class SnapshotFiles:
         except (CheckedFileError, MessageMalformedError) as exc:
             raise LogDamagedError(path, 0, str(exc)) from exc
         if stored.meta[:2] != key:
-            raise LogDamagedError(path, 0, f"it describes the snapshot {stored.meta[:2]}")
+            raise LogDamagedError(
+                path, 0, f"the file describes a different snapshot: {stored.meta[:2]}"
+            )
         data = self._path(_data_name(stored.meta))
         try:
             size = self._files.size(data)
@@ -165,7 +167,7 @@ class SnapshotFiles:
         """Append a chunk of an arriving snapshot; :meth:`sync_pieces` makes it durable.
 
         Raises:
-            SnapshotMismatchError: it does not follow the last chunk.
+            SnapshotMismatchError: the chunk does not continue the previous chunk.
             OSError: the disk failed.
         """
         if piece.offset == 0:
@@ -179,7 +181,9 @@ class SnapshotFiles:
             self._files.sync_directory(self._directory)
         partial = self.partial
         if partial is None or partial.meta != piece.meta or partial.size_bytes != piece.offset:
-            raise SnapshotMismatchError(piece.meta.index, f"a piece at {piece.offset} does not fit")
+            raise SnapshotMismatchError(
+                piece.meta.index, f"the chunk at byte {piece.offset} is out of sequence"
+            )
         if self._data is None:
             self._data = self._files.open_append(self._path(_INCOMING))
         if piece.data:
@@ -202,7 +206,7 @@ class SnapshotFiles:
             self._pieces.sync()
 
     def complete(self, meta: SnapshotMeta) -> None:
-        """Check the arrived snapshot, and make it the newest one.
+        """Verify the fully received snapshot, and install it as the newest snapshot.
 
         Raises:
             SnapshotMismatchError: size or checksum is wrong. The chunks were dropped.
@@ -224,7 +228,7 @@ class SnapshotFiles:
             offset += len(block)
         if arrived != meta.size_bytes or total.intdigest() & CHECKSUM_MASK != meta.checksum:
             self._drop_partial((_PIECES, _INCOMING))
-            problem = f"{arrived} of {meta.size_bytes} bytes, or a wrong checksum"
+            problem = f"wrong size or checksum (received {arrived} of {meta.size_bytes} bytes)"
             raise SnapshotMismatchError(meta.index, problem)
         self._files.rename(path, self._path(_data_name(meta)))
         self._files.sync_directory(self._directory)
@@ -238,7 +242,7 @@ class SnapshotFiles:
     ) -> SnapshotMeta:
         """Durably write a snapshot of the local state machine.
 
-        After failure: nothing has changed but for a file that the next start removes.
+        After failure: a partial file may remain until the next start; nothing else has changed.
         """
         draft = SnapshotMeta(index, term, membership, 0, 0)
         path = self._path(_data_name(draft))

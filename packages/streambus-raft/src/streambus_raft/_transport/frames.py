@@ -2,7 +2,7 @@
 
 Pure. ``docs/formats/raft-wire.md`` describes frames, handshake and messages. The checksum is
 xxh3-64 of the payload, seeded with the kind. The length is checked against the limit before any
-memory is taken.
+memory is allocated.
 """
 
 from __future__ import annotations
@@ -66,12 +66,12 @@ def encode_frame(kind: FrameKind, payload: bytes) -> bytes:
 
 
 def encode_hello(hello: Hello) -> bytes:
-    """Encode the whole first frame."""
+    """Encode the handshake frame that opens a connection, including its header."""
     return encode_frame(FrameKind.HELLO, msgpack.packb((MAGIC, *hello)))
 
 
 def decode_hello(payload: bytes | memoryview) -> Hello:
-    """Decode a first frame's payload.
+    """Decode the payload of the handshake frame that opens a connection.
 
     Raises:
         MessageMalformedError: the payload is not a valid ``Hello``.
@@ -107,7 +107,7 @@ def _unpack(payload: bytes | memoryview) -> tuple[object, ...]:
     try:
         fields = msgpack.unpackb(payload, use_list=False)
     except UNPACK_ERRORS as exc:
-        raise MessageMalformedError(f"no msgpack: {exc}") from exc
+        raise MessageMalformedError(f"invalid msgpack: {exc}") from exc
     return fields if isinstance(fields, tuple) else ()
 
 
@@ -123,7 +123,7 @@ class FrameReader:
         self._buffer = bytearray()
 
     def feed(self, data: bytes) -> list[tuple[int, bytes]]:
-        """Take bytes, and return the frames that are complete now, as kind and payload.
+        """Buffer received bytes, and return (kind, payload) for each completed frame.
 
         Raises:
             MessageTooLargeError: a frame is longer than ``bytes_max``.

@@ -25,7 +25,7 @@ class Receiver(Protocol):
     """The server's callback for incoming messages."""
 
     def receive(self, messages: Sequence[PeerMessage]) -> None:
-        """Take messages to this node. Call it on the event loop's thread; it never blocks."""
+        """Accept messages addressed to this node. Call on the event loop's thread; never blocks."""
 
 
 class Transport(Protocol):
@@ -46,7 +46,7 @@ class TransportMetrics:
 
     Attributes:
         messages_sent: Messages given to the network.
-        bytes_sent: Bytes given to the network, with frames.
+        bytes_sent: Bytes given to the network, including frame headers.
         messages_received: Messages given to the server.
         bytes_received: Bytes of the messages given to the server.
         messages_dropped: Messages not sent, because the peer was unknown, not connected or too

@@ -47,7 +47,7 @@ class MemoryNetwork:
             self.cut(other, node_id)
 
     def heal(self) -> None:
-        """Undo all cuts."""
+        """Restore all links that :meth:`cut` or :meth:`isolate` disconnected."""
         self._cut.clear()
 
 

@@ -75,8 +75,8 @@ class TcpOptions:
     """Limits and timeouts of a :class:`TcpTransport`.
 
     Attributes:
-        message_bytes_max: Longest message that is accepted. It must exceed the core's longest
-            one.
+        message_bytes_max: Longest message that is accepted. It must exceed the longest message that
+            the core sends.
         queue_bytes_max: Bytes that may wait for one peer. Further messages are dropped.
         greeting_seconds_max: How long a new connection may take to identify itself. That
             includes its TLS handshake.
@@ -84,8 +84,8 @@ class TcpOptions:
         backoff_seconds_min: Pause after the first failed attempt to connect. Each further pause
             is twice as long.
         backoff_seconds_max: Longest pause between attempts.
-        greetings_pending_max: Connections that have not identified themselves yet. Further ones
-            are closed at once.
+        greetings_pending_max: Maximum connections that have not completed the handshake. Further
+            ones are closed at once.
     """
 
     message_bytes_max: int = 64 << 20
@@ -123,7 +123,7 @@ class TcpTransport:
         node_id: This node.
         cluster: The name that all members share. Connections of another cluster are refused.
         listen: Host and port to listen on. Port 0 takes a free port, see ``port``.
-        peers: Node ids to the addresses where the nodes listen. An entry for this node is
+        peers: Maps each node id to that node's listen address. An entry for this node is
             ignored. :meth:`set_peer` adds more while the transport runs.
         server_ssl: TLS for accepted connections. Require client certificates for mTLS
             (``verify_mode = ssl.CERT_REQUIRED``), or anybody can participate.
@@ -301,14 +301,16 @@ class TcpTransport:
         if kind == FrameKind.WELCOME:
             return True
         if kind != FrameKind.REFUSED:
-            raise MessageMalformedError(f"a frame of kind {kind} in place of a welcome")
+            raise MessageMalformedError(
+                f"expected a handshake response, got a frame of kind {kind}"
+            )
         code, text = decode_refused(payload)
         self.metrics.refusals += 1
         logger.warning("node %d refused the connection (%d): %s", peer.node_id, code, text)
         return False
 
     async def _watch_for_end(self, stream: ByteStream, scope: anyio.CancelScope) -> None:
-        """Notice that the peer has closed the connection; it never sends anything here."""
+        """Detect that the peer has closed an outgoing connection, on which it sends no messages."""
         try:
             await stream.receive(1)
         except _CLOSED:
@@ -419,11 +421,11 @@ class TcpTransport:
 
     def _validate(self, hello: Hello) -> tuple[RefusalCode, str] | None:
         if hello.version != VERSION:
-            return RefusalCode.VERSION, f"this node speaks version {VERSION}"
+            return RefusalCode.VERSION, f"version mismatch: this node speaks version {VERSION}"
         if hello.cluster != self._cluster:
             return RefusalCode.CLUSTER, "this node belongs to another cluster"
         if hello.to != self._node_id or hello.sender == self._node_id:
-            return RefusalCode.WRONG_NODE, f"this is node {self._node_id}"
+            return RefusalCode.WRONG_NODE, f"wrong destination: this is node {self._node_id}"
         return None
 
     def _deliver(self, frames: list[tuple[int, bytes]], sender: int) -> None:
@@ -436,10 +438,14 @@ class TcpTransport:
                 elif kind == FrameKind.FORWARD:
                     message = decode_forward(payload)
                 else:
-                    raise MessageMalformedError(f"a frame of kind {kind} after the handshake")
+                    raise MessageMalformedError(
+                        f"unexpected frame of kind {kind} after the handshake"
+                    )
                 if message.sender != sender or message.to != self._node_id:
                     where = f"from {message.sender} to {message.to}"
-                    raise MessageMalformedError(f"node {sender} passes on a message {where}")
+                    raise MessageMalformedError(
+                        f"node {sender} sent a misaddressed message {where}"
+                    )
                 messages.append(message)
                 self.metrics.bytes_received += len(payload)
         finally:

@@ -54,11 +54,11 @@ def check_state_machine(
 
     Args:
         make_machine: Makes an empty state machine; your class, usually.
-        make_command: Draws a command, using only the random generator that it is given.
+        make_command: Generates a command, using only the random generator that it is given.
         invariant: Raises if a state machine's state is wrong; called after each command.
         state: Returns a value that is equal for equal states. Pass it if your snapshots may
             encode one state in several ways.
-        seeds: One simulation for each; a tenth of a second of processor time, or less.
+        seeds: Random seeds. Each runs one simulation, which takes up to 0.1 s of CPU time.
 
     Returns:
         How many commands were committed in total.

@@ -15,11 +15,11 @@ if TYPE_CHECKING:
     from streambus_raft.testing._world import SimulatedNode, World
 
 TIMEOUT_SECONDS = 4.0
-"""After this time a client continues, with an unknown outcome."""
+"""How long a client waits before it records an operation's outcome as unknown and continues."""
 
 
 def choose_node(simulation: World, random: Random) -> SimulatedNode | None:
-    """Choose a running node, mostly a leader."""
+    """Choose a random running node, usually a leader."""
     awake = [
         node
         for node in simulation.nodes.values()
@@ -54,7 +54,10 @@ class CommandClient:
 
 
 class Client:
-    """Writes, compares and reads registers, one operation at a time, and records them."""
+    """A simulated client that records its register reads, writes and compare-and-sets.
+
+    It runs one operation at a time.
+    """
 
     def __init__(self, simulation: World, number: int) -> None:
         self.simulation = simulation

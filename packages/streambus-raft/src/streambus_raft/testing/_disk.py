@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 class Image:
-    """One state of a log: in memory, or on disk."""
+    """One copy of a simulated log's contents: either the in-memory or the on-disk copy."""
 
     __slots__ = (
         "entries",
@@ -58,7 +58,11 @@ class Image:
         return self.offset + len(self.entries) - 1
 
     def apply(self, write: Write, parts: int = 4, entries_max: int | None = None) -> None:
-        """Apply the first ``parts`` of a write's four parts, up to ``entries_max`` entries."""
+        """Apply a write, or only its beginning to simulate a torn write.
+
+        A write has four parts: hard state, snapshot chunks, snapshot installation and entries. The
+        first ``parts`` of them are applied, with at most ``entries_max`` entries.
+        """
         if write.hard_state is not None and parts > 0:
             self.hard_state = write.hard_state
         if parts > 1:
@@ -66,7 +70,9 @@ class Image:
                 if piece.offset == 0:
                     self.partial, self.received = piece.meta, b""
                 if self.partial != piece.meta or len(self.received) != piece.offset:
-                    raise StorageError(f"a piece at {piece.offset} does not fit")
+                    raise StorageError(
+                        f"the snapshot chunk at byte {piece.offset} is out of sequence"
+                    )
                 self.received += piece.data
         if write.snapshot is not None and parts > 2:
             self._install(write.snapshot)
@@ -90,7 +96,7 @@ class Image:
 
 
 class SimulatedDisk:
-    """A ``LogStorage`` without a disk; see the module.
+    """An in-memory ``LogStorage`` that loses unsynced writes in a simulated power cut.
 
     Args:
         storage_id: this storage's identity.
@@ -170,7 +176,7 @@ class SimulatedDisk:
     def save_snapshot(self, index: Index, membership: Membership, data: bytes) -> SnapshotMeta:
         meta = SnapshotMeta(index, self.term(index), membership, len(data), checksum(data))
         if index < self.memory.snapshot.index:
-            raise StorageError(f"a snapshot at {self.memory.snapshot.index} is there already")
+            raise StorageError(f"a newer snapshot already exists, at {self.memory.snapshot.index}")
         self.contents[meta] = data
         self.memory.snapshot = self.disk.snapshot = meta
         return meta
@@ -203,7 +209,8 @@ class SimulatedDisk:
 
         Args:
             kept: how many unsynced writes survive.
-            parts: how many parts of the next write are on the disk, 0 to 4.
+            parts: how many parts of the next write survive (hard state, snapshot chunks, snapshot
+                installation, entries), 0 to 4.
             entries_max: how many entries of that write survive, if ``parts`` is 4.
         """
         self.sync_first(min(kept, len(self.unsynced)))

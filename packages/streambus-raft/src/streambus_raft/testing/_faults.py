@@ -28,7 +28,7 @@ class Faults:
         self._names = [name for name, _ in simulation.plan.weights]
         self._weights = [weight for _, weight in simulation.plan.weights]
         self._wiped: NodeId | None = None
-        """A voter with a new disk, until it is a voter again."""
+        """The voter whose disk was wiped and that has not been readmitted yet, if any."""
 
     def begin(self) -> None:
         """Start injecting faults."""
@@ -220,14 +220,14 @@ class Faults:
     def _is_newest(self, leader: SimulatedNode) -> bool:
         """Whether no node knows a later term than the leader's.
 
-        A former leader does not know its successors' voters. There may be only two of them, and
-        then none may lose its disk.
+        A deposed leader's list of voters may be stale. The cluster may have only two voters by now,
+        in which case wiping either disk is unsafe.
         """
         nodes = self.simulation.nodes.values()
         return leader.core._node.term == max(node.core._node.term for node in nodes)
 
     def _is_known(self, node: SimulatedNode, voters: tuple[NodeId, ...]) -> bool:
-        """Whether every voter's log names the node's storage. Only then is a loss noticed."""
+        """Whether every voter has recorded the node's storage id, and so can detect a wipe."""
         for voter in voters:
             other = self.simulation.nodes[voter]
             inner = other.core._node

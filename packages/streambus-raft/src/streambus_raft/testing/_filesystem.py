@@ -28,9 +28,9 @@ class SimulatedFileSystem:
         random: Decides which unsynced bytes and names survive a power cut.
 
     Attributes:
-        calls: How many calls have changed something so far.
-        cut_at: The number of the changing call at which power fails, or None.
-        fail_at: The number of the changing call that raises ``OSError(EIO)``, or None.
+        calls: The number of mutating calls so far.
+        cut_at: The value of ``calls`` at which power fails, or None.
+        fail_at: The value of ``calls`` at which the call raises ``OSError(EIO)``, or None.
         fail_syncs: Whether every sync fails from now on.
         sync_count: How many file syncs succeeded.
     """
@@ -50,7 +50,7 @@ class SimulatedFileSystem:
         self.sync_count = 0
 
     def power_cut(self) -> None:
-        """Lose power now, and come back: a random part of the unsynced bytes and names survives."""
+        """Simulate a power cut and reboot; a random part of the unsynced changes survives."""
         changed = {
             name
             for name in self._names.keys() | self._durable_names.keys()

@@ -40,6 +40,6 @@ class Kernel:
             self.now, _, action, arguments = heappop(heap)
             self.events += 1
             if self.events > EVENTS_MAX:
-                raise EndlessError(f"{EVENTS_MAX} events, and no end at {self.now:.3f} s")
+                raise EndlessError(f"still running after {EVENTS_MAX} events, at {self.now:.3f} s")
             action(*arguments)
         self.now = time

@@ -41,7 +41,7 @@ class Operation(NamedTuple):
 
 
 def _step(state: object, operation: Operation) -> tuple[bool, object]:
-    """Whether the operation can give its result in ``state``, and the state after it."""
+    """Return whether the observed result is possible in ``state``, and the resulting state."""
     known = operation.end != FOREVER
     if operation.kind == "read":
         return (not known or operation.result == state), state
@@ -67,7 +67,7 @@ def find_violation(operations: Iterable[Operation]) -> list[Operation] | None:
 
 
 def _without_unseen(history: list[Operation]) -> list[Operation]:
-    """Leave out unknown operations that cannot matter, which keeps the search short.
+    """Drop operations of unknown outcome that cannot affect the verdict, to shorten the search.
 
     Reads of unknown outcome never matter. A write of unknown outcome does not matter if no
     operation has seen its value, unless a comparison failed: that write may be the reason.

@@ -39,23 +39,23 @@ class Registers:
         return self.values.get(key)
 
     def snapshot(self) -> Iterable[bytes]:
-        """Encode everything; the same bytes for the same state."""
+        """Encode the whole state; equal states give equal bytes."""
         return (msgpack.packb([self.commands, sorted(self.values.items())]),)
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Decode everything."""
+        """Replace the whole state with the contents of a snapshot."""
         self.commands, items = msgpack.unpackb(b"".join(chunks))
         self.values = dict(items)
 
 
 def write_command(key: str, value: object) -> bytes:
-    """Set a register."""
+    """Encode a command that sets a register."""
     packed: bytes = msgpack.packb([key, False, value])
     return packed
 
 
 def compare_command(key: str, expected: object, value: object) -> bytes:
-    """Set a register if it holds ``expected``, where None means never written."""
+    """Encode a compare-and-set command; an ``expected`` of None means never written."""
     packed: bytes = msgpack.packb([key, expected, value])
     return packed
 

@@ -58,15 +58,15 @@ class Oracle:
         self.leaders: dict[Term, NodeId] = {}
         self.votes: dict[tuple[int, Term], NodeId] = {}
         self.entries: dict[tuple[Index, Term], tuple[Entry, Term]] = {}
-        """Every entry of any log so far, and its predecessor's term."""
+        """Maps (index, term) of every entry seen on any node to the entry and the previous term."""
         self.committed: list[Entry] = []
         """All committed entries, from index 1 on."""
         self.commit_terms: list[Term] = []
         """The term in which each entry was committed; ascending."""
         self.acknowledged: Index = 0
-        """The last entry whose result a client has."""
+        """The highest index whose result was returned to a client."""
         self.answers: dict[Index, object] = {}
-        """Index to the result of the first state machine that applied the entry."""
+        """Maps each log index to the result from the first node that applied the entry."""
         self.wiped: set[NodeId] = set()
 
     def note_message(self, message: Message) -> None:
@@ -114,7 +114,7 @@ class Oracle:
                 )
 
     def record_result(self, node: ObservedNode, entry: Entry, answer: object) -> None:
-        """Check a state machine's result of an entry."""
+        """Check that a node's result for an entry equals the other nodes' results."""
         known = self.answers.setdefault(entry.index, answer)
         if known is not answer and known != answer and repr(known) != repr(answer):
             raise BreachError(
@@ -177,7 +177,7 @@ class Oracle:
             if log.term(index) != inner.term:
                 raise BreachError(
                     f"commit on a quorum: node {node.id} of term {inner.term} commits {index},"
-                    f" an entry of term {log.term(index)}, by counting"
+                    f" an entry of term {log.term(index)}, by counting replicas"
                 )
             self._check_quorum(node, inner.track.current, index, inner.term, nodes)
         elif log.term(index) != self.committed[index - 1].term:
@@ -206,7 +206,7 @@ class Oracle:
             )
 
     def note_read(self, node: ObservedNode, index: Index, acknowledged_before: Index) -> None:
-        """Check the index of a read."""
+        """Check that a read's index covers every write acknowledged before the read began."""
         if index < acknowledged_before:
             raise BreachError(
                 f"fresh reads: node {node.id} reads at {index}, but {acknowledged_before} was"

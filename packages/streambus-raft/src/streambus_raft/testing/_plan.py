@@ -33,7 +33,7 @@ class Plan:
     """The probability that a message arrives long after later ones."""
     straggler_max: float = 3.0
     sync_max: float = 0.02
-    """The longest sync of a healthy disk."""
+    """The maximum duration of an fsync on a healthy disk."""
 
     clients: int = 3
     keys: int = 3
@@ -85,7 +85,7 @@ FAULTS = (
 
 
 def plan_of(seed: int) -> Plan:
-    """Make the plan of a seed."""
+    """Derive a simulation's parameters from a random seed."""
     random = Random(seed)
     pick = random.choice
     weights = {name: pick((0, 1, 1, 2, 4)) for name in FAULTS}

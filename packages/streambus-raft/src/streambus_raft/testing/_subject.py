@@ -52,7 +52,10 @@ class HostedMachine:
         self.machine = subject.make_machine()
         self.index = index
         self._captured: tuple[bytes, Any] | None = None
-        """The last snapshot, twice: as bytes read immediately, and as an unread iterable."""
+        """The last snapshot, both as bytes read immediately and as an iterable not yet read.
+
+        Comparing the two later detects a snapshot that changes after it was taken.
+        """
         if data:
             third = len(data) // 3 + 1  # chunked differently, as over a network
             pieces = [data[at : at + third] for at in range(0, len(data), third)]

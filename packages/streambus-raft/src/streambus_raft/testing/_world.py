@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from streambus_raft.testing._subject import Subject
 
     Answer = Callable[[object, bool], None]
-    """Takes a result, and whether the outcome is certain; see ``SimulatedNode.propose``."""
+    """A callback for a result and whether the outcome is certain; see ``SimulatedNode.propose``."""
 
 
 READIES_MAX = 5_000
@@ -73,7 +73,7 @@ class World:
         return self._storages
 
     def ensure_node(self, node_id: NodeId) -> None:
-        """Start a machine that waits to join, if there is none with this id."""
+        """Start a node in join mode, unless a node with this id already exists."""
         if node_id not in self.nodes:
             disk = SimulatedDisk(self.next_storage_id(), EMPTY_SNAPSHOT)
             node = self.nodes[node_id] = SimulatedNode(self, node_id, disk)
@@ -118,7 +118,7 @@ class World:
 
 
 class SimulatedNode:
-    """A machine with a disk. A core runs on it while it is ``up``."""
+    """A simulated machine with a disk, which runs a ``RaftCore`` while ``up`` is True."""
 
     def __init__(self, simulation: World, node_id: NodeId, disk: SimulatedDisk) -> None:
         plan = simulation.plan
@@ -131,7 +131,7 @@ class SimulatedNode:
         self.clock_offset = self.random.uniform(0, 1000)
         self.sync_max = plan.sync_max
         self.hung = False
-        """While this is True, no sync ends."""
+        """Whether the disk hangs, so that no sync completes."""
         self.life = 0
         """The number of starts. Events scheduled before a restart are ignored."""
         self.up = False
@@ -159,14 +159,14 @@ class SimulatedNode:
         self.core: RaftCore
         self.proposals: dict[tuple[Index, Term], Answer] = {}
         self.reads: dict[int, tuple[Index, Answer, str]] = {}
-        """Ticket to (acknowledged before, callback, key)."""
+        """Maps each pending read's ticket to (index acknowledged at its start, callback, key)."""
         self.due_reads: list[tuple[Index, Answer, str]] = []
         self._last_sync = 0.0
 
     # Start and crash
 
     def start(self) -> None:
-        """Start with the content of the disk."""
+        """Start the node from the state on its disk."""
         self.life += 1
         self.up = True
         self.paused_until = 0.0
@@ -186,7 +186,7 @@ class SimulatedNode:
         self._schedule_tick()
 
     def crash(self) -> None:
-        """Lose power, and all or a part of the unsynced writes."""
+        """Simulate a power cut, which loses some or all of the unsynced writes."""
         self.up = False
         random = self.random
         if self.core._node.term > self.disk.memory.hard_state.term:
@@ -262,7 +262,7 @@ class SimulatedNode:
     # For clients. The node must be up and not paused.
 
     def propose(self, data: bytes, answer: Answer) -> None:
-        """Propose a command. Raises as the core.
+        """Propose a command. Errors from ``RaftCore`` propagate.
 
         ``answer(result, True)`` means that this node has applied it. ``answer(None, True)`` means
         that no node ever will. ``answer(None, False)`` means that the outcome is unknown.
@@ -272,19 +272,19 @@ class SimulatedNode:
         self._pump()
 
     def propose_many(self, payloads: list[bytes]) -> None:
-        """Propose commands without waiting for them. Raises as the core."""
+        """Propose commands without waiting for results. Errors from ``RaftCore`` propagate."""
         self.core.propose_many(payloads)
         self._pump()
 
     def read(self, key: str, answer: Answer) -> None:
-        """Begin a linearizable read. Raises as the core."""
+        """Begin a linearizable read. Errors from ``RaftCore`` propagate."""
         acknowledged = self.simulation.oracle.acknowledged
         ticket = self.core.read_index()
         self.reads[ticket] = (acknowledged, answer, key)
         self._pump()
 
     def read_by_lease(self, key: str, answer: Answer) -> bool:
-        """Read at once if a lease holds; return whether it does."""
+        """Read under the leader's lease; return False if this node has no valid lease."""
         acknowledged = self.simulation.oracle.acknowledged
         index = self.core.read_lease(self.clock())
         if index is None:
@@ -295,7 +295,7 @@ class SimulatedNode:
         return True
 
     def act(self, action: Callable[[RaftCore], object]) -> None:
-        """Call the core. Raises as the core."""
+        """Call ``action`` with this node's ``RaftCore``; any error propagates."""
         action(self.core)
         self._pump()
 
@@ -310,7 +310,9 @@ class SimulatedNode:
             simulation.oracle.observe(self, simulation.nodes)
             rounds += 1
             if rounds > READIES_MAX:
-                raise BreachError(f"endless work: node {self.id} never runs out of readies")
+                raise BreachError(
+                    f"endless work: node {self.id} never stops producing Ready batches"
+                )
 
     def _carry_out(self, ready: Ready) -> None:
         simulation = self.simulation
