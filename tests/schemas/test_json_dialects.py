@@ -52,8 +52,8 @@ def test_another_validator_agrees(rest: Rest, dialect: str) -> None:
     [
         ({"properties": {"a": {"minimum": "3"}}}, "(at $.properties.a.minimum)"),
         ({"items": {"$ref": "#/definitions/none"}}, "cannot be resolved"),
-        ({"$schema": "http://127.0.0.1:1/own"}, "2020-12 are known"),
-        ({"$schema": ["draft-07"]}, "2020-12 are known"),
+        ({"$schema": "http://127.0.0.1:1/own"}, "2020-12 are supported"),
+        ({"$schema": ["draft-07"]}, "2020-12 are supported"),
         ({"type": "x" * 100_000}, "(at $.type)"),
     ],
     ids=["place", "reference", "own dialect", "no text", "long value"],

@@ -136,7 +136,7 @@ def test_followers_that_know_of_no_compaction_yet_bring_no_value_back() -> None:
             assert leader.scrubber is not None
             await leader.scrubber._read_through(leader.node.replicas[log_of(leader).partition_id])
             assert not found(leader)
-            with pytest.raises(NotRepairedError, match="has to clean its log"):
+            with pytest.raises(NotRepairedError, match="has not finished compacting"):
                 await Repairer(leader.node, leader.quorum.transport.link).repair(ALL_LOGS)
             assert [log_of(each).high_watermark for each in followers] == [MARK, MARK]
             assert offsets(leader) == [KEPT, NEW, MARK]

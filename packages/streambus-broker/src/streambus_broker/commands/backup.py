@@ -30,7 +30,10 @@ if TYPE_CHECKING:
 
 EXIT_FAILED, EXIT_EXISTS, EXIT_CHECK_FAILED = 1, 6, 8
 _TIMEOUT_S = 40.0
-"""Longer than the controller's store timeout, so that its response can report the cause."""
+"""The request timeout of backup commands.
+
+It exceeds the controller's object store timeout, so the controller can report why the store failed.
+"""
 _INEXACT = "newer restore points need `restore --inexact`: a partition is offline or stuck"
 
 
@@ -178,7 +181,7 @@ def verify_backup(
         typer.echo(f"streambus backup: {problem}", err=True)
     if found.problems:
         raise typer.Exit(EXIT_CHECK_FAILED)
-    typer.echo(f"{found.objects} objects, {found.size_bytes / 1024**2:.1f} MiB: as written")
+    typer.echo(f"{found.objects} objects, {found.size_bytes / 1024**2:.1f} MiB: all intact")
 
 
 @app.command()
@@ -224,7 +227,7 @@ def open_backup(url: str, key_file: str, brokers: str, timeout_s: float) -> Repo
 
 @contextmanager
 def reading(repository: Repository) -> Iterator[None]:
-    """Report an error from reading the backup in one line.
+    """Catch errors from reading the backup, and print each as a one-line message.
 
     Raises:
         typer.Exit: The backup cannot be read.
@@ -252,7 +255,10 @@ def _admin(brokers: str, timeout_s: float) -> Admin:
 
 
 def _expanded(url: str) -> str:
-    """Make a path that starts with ``~`` or ``.`` absolute; a bare name may be a bucket's."""
+    """Make a backup path that starts with ``~`` or ``.`` absolute.
+
+    Any other text is returned unchanged, because it may name a bucket.
+    """
     return os.path.abspath(options.path(url)) if url.startswith(("~", ".")) else url
 
 

@@ -25,7 +25,8 @@ class FlagParser(argparse.ArgumentParser):
         description: The command's description in its help.
 
     Attributes:
-        options: The group to add flags to. The parser itself would make a formatter for each.
+        options: The argument group to add flags to. Adding them to the parser itself is slower,
+            because argparse then creates a help formatter for each flag.
     """
 
     def __init__(self, command: str, description: str) -> None:

@@ -1,4 +1,4 @@
-"""``streambus recover``: make a cluster of the surviving directories after a lost majority."""
+"""``streambus recover``: rebuild a cluster from the surviving brokers after quorum loss."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def recover(
     Then run the command on each machine, with its directory and all the files.
     """
     if export is not None and dry_run:
-        raise typer.BadParameter("writes a file, so it excludes --dry-run", param_hint="--export")
+        raise typer.BadParameter("cannot be combined with --dry-run", param_hint="--export")
     try:
         require_supported_system()
         survivors, surveys = _read(paths)
@@ -71,11 +71,16 @@ def recover(
 
 
 def _read(paths: list[str]) -> tuple[list[Survivor], list[Survey]]:
-    """Return the local directories, and the surveys of directories and files."""
+    """Read the data directories and survey files named on the command line.
+
+    Return the local directories, and a survey (a summary of a broker's data) for every broker.
+    """
     survivors = [read_survivor(each, Environment()) for each in paths if os.path.isdir(each)]
     surveys = [each.survey for each in survivors]
     if len({each.identity.storage_id for each in surveys}) < len(surveys):
-        raise RecoveryError("a directory is named twice, or with its copy", "name each broker once")
+        raise RecoveryError(
+            "a directory is named twice, or together with a copy of itself", "name each broker once"
+        )
     for path in paths:
         if not os.path.isdir(path):
             surveys += _read_file(path)
@@ -94,12 +99,15 @@ def _read_file(path: str) -> list[Survey]:
 
 
 def _with_interrupted(surveys: list[Survey], survivors: list[Survivor]) -> list[Survey]:
-    """Add the other survivors of an interrupted recovery: they may be running by now."""
+    """Add the surveys that an interrupted recovery stored in the local directories.
+
+    The other surviving brokers may be running by now, so they cannot be surveyed again.
+    """
     return [*surveys, *(survey for each in survivors for survey in each.interrupted)]
 
 
 def _export(surveys: list[Survey], path: str, output: Output) -> None:
-    """Write a new file that only its owner can read: the metadata includes password hashes."""
+    """Write the surveys to a new file, readable only by its owner as it has password hashes."""
     try:
         with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
             file.write(encode_surveys(surveys))

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 _TIMEOUT_MS = 600_000
 """A long timeout: the process has the lowest priority, and gets little CPU on a busy machine."""
 _ROOM_FACTOR, _ROOM_BYTES = 3, 256 * 1024**2
-"""A restore test needs free space of this factor times its records, plus this many bytes."""
+"""The free disk space that a restore test needs: factor × restored bytes + fixed bytes."""
 
 
 def main(task: str) -> None:
@@ -93,7 +93,7 @@ def _secure(folder: Path) -> Security:
 
 
 async def _restore(repository: Repository, plan: Plan, address: str, security: Security) -> None:
-    """Restore a plan, and read every partition back.
+    """Execute a restore plan, and verify it by reading every partition back.
 
     Raises:
         BackupError: A partition ends too early.
@@ -113,5 +113,5 @@ async def _restore(repository: Repository, plan: Plan, address: str, security: S
                 for _, batch in iterate_batches(found.batches):
                     check_batch(batch)
             if (await importer.position(where)).next_offset < end:
-                problem = f"restores {topic}[{number}] without its records up to offset {end}"
+                problem = f"is incomplete: the restored {topic}[{number}] ends before offset {end}"
                 raise BackupError(repository.url, problem, "start a new backup")

@@ -130,7 +130,10 @@ async def _review_access(repository: Repository, plan: Plan, *, keep_revocations
 
 
 def _inexact_error(repository: Repository, plan: Plan) -> BackupError:
-    """Build the error that offers a choice between whole transactions and the newest records."""
+    """Build the error for a restore point that may contain only part of a transaction.
+
+    The message suggests ``--inexact``, or an earlier exact restore point if there is one.
+    """
     remedy = "no earlier restore point is exact: pass --inexact to restore this one"
     if plan.exact_ms >= 0:
         lost = dt.timedelta(seconds=round((plan.time_ms - plan.exact_ms) / 1000))

@@ -36,7 +36,10 @@ _HERE = ("localhost", "127.0.0.1", "::1")
 _DRAFT = ".streambus-init-draft"
 """The staging folder's name. `init` deletes any such folder, so the name must be unusual."""
 _OWN_PROFILE = ".own-profile"
-"""A file in the draft with a copy of its profile's certificate. Other profiles may share the CA."""
+"""A file in the staging folder with a copy of the client certificate that `init` issued.
+
+It identifies the client profile that `init` wrote. The CA cannot: other profiles may share it.
+"""
 
 app = typer.Typer(no_args_is_help=True, help="Manage TLS certificates.")
 
@@ -215,7 +218,10 @@ app.command()(rotate)
 
 
 def _is_left_over(home: Path, draft: Path) -> bool:
-    """Whether a profile holds nothing but the files of a killed `init`, which left this draft."""
+    """Whether the client profile in ``home`` is a leftover of an interrupted `init`.
+
+    ``draft`` is the staging folder that the interrupted command left behind.
+    """
     from streambus_broker.security.authority import finish_writing
 
     try:

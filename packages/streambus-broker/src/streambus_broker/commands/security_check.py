@@ -1,4 +1,4 @@
-"""Security gaps of a running cluster: the other half of ``streambus security check``."""
+"""Finds security gaps in a running cluster, for ``streambus security check``."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Readiness and signals between a broker and the supervisor of its process."""
+"""Integration with process supervisors: systemd notifications, signals and re-execution."""
 
 from __future__ import annotations
 

@@ -31,7 +31,7 @@ def join_address(host: str, port: int) -> str:
 
 
 def check_address(text: str) -> str:
-    """Return the problem with ``host:port``, or an empty string."""
+    """Validate a ``host:port`` address; return the error message, or "" if it is valid."""
     try:
         split_address(text)
     except ValueError as problem:
@@ -40,7 +40,7 @@ def check_address(text: str) -> str:
 
 
 def check_optional_address(text: str) -> str:
-    """Return the problem with ``host:port``, ``off`` or an empty text, or an empty string."""
+    """Validate an address that may also be ``off`` or empty; return the error message or ""."""
     return "" if text in ("", OFF) else check_address(text)
 
 
@@ -87,7 +87,7 @@ def parse_voters(text: str) -> dict[int, tuple[str, int]]:
 
 
 def check_voters(text: str) -> str:
-    """Return the problem with a list of voters, or an empty string."""
+    """Validate the ``voters`` setting; return the error message, or "" if it is valid."""
     try:
         if text:
             parse_voters(text)

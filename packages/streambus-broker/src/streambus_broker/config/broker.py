@@ -49,7 +49,7 @@ _TOPIC_DEFAULTS = {
 
 
 class LeftOpen(str):
-    """A default value that can be distinguished from the same text set explicitly."""
+    """A string type that marks a setting's default, to distinguish it from an explicit value."""
 
     __slots__ = ()
 

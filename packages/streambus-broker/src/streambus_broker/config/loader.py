@@ -44,7 +44,7 @@ def load_config(
 
     Args:
         path: A TOML file with settings as top-level keys; None for no file.
-        environment: Variables; those named ``STREAMBUS_<SETTING>`` count.
+        environment: The environment variables; only those named ``STREAMBUS_<SETTING>`` are read.
         flags: Setting → value from the command line; None values are ignored.
 
     Raises:
@@ -86,8 +86,8 @@ def load_config(
 def find_security(data_dir: str) -> str:
     """Return the certificate folder of a data directory; empty if there is none.
 
-    One of its files is enough: a broker that has lost the others must not start without
-    authentication.
+    The folder is returned even if only one of the expected files exists. A broker that has lost the
+    other files must not start without authentication.
     """
     folder = f"{expand_path(data_dir)}/security"
     for name in ("broker.crt", "broker.key", "ca.crt", "ca.key"):

@@ -43,7 +43,8 @@ class Facts(NamedTuple):
         maximum: Largest allowed integer, inclusive.
         choices: The allowed words; empty if any text is allowed.
         unlimited: True if -1 stands for "no limit" although it lies below ``minimum``.
-        check: Further check of a text; returns the problem, or an empty string.
+        check: An additional validator for a string value. It returns the error message, or an empty
+            string if the value is valid.
     """
 
     help: str
@@ -64,7 +65,7 @@ def setting(
     unlimited: bool = False,
     check: Callable[[str], str] | None = None,
 ) -> Any:
-    """Make a dataclass field that carries its `Facts`."""
+    """Declare a setting: a dataclass field with its default, help text and allowed values."""
     facts = Facts(help, minimum, maximum, choices, unlimited, check)
     return dataclasses.field(default=default, metadata={"facts": facts})
 
@@ -85,7 +86,7 @@ def parse_setting(table: type, key: str, value: object, source: str = "") -> int
         table: The settings class.
         key: Name of the setting.
         value: An integer, a boolean or text; ``"16MiB"``, ``"7d"``, ``"on"`` are understood.
-        source: Where it was written, for the error.
+        source: Where the value came from, such as a file or a flag; shown in error messages.
 
     Raises:
         SettingError: The key is unknown, or the value has the wrong type, range or form.

@@ -30,7 +30,10 @@ CLEANUP_POLICIES = ("delete", "compact", "compact,delete")
 SINGLE_TOPIC_SETTINGS = frozenset({"importing", "imported_from", "schema_validation"})
 """These settings describe a single topic, so brokers have no default for them."""
 MOVED_TO = "moved to "
-"""Prefix of ``imported_from`` after a link promotion has closed the topic; an address follows."""
+"""The prefix of ``imported_from`` on a topic that has moved to another cluster.
+
+Promoting a cluster link closes the source topic, and writes this prefix and the new address.
+"""
 MAX_MESSAGE_BYTES_MAX = 15 * MIB  # leaves room for the rest of a 16 MiB request
 
 

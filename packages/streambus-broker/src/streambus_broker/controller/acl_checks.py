@@ -54,7 +54,7 @@ _RESOURCE_TYPES = {
     "user": a.CLUSTER,
     "acls": a.CLUSTER,
 }
-"""ACLs do not apply to other kinds of resource."""
+"""Kafka's ACL resource type for each kind of resource that ACLs can apply to."""
 _IMPLIED_BY = {
     a.DESCRIBE: (a.READ, a.WRITE, a.DELETE, a.ALTER),
     a.DESCRIBE_CONFIGS: (a.ALTER_CONFIGS,),
@@ -144,7 +144,10 @@ def _acls_allow(state: ClusterState, user: str, operation: str, kind: str, name:
 
 
 def _outranks(state: ClusterState, target: str, user: str) -> bool:
-    """Whether setting the target's password would give the user control over access."""
+    """Whether ``user`` would gain privileges by setting the password of ``target``.
+
+    This is the case if only ``target`` is an administrator, or only ``target`` may manage ACLs.
+    """
     if is_admin(state.grants, user):
         return False
     return is_admin(state.grants, target) or (

@@ -36,7 +36,7 @@ WILDCARD = "*"
 
 
 class Acl(NamedTuple):
-    """One ACL, with Kafka's numbers."""
+    """One ACL, with its enumerated fields stored as the numeric codes of Kafka's protocol."""
 
     resource_type: int
     resource_name: str
@@ -100,7 +100,10 @@ class Acls:
         return [acl for acl in self._all if acl.principal in principals]
 
     def matching(self, user: str, resource_type: int, name: str) -> Iterator[Acl]:
-        """The ACLs that apply to a user and a resource. Cost: a lookup per length of prefix."""
+        """Return the ACLs that apply to a user and a resource.
+
+        Cost: one lookup for each prefix length.
+        """
         for principal in (USER_PREFIX + user, USER_PREFIX + WILDCARD):
             key = (principal, resource_type)
             yield from self._by_pattern.get((*key, LITERAL, WILDCARD), ())

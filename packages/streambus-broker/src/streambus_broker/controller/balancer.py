@@ -28,9 +28,9 @@ def rebalance(
     """The partitions whose replicas, or the order of their replicas, should change.
 
     Args:
-        loads: The brokers that may take part; others keep their replicas.
+        loads: The load of each broker to balance. Other brokers keep their replicas.
         assignments: The replicas of each partition, the preferred leader first.
-        leaders_only: Move no replica.
+        leaders_only: Change only preferred leaders, without moving replicas.
     """
     planned = dict(assignments)
     sites = {load.broker_id: load.site for load in loads}
@@ -75,7 +75,10 @@ def _keeps_racks(
 
 
 def _hand_on_one(planned: dict[Where, tuple[int, ...]], sites: Mapping[int, str | int]) -> bool:
-    """Transfer one preferred leadership, along the shortest chain that evens the counts."""
+    """Shift one preferred leadership from a broker with too many to a broker with too few.
+
+    If necessary, leaderships are passed along the shortest chain of brokers that share partitions.
+    """
     counts = dict.fromkeys(sites, 0)
     led: dict[int, list[Where]] = {each: [] for each in sites}
     for where, replicas in planned.items():

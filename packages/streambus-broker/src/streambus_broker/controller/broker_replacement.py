@@ -78,7 +78,9 @@ def plan(state: ClusterState, old_id: int, new_id: int) -> list[Move]:
 
 
 def begin(state: ClusterState, command: c.ReplaceBroker) -> Changes:
-    """Begin to replace a broker. Repeating the command also moves replicas added since.
+    """Start replacing a broker.
+
+    Repeating the command also moves any replicas that the old broker has gained in the meantime.
 
     Raises:
         RefusedError: As `plan`.
@@ -130,7 +132,7 @@ def cancel(state: ClusterState, command: c.CancelReplace) -> Changes:
 
 
 def _back(record: PartitionRecord, old_id: int) -> tuple[int, ...]:
-    """The original replicas in their order: the old broker takes the new one's place."""
+    """Return a partition's replica list as it was before the broker replacement began."""
     settled = reassignment.settled(record)
     back = tuple(
         old_id if each in record.adding else each for each in reassignment.target_of(record)

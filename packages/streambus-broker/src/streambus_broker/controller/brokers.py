@@ -14,23 +14,24 @@ class BrokerRecord(NamedTuple):
 
     Attributes:
         broker_id: The broker's id.
-        epoch: The metadata log index of the last registration, which it identifies.
-        incarnation: Random bytes of the running process. Brokers exchange them; clients never see
-            them.
+        epoch: The broker epoch: the metadata log index of the broker's latest registration.
+        incarnation: A random id of the running process. It is shared between brokers, and never
+            sent to clients.
         storage_id: Identity of its data directory, generated when the directory was created.
         host: The host at which clients and brokers reach it.
         port: The port at which clients and brokers reach it.
         rack: Its rack; None if it has none.
         fenced: The registration has ended: the broker leads nothing and counts as dead.
         leaving: The broker is shutting down gracefully; cleared by the next registration.
-        maintenance: An operator keeps leadership and new replicas away from it.
-        replaced_by: The broker that takes over from it; NOBODY for none.
+        maintenance: Whether the broker is in maintenance mode, which keeps leadership and new
+            replicas off it.
+        replaced_by: The id of the broker that is replacing this broker; NOBODY for none.
         vote: Whether it should be a metadata voter; None leaves its role as it is.
         level_min: The oldest level of metadata that its release supports.
         level_max: The newest level of metadata that its release supports.
-        read_only: It has reported that its storage refuses writes. It leads only if no other
-            replica can, and leaves the in-sync sets that can spare it. Cleared after a successful
-            trial write.
+        read_only: Whether the broker has reported that its storage rejects writes. Such a broker
+            leads only if no other replica can, and leaves the ISRs as far as min_insync_replicas
+            allows. Cleared after a successful trial write.
         kafka_host: The host advertised to Kafka clients.
         kafka_port: The port for Kafka clients; 0 without a Kafka listener.
     """

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 def highest(state: ClusterState) -> int:
-    """The highest level that every broker supports, including offline ones."""
+    """The highest cluster level (metadata version) that all brokers, even offline, support."""
     levels = [each.level_max for each in state.brokers.values()]
     return max(min(levels, default=state.cluster.level), state.cluster.level)
 
@@ -50,7 +50,7 @@ def check_rise(state: ClusterState, level: int) -> None:
 
 
 def set_level(state: ClusterState, command: c.SetLevel) -> Changes:
-    """Raise the level; raises as `check_rise`."""
+    """Increase the cluster level (the metadata version), after validation by `check_rise`."""
     check_rise(state, command.level)
     if command.level == state.cluster.level:
         return Changes()

@@ -15,7 +15,10 @@ _TIE_MS = 60 * 60 * 1000
 
 
 class CommonTime:
-    """The brokers' median clock. Wall times are milliseconds since 1970, steady ones seconds."""
+    """Tracks the median of the brokers' wall clocks.
+
+    Wall-clock times are milliseconds since 1970. Monotonic times are seconds.
+    """
 
     __slots__ = ("_agreed_ahead_ms", "_ahead_ms")
 
@@ -31,9 +34,10 @@ class CommonTime:
             self._ahead_ms[broker_id] = reported_ms - int(now_s * 1000)
 
     def agreed_ms(self, brokers: set[int], now_s: float) -> int:
-        """The lower median of these brokers' clocks; UNKNOWN_MS until a majority has reported.
+        """Return the lower median of the brokers' clocks.
 
-        The result is not ahead even if half of the clocks are.
+        The result is UNKNOWN_MS until a majority has reported. It is not ahead of the true time
+        even if half of the clocks are.
         """
         known = sorted(ahead for each, ahead in self._ahead_ms.items() if each in brokers)
         if 2 * len(known) <= len(brokers):
@@ -60,10 +64,10 @@ class CommonTime:
             self._agreed_ahead_ms = agreed_ms - int(now_s * 1000)
 
     def now_ms(self, now_s: float) -> int | None:
-        """The common time; None until the controller has reported it."""
+        """The cluster's median wall-clock time; None until the controller has reported it."""
         return None if self._agreed_ahead_ms is None else self._agreed_ahead_ms + int(now_s * 1000)
 
     def earlier_ms(self, own_ms: int, now_s: float) -> int | None:
-        """The earlier of the local and the common time; None while the common time is unknown."""
+        """The earlier of the local time and the cluster's median time; None if that is unknown."""
         common_ms = self.now_ms(now_s)
         return None if common_ms is None else min(own_ms, common_ms)

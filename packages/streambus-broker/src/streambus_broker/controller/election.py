@@ -32,7 +32,10 @@ if TYPE_CHECKING:
 
 NO_LEADER = -1
 PROOF_LEVEL = 3
-"""The level of the cluster from which members can be unproven; see `level_2` for lower ones."""
+"""The cluster level from which ISR members are distrusted after an unclean shutdown.
+
+`level_2` has the rules for lower levels.
+"""
 
 
 class Electable(NamedTuple):
@@ -78,12 +81,12 @@ class LogEnd(NamedTuple):
 def choose_leader(
     record: PartitionRecord, electable: Electable, logs: Iterable[LogEnd] = (), min_in_sync: int = 1
 ) -> int:
-    """Elect a replica that has every committed record: from ``able``, else from ``spare``.
+    """Choose a leader that has every committed record, preferring ``electable.able`` brokers.
 
     Args:
         record: The partition.
         electable: The brokers that may lead.
-        logs: The logs of its members, reported since ``record`` last changed.
+        logs: The log ends that the ISR members have reported since ``record`` last changed.
         min_in_sync: The min_insync_replicas in effect; it matters only with ``logs``.
 
     Returns:
@@ -123,7 +126,7 @@ def greatest(logs: Collection[LogEnd]) -> list[int]:
 
 
 def with_leader(record: PartitionRecord, leader: int) -> PartitionRecord:
-    """Set the partition's leader, in a new epoch. A leader is proven by its election."""
+    """Set the partition's leader in a new epoch, and mark it as having all committed records."""
     return with_proof(record, (leader,))._replace(
         leader=leader,
         leader_epoch=record.leader_epoch + 1,
@@ -132,14 +135,20 @@ def with_leader(record: PartitionRecord, leader: int) -> PartitionRecord:
 
 
 def with_proof(record: PartitionRecord, proven: Collection[int]) -> PartitionRecord:
-    """Count members as proven; the caller raises the partition epoch."""
+    """Mark ISR members as known to have every committed record.
+
+    The caller must increment the partition epoch.
+    """
     if not record.unproven:
         return record
     return record._replace(unproven=tuple(each for each in record.unproven if each not in proven))
 
 
 def without_proof(record: PartitionRecord, broker_id: int) -> PartitionRecord:
-    """Count a member as unproven. The new partition epoch voids comparisons of its former log."""
+    """Mark an ISR member as possibly missing committed records.
+
+    The partition epoch is incremented, which invalidates pending comparisons of the member's log.
+    """
     if broker_id not in record.in_sync or len(record.in_sync) == 1:
         return record
     unproven = tuple(sorted({*record.unproven, broker_id}))
@@ -193,10 +202,11 @@ def with_in_sync(record: PartitionRecord, in_sync: Collection[int]) -> Partition
 
 
 def min_in_sync_of(record: PartitionRecord, overrides: dict[str, int | bool | str]) -> int:
-    """The minimum in effect: the topic's setting, or a majority of the replicas.
+    """The effective min_insync_replicas: the topic's setting, or a majority of the replicas.
 
-    A setting above the number of replicas means all of them. During a move, the smaller of the old
-    and the new number counts: a higher minimum would refuse writes until a copy is complete.
+    The result is capped at the number of replicas. During a reassignment, the smaller of the old
+    and the new replica count is used. A higher minimum would block writes until a new replica has
+    caught up.
     """
     count = len(record.replicas) - max(len(record.adding), len(record.removing))
     chosen = overrides.get("min_insync_replicas", -1)

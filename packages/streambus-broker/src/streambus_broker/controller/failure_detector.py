@@ -22,8 +22,8 @@ class FailureDetector:
     """The keepalive deadline of each registered broker.
 
     Args:
-        timeout_s: Silence after which a broker counts as dead, in seconds.
-        suspect_s: Silence after which a suspected broker counts as dead, in seconds.
+        timeout_s: Seconds without a keepalive after which a broker is considered dead.
+        suspect_s: The shorter timeout, in seconds, for a broker whose address refuses connections.
     """
 
     def __init__(self, timeout_s: float, suspect_s: float) -> None:
@@ -54,7 +54,7 @@ class FailureDetector:
             self._ends_s[broker_id] = min(ends_s, now_s + left_s)
 
     def follow(self, alive: Mapping[int, int], now_s: float) -> None:
-        """Track these registrations and no others; new ones start with the full timeout.
+        """Set the brokers to monitor; a newly registered broker starts with the full timeout.
 
         Args:
             alive: The epoch of each registered broker. A new epoch starts a new timeout.
@@ -83,7 +83,7 @@ class FailureDetector:
         return sorted(each for each, ends_s in self._ends_s.items() if ends_s <= now_s)
 
     def end(self, broker_id: int, now_s: float) -> bool:
-        """Decide to fence a broker if its deadline has passed; return whether it has.
+        """Mark a broker for fencing if its keepalive deadline has passed; return True if so.
 
         No keepalive extends the registration afterwards: the fencing command may be applied at any
         later time.
@@ -94,7 +94,10 @@ class FailureDetector:
         return True
 
     def spare(self, broker_id: int, now_s: float) -> None:
-        """Undo `end` after a refused fencing: the broker has `suspect_s` to send a keepalive."""
+        """Resume monitoring a broker after the command to fence it was rejected.
+
+        This undoes `end`. The broker has `suspect_s` seconds to send a keepalive.
+        """
         self._ending.discard(broker_id)
         if broker_id in self._ends_s:
             self._ends_s[broker_id] = now_s + self.suspect_s

@@ -43,7 +43,7 @@ LEVEL = 0
 _NEXT_LEVEL = 1
 _REGISTER_KIND, _REGISTER_FIELDS = 2, 8
 _BROKERS_FIELD = {20: 5, 21: 4}
-"""Kind → position of a list of brokers that CreateTopic and AlterTopic no longer have."""
+"""The index of the obsolete broker list in CreateTopic and AlterTopic, by command number."""
 
 
 def convert(state: ClusterState, data: bytes) -> bytes:

@@ -50,7 +50,7 @@ _EVERYWHERE = ("monitor", "operate", "audit", ADMIN)
 _SEEN = ("cluster", "topic", "group", "transaction", "subject")
 """The kinds of resource that ``monitor`` and ``operate`` cover."""
 SOME_TOPIC = "some topic"
-"""A kind of resource that matches if the caller has the permission on any topic."""
+"""A pseudo resource kind for checking that the caller has a permission on at least one topic."""
 _INNER = "__"
 """The prefix of internal topics; a grant covers them only if it names the prefix."""
 _HOLDER = re.compile(rf"(?:{ROLE})?[A-Za-z0-9._-]{{1,100}}")
@@ -63,9 +63,9 @@ class Grant(NamedTuple):
     Attributes:
         right: ``read``, ``write``, ``manage``, ``monitor``, ``operate``, ``audit`` or ``admin``; or
             a role, ``role:NAME``, with all of that role's grants.
-        kind: ``topic``, ``group``, ``transaction``, ``user`` or ``subject`` for the first three;
-            else empty.
-        pattern: A name, or a prefix followed by ``*``; empty if ``kind`` is.
+        kind: The resource type of a ``read``, ``write`` or ``manage`` grant: ``topic``, ``group``,
+            ``transaction``, ``user`` or ``subject``. Empty for other rights.
+        pattern: A resource name, or a prefix followed by ``*``. Empty if ``kind`` is empty.
     """
 
     right: str
@@ -130,7 +130,10 @@ def parse_grant(text: str) -> Grant:
 def altered(
     before: Grants, holder: str, add: Iterable[tuple[str, ...]], remove: Iterable[tuple[str, ...]]
 ) -> dict[str, tuple[Grant, ...]]:
-    """Return all grants after a change of one user or role; raises as `security.alter_grants`."""
+    """Add and remove grants of one user or role, and return the grants of all of them.
+
+    The errors are those of `security.alter_grants`.
+    """
     if not is_holder(holder):
         raise RefusedError(ErrorCode.INVALID_REQUEST, f"{holder!r:.300} is not a valid user name")
     held = dict.fromkeys(before.get(holder, ()))
@@ -182,7 +185,7 @@ def is_admin(grants: Grants, user: str) -> bool:
 
 
 def may(grants: Grants, caller: Principal, operation: str, kind: str, name: str = "") -> bool:
-    """Whether the grants allow this; brokers and administrators may do everything.
+    """Whether grants allow the caller an operation; always true for brokers and administrators.
 
     Args:
         grants: The grants of every user and role.

@@ -32,7 +32,7 @@ def alter(state: ClusterState, command: c.AlterInSync) -> Changes:
 
 
 def alter_many(state: ClusterState, command: c.AlterInSyncs) -> Changes:
-    """Decide many requests independently: a refusal does not affect the others."""
+    """Validate many ISR changes independently, so that a rejected change affects no other."""
     electable = state.electable()
     changed: dict[str, dict[int, PartitionRecord]] = {}
     result = []
@@ -54,7 +54,11 @@ def alter_many(state: ClusterState, command: c.AlterInSyncs) -> Changes:
 
 
 def elect_by_logs(state: ClusterState, command: c.ElectByLogs) -> Changes:
-    """Elect the most up-to-date log of each unchanged partition with enough reported logs."""
+    """Elect the replica with the most up-to-date log in each listed partition.
+
+    A partition is skipped if it has changed since the logs were compared, or too few replicas
+    reported.
+    """
     electable = state.electable()
     changed: dict[str, dict[int, PartitionRecord]] = {}
     for name, number, partition_id, partition_epoch, logs in command.compared:
@@ -92,7 +96,9 @@ def _altered(state: ClusterState, command: c.AlterInSync, electable: Electable) 
     wanted = {broker_id for broker_id, _ in command.members}
     if command.leader not in wanted or not wanted <= set(record.replicas):
         raise RefusedError(
-            ErrorCode.INVALID_REQUEST, f"in-sync set {sorted(wanted)} of {record.replicas}"
+            ErrorCode.INVALID_REQUEST,
+            f"invalid in-sync set {sorted(wanted)}: it must include the leader,"
+            f" and be a subset of the replicas {record.replicas}",
         )
     for broker_id, epoch in command.members:
         if (

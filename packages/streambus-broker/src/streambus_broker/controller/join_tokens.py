@@ -28,8 +28,8 @@ def add(state: ClusterState, command: AddJoinToken) -> Changes:
     """Add a token, and drop the expired tokens.
 
     Raises:
-        RefusedError: The token names no broker, or an invalid or existing one; or there are too
-            many tokens.
+        RefusedError: The token lists no broker ids, an id is invalid or already in use, or there
+            are too many tokens.
     """
     tokens = {
         token_id: token

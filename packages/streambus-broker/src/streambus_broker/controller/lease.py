@@ -25,7 +25,10 @@ import math
 DRIFT = 0.1
 """How much faster one broker's clock may run than another's, as a fraction of a lease."""
 CONTROLLER_SHARE = 0.5
-"""The controller's own lease, as a share of the timeout; its successor waits as long."""
+"""The length of the controller's own lease, as a fraction of the broker timeout.
+
+A new controller waits this long before it fences the previous controller.
+"""
 NEVER_S = -math.inf
 
 
@@ -42,7 +45,10 @@ class Lease:
         self.until_s = NEVER_S
 
     def granted(self, requested_s: float, lasts_s: float) -> None:
-        """Extend the lease for the keepalive sent at ``requested_s``; 0 grants nothing."""
+        """Extend the lease from ``requested_s``, the time at which the keepalive was sent.
+
+        A ``lasts_s`` of 0 leaves the lease unchanged.
+        """
         if lasts_s > 0:
             self.until_s = max(self.until_s, requested_s + lasts_s * (1 - DRIFT))
 
@@ -63,7 +69,7 @@ class Leadership:
     """The controller's own lease: when a majority last confirmed its leadership.
 
     Args:
-        timeout_s: Silence after which a broker counts as dead.
+        timeout_s: Seconds without a keepalive after which a broker is considered dead.
     """
 
     __slots__ = ("_confirmed_s", "timeout_s")
@@ -74,7 +80,10 @@ class Leadership:
 
     @property
     def own_lease_s(self) -> float:
-        """How long the controller may act after it was confirmed, and its successor waits."""
+        """How long the controller may act after a majority has confirmed its leadership.
+
+        A new controller waits this long before it fences the previous controller.
+        """
         return self.timeout_s * CONTROLLER_SHARE
 
     def confirmed(self, requested_s: float) -> None:
@@ -86,7 +95,10 @@ class Leadership:
         self._confirmed_s = NEVER_S
 
     def holds(self, now_s: float) -> bool:
-        """Whether the controller may fence brokers; after a pause it has missed keepalives."""
+        """Whether the controller's own lease is valid, so that it may fence brokers.
+
+        A controller that was paused has missed keepalives, and would fence healthy brokers.
+        """
         return now_s < self._confirmed_s + self.own_lease_s
 
     def grant_s(self, now_s: float) -> float:

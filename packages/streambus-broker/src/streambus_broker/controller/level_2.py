@@ -19,14 +19,14 @@ if TYPE_CHECKING:
 def returned(
     record: PartitionRecord, broker_id: int, electable: Electable, *, is_short: bool, is_new: bool
 ) -> PartitionRecord:
-    """Apply a broker's report to one of its partitions.
+    """Update one partition of a broker that registers again, given any data loss it reports.
 
     Args:
         record: The partition; a broker that lost records has left its in-sync set already.
         broker_id: The broker that registers.
         electable: The brokers that may lead.
-        is_short: Whether the other in-sync replicas had more records. They may have left the set
-            since, so the last member stays.
+        is_short: Whether the other in-sync replicas had more records than this broker. They may
+            have left the ISR since, so the broker stays in the ISR if it is the last member.
         is_new: Whether it has a new directory. It then moves to the end of a leaderless partition's
             replicas, because an unclean election of level 1 takes the first live one.
     """

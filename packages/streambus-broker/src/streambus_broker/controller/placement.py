@@ -33,7 +33,7 @@ class Load:
 
     @property
     def site(self) -> str | int:
-        """Its failure domain, which should not hold two replicas of a partition."""
+        """The broker's failure domain. Two replicas of a partition should not share a domain."""
         return self.broker_id if self.rack is None else self.rack
 
 
@@ -58,11 +58,11 @@ def measure(
 
 
 def place(count: int, factor: int, loads: Sequence[Load], turn: int = 0) -> list[tuple[int, ...]]:
-    """Choose the replicas of new partitions; the loads are kept up to date.
+    """Choose the replicas of new partitions, and add them to ``loads``.
 
     Args:
         count: How many partitions.
-        factor: Replicas of each, from 1 to the number of brokers.
+        factor: The replication factor, from 1 to the number of brokers.
         loads: The brokers to choose from.
         turn: The starting point of the rotation that breaks ties.
     """
@@ -105,10 +105,10 @@ def reduce(
     in_sync: Collection[int] = (),
     live: Collection[int] = (),
 ) -> tuple[int, ...]:
-    """Take replicas away from the end, down to ``factor``; the leader stays.
+    """Shorten a replica list to ``factor`` replicas, from the end, but keep the leader.
 
-    Replicas outside ``live`` go first, even if they are in sync: they would block every commit.
-    Replicas outside ``in_sync`` go next: the move would wait for them.
+    Dead replicas are removed first, even if they are in sync, because they would block every
+    commit. Out-of-sync replicas are removed next, because the reassignment would wait for them.
     """
     ranked = sorted(replicas, key=lambda one: (one != leader, one not in live, one not in in_sync))
     return tuple(each for each in replicas if each in ranked[:factor])

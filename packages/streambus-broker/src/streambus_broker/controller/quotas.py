@@ -25,7 +25,10 @@ if TYPE_CHECKING:
     Quotas = Mapping[str, Mapping[str, int]]
 
 EVERYBODY = "*"
-"""The default quota, for users without a user or role quota; ``admin`` is exempt."""
+"""The name under which the default quota is stored.
+
+The default applies to users without a user or role quota, except ``admin``.
+"""
 NO_LIMIT = -1
 
 
@@ -50,7 +53,7 @@ class Quota:
 
 
 def parse_quota(values: Mapping[str, str | None]) -> tuple[tuple[str, int | None], ...]:
-    """Parse a user's text into the limits of a command; None removes a limit.
+    """Parse quota limits from text, for `AlterQuota`; a value of None removes a limit.
 
     Raises:
         RefusedError: A limit is unknown, or its value is invalid.

@@ -37,7 +37,7 @@ def check_target(target: tuple[int, ...], brokers: Collection[int]) -> None:
     if not target or len(set(target)) != len(target):
         raise RefusedError(
             ErrorCode.INVALID_REPLICATION_FACTOR,
-            f"replicas {list(target)}: name each broker once, and at least one",
+            f"invalid replicas {list(target)}: name at least one broker, and none twice",
         )
     unknown = [each for each in target if each not in brokers]
     if unknown:
@@ -53,7 +53,7 @@ def begin(
     electable: Electable,
     overrides: Overrides,
 ) -> PartitionRecord:
-    """Move to ``target``; a reassignment that is in progress is redirected.
+    """Start reassigning a partition to ``target``, replacing any reassignment in progress.
 
     Raises:
         RefusedError: The move would leave too few in-sync replicas, or too few live replicas.
@@ -117,7 +117,7 @@ def _only(record: PartitionRecord, live: Collection[int]) -> PartitionRecord:
 
 
 def _missing(before: PartitionRecord, after: PartitionRecord, overrides: Overrides) -> int:
-    """The number of in-sync replicas that would be missing after a step."""
+    """How many in-sync replicas a reassignment step would leave the partition short of."""
     need = min(election.min_in_sync_of(after, overrides), len(before.in_sync))
     left = after.proven if len(after.in_sync) < len(before.in_sync) else after.in_sync
     return max(0, need - len(left))
@@ -133,10 +133,10 @@ def _check_left(before: PartitionRecord, after: PartitionRecord, overrides: Over
 
 
 def target_of(record: PartitionRecord) -> tuple[int, ...]:
-    """The replicas after the move, without the leaving ones."""
+    """The replicas that the partition will have when its reassignment completes."""
     return tuple(each for each in record.replicas if each not in record.removing)
 
 
 def settled(record: PartitionRecord) -> tuple[int, ...]:
-    """The replicas before the move, without the added ones."""
+    """The replicas that the partition had before its current reassignment began."""
     return tuple(each for each in record.replicas if each not in record.adding)

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 def register(state: ClusterState, index: int, command: c.RegisterBroker) -> Changes:
-    """Begin a broker's registration.
+    """Register a broker, and start its new broker epoch.
 
     Raises:
         RefusedError: See the module's docstring.
@@ -114,10 +114,10 @@ def register(state: ClusterState, index: int, command: c.RegisterBroker) -> Chan
 
 
 def note_stamp(state: ClusterState, command: c.NoteStamp) -> Changes:
-    """Record the stamp of a broker's data directory.
+    """Record a data directory's generation number (stamp), which detects outdated copies.
 
     Raises:
-        RefusedError: Its registration has ended.
+        RefusedError: The broker's registration has ended.
     """
     broker = state.registered_broker(command.broker_id, command.epoch)
     return Changes(stamps=state.stamps | {broker.broker_id: command.stamp})
@@ -143,7 +143,7 @@ def _check_single(known: BrokerRecord, command: c.RegisterBroker) -> None:
 
 
 def _check_levels(state: ClusterState, command: c.RegisterBroker) -> None:
-    """Refuse a broker whose range of levels does not overlap another broker's."""
+    """Reject a broker that has no supported metadata level in common with another broker."""
     for each in state.brokers.values():
         if each.broker_id == command.broker_id:
             continue

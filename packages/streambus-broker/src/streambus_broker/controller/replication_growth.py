@@ -38,11 +38,11 @@ def will_grow(state: ClusterState) -> bool:
 def more_replicas(
     state: ClusterState, voters: Iterable[int], default_factor: int
 ) -> list[SetReplicationFactor]:
-    """The commands that add the replicas which topics lack in a grown cluster.
+    """Return the commands that raise replication factors after the cluster has grown.
 
     Args:
         state: The metadata.
-        voters: The brokers that vote on it.
+        voters: The voters of the metadata quorum.
         default_factor: The replication factor of new topics.
     """
     factor = _factor_min(state, voters, default_factor)
@@ -60,10 +60,10 @@ def more_replicas(
 def check_factor(
     state: ClusterState, voters: Iterable[int], default_factor: int, wanted: int
 ) -> None:
-    """Refuse a replication factor of the coordination log that `more_replicas` would raise again.
+    """Reject a replication factor for the coordination log that is too low.
 
     Raises:
-        RefusedError: ``wanted`` is such a factor.
+        RefusedError: The controller would automatically raise ``wanted`` again (`more_replicas`).
     """
     factor = _factor_min(state, voters, default_factor)
     if 1 <= wanted < factor:

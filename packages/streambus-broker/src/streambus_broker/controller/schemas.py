@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 BACKWARD = "BACKWARD"
 READWRITE = "READWRITE"
 ID_MAX = 2**31 - 1
-"""Records carry an id in four signed bytes."""
+"""The highest schema id: records store the id as a signed 32-bit integer."""
 _REFERENCE_BYTES = 100
 """The memory overhead of a reference, in addition to its two names."""
 
@@ -33,8 +33,8 @@ class Reference(NamedTuple):
 
     Attributes:
         name: The name used in the schema: a type, a file to import or an address.
-        subject: Where it is registered.
-        version: Which of the subject's versions it is.
+        subject: The subject of the referenced schema.
+        version: The version of the referenced schema.
     """
 
     name: str
@@ -52,8 +52,8 @@ class SchemaRecord(NamedTuple):
             written.
         text: The schema as it was registered; empty once it is deleted permanently.
         references: Other schemas that it uses.
-        more: Fields that are kept for clients and mean nothing to the broker: a JSON object, or
-            nothing.
+        more: Fields that are stored only for clients, such as ``metadata`` and ``ruleSet``, as a
+            JSON object; empty if there are none.
     """
 
     schema_id: int
@@ -78,7 +78,8 @@ class VersionRecord(NamedTuple):
     Attributes:
         number: Its number, from 1.
         schema_id: The schema's id.
-        deleted: Whether it is hidden; a record that names the id is still read.
+        deleted: Whether the version is soft-deleted. Records with its schema id can still be
+            decoded.
     """
 
     number: int
@@ -92,7 +93,8 @@ class SubjectRecord(NamedTuple):
     Attributes:
         versions: Its versions, by number.
         next_version: The next version number; numbers of deleted versions are not reused.
-        compatibility: The compatibility rule for new versions; empty if the registry's rule counts.
+        compatibility: The compatibility level for new versions; empty to use the registry's
+            default.
         mode: The subject's write mode; empty to use the registry's mode.
     """
 
@@ -119,7 +121,8 @@ class Schemas:
         records: Every schema, by id.
         ids: The id of each schema, by its digest; the first id if equal schemas have several, which
             happens after an import or if they refer to different subjects.
-        uses: For each id the subjects with a version of it, deleted ones included.
+        uses: For each schema id, the subjects that have the schema as a version, including
+            soft-deleted versions.
         size_bytes: The total size of all schemas, with their references and kept fields.
     """
 

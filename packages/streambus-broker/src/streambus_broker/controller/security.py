@@ -83,7 +83,10 @@ def set_password(state: ClusterState, command: SetPassword) -> Changes:
 
 
 def alter_credentials(state: ClusterState, command: AlterCredentials) -> Changes:
-    """Change some credentials of a user; raises as `as_set_password` and `set_password`."""
+    """Set or delete a user's SCRAM credentials for individual mechanisms.
+
+    The errors are those of `as_set_password` and `set_password`.
+    """
     return set_password(state, as_set_password(state.users, command))
 
 

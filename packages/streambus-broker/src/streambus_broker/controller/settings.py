@@ -70,7 +70,9 @@ _SINCE_REPORTS = frozenset({"group_retention_ms", *(PREFIX + key for key in BUIL
 
 
 def check_defaults(values: Mapping[str, Any]) -> None:
-    """Validate reported or decided defaults (`topic_defaults`).
+    """Validate the setting defaults that a broker reports or the cluster has adopted.
+
+    See `topic_defaults`.
 
     Raises:
         ValueError, SettingError: A key or a value is invalid.
@@ -83,7 +85,7 @@ def check_defaults(values: Mapping[str, Any]) -> None:
 def parse_cluster_settings(
     values: Mapping[str, str | None],
 ) -> tuple[tuple[str, int | str | None], ...]:
-    """Parse a user's text into the settings of a command.
+    """Parse cluster settings from text into typed values, for `SetClusterSettings`.
 
     Raises:
         RefusedError: A setting is unknown, or its value is invalid.

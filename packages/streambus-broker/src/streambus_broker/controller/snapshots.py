@@ -9,7 +9,7 @@ partitions. From that point, loading a snapshot is cheaper than replaying the lo
 from __future__ import annotations
 
 CHANGES_MIN = 500
-"""Fewer changes than this are replayed in a few hundredths of a second."""
+"""The fewest partition changes that justify a snapshot; fewer replay in tens of milliseconds."""
 
 
 def worth_a_snapshot(changes: int, partitions: int) -> bool:

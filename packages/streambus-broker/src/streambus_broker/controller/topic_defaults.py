@@ -38,10 +38,10 @@ BROKER_SETTINGS: dict[str, Value] = {
     key: settings_of(BrokerConfig)[key][1]
     for key in ("default_partitions", "default_replication_factor", "group_retention_ms")
 }
-"""Broker settings that the cluster decides by the same rules, and their built-in values."""
+"""Broker settings that are agreed cluster-wide like topic defaults, with their built-in values."""
 _ALL_BUILT_IN = BUILT_IN | BROKER_SETTINGS
 SETTING_NAMES = {key: PREFIX + key if key in BUILT_IN else key for key in _ALL_BUILT_IN}
-"""For each key of a report, the name of the broker setting and cluster setting."""
+"""Maps each key that brokers report to the name of the matching broker and cluster setting."""
 AT_CREATION = "min_insync_replicas"
 """This default is copied into a topic when the topic is created."""
 _LARGER_KEEPS_MORE = frozenset(
@@ -50,7 +50,7 @@ _LARGER_KEEPS_MORE = frozenset(
 
 
 class Report(NamedTuple):
-    """The flags of one broker.
+    """The ``default_*`` settings and the timeout that one broker has reported to the cluster.
 
     Attributes:
         storage_id: The data directory that the broker ran on; empty until its first report.
@@ -88,7 +88,7 @@ class TopicDefaults(NamedTuple):
         return self.reports.get(broker_id, _AWAITED).timeout_ms / 1000
 
     def with_report(self, broker_id: int, report: Report, members: Iterable[int]) -> TopicDefaults:
-        """Apply a broker's report.
+        """Return the topic defaults updated with the settings that a broker has reported.
 
         Args:
             broker_id: The broker that reports.
@@ -130,19 +130,23 @@ def _common(key: str, values: Collection[Value]) -> Value | None:
 
 
 def restored_value(key: str, saved: Value, present: Value) -> Value:
-    """The default for restored topics: the saved one, unless the target was set to keep more."""
+    """Choose a topic default after a restore.
+
+    The backup's value is used, unless this cluster was configured with a value that retains more
+    data.
+    """
     common = None if present == _ALL_BUILT_IN[key] else _common(key, (saved, present))
     return saved if common is None else common
 
 
 def in_force(settings: Mapping[str, Value], defaults: TopicDefaults) -> dict[str, Value]:
-    """The cluster's topic defaults; a setting that it has not decided is left out."""
+    """The cluster's effective topic defaults, omitting settings without an agreed value."""
     chosen = {key: settings[name] for key, name in SETTING_NAMES.items() if name in settings}
     return {**defaults.decided, **chosen}
 
 
 def conflicts(settings: Mapping[str, Value], defaults: TopicDefaults) -> dict[str, Value]:
-    """The settings that are reported but undecided, with the built-in values that apply."""
+    """The defaults on which brokers disagree, with the built-in values that apply instead."""
     decided = in_force(settings, defaults)
     return {
         key: value
@@ -162,5 +166,5 @@ def effective_settings(
 
 
 def of_topics(values: Mapping[str, Value]) -> dict[str, Value]:
-    """The values that are topic settings."""
+    """Filter a mapping of settings, keeping only the topic settings."""
     return {key: value for key, value in values.items() if key not in BROKER_SETTINGS}

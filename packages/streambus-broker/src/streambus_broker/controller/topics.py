@@ -119,7 +119,7 @@ def set_factor(state: ClusterState, command: c.SetReplicationFactor) -> Changes:
 
 
 def check_topic_name(name: str) -> None:
-    """Refuse a name that is empty, too long, ``.`` or ``..``, or holds other characters.
+    """Reject a topic name that is empty, too long, ``.`` or ``..``, or has illegal characters.
 
     Raises:
         RefusedError: The name is invalid.
@@ -137,7 +137,7 @@ def _check_count(state: ClusterState, wanted: int, added: int, partitions_max: i
     if not 1 <= wanted <= PARTITIONS_PER_TOPIC_MAX:
         raise RefusedError(
             ErrorCode.INVALID_PARTITIONS,
-            f"{wanted} partitions; a topic has 1 to {PARTITIONS_PER_TOPIC_MAX}",
+            f"a topic cannot have {wanted} partitions; use 1 to {PARTITIONS_PER_TOPIC_MAX}",
         )
     if state.partition_count + added > partitions_max:
         raise RefusedError(

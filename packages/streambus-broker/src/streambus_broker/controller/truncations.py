@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from streambus_broker.controller.records import TopicRecord
 
     Truncations = Mapping[int, tuple["Truncation", ...]]
-    """By partition id; epochs and offsets ascend."""
+    """The truncations of each partition, by partition id, sorted by epoch and offset."""
 
 TRUNCATIONS_LEVEL = 3
 
@@ -37,7 +37,7 @@ class Truncation(NamedTuple):
 
 
 def lost_from(known: Truncations, partition_id: int, leader_epoch: int) -> int | None:
-    """The offset from which the log of a leader epoch was lost; None if all of it survives."""
+    """The first offset lost to a truncation after ``leader_epoch``; None if nothing was lost."""
     later = (each for each in known.get(partition_id, ()) if each.leader_epoch > leader_epoch)
     return next((each.offset for each in later), None)
 

@@ -62,7 +62,7 @@ class Users(NamedTuple):
         return {used: known[used]} if known and used in known else known
 
     def still_has(self, user: str, keys: Mapping[str, ScramKeys]) -> bool:
-        """Tell whether none of these credentials of a user was changed or deleted."""
+        """Whether all the given credentials of a user still exist unchanged."""
         return keys.items() <= self.passwords.get(user, {}).items()
 
     def row(self) -> list[object]:

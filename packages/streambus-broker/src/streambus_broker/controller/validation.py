@@ -44,7 +44,7 @@ def check_command(command: c.Command) -> None:
             TopicSettings().overridden(of_topics(command.flags))
             check_defaults(command.flags)
             if not 0 <= command.timeout_ms <= HOUR_MS:
-                raise ValueError(f"a broker timeout of {command.timeout_ms} ms")
+                raise ValueError(f"a broker timeout of {command.timeout_ms} ms is out of range")
         case c.SetClusterSettings():
             chosen: dict[str, Any] = {key: new for key, new in command.settings if new is not None}
             ClusterSettings(**chosen)
@@ -53,7 +53,7 @@ def check_command(command: c.Command) -> None:
 
 
 def check_changes(changes: Changes) -> None:
-    """Check the changes that are built from nested rows, before the state adopts them.
+    """Validate the nested records in a command's changes before they are applied.
 
     Raises:
         Exception: Any error means that the command is malformed.
@@ -81,7 +81,7 @@ def _hints(kind: type) -> dict[str, Any]:
 
 
 def _fits(value: Any, hint: Any) -> bool:
-    """Whether a value that msgpack has decoded is of a type."""
+    """Whether a value decoded by msgpack matches a type hint."""
     if hint is int:
         return isinstance(value, int) and value <= INT64_MAX
     if hint is Any:

@@ -39,13 +39,13 @@ if TYPE_CHECKING:
     from streambus_raft import Membership, MemberStatus, Status
 
 VOTERS_MIN = 3
-"""The fewest voters that survive the loss of one."""
+"""The smallest number of voters that keeps a majority when one voter fails."""
 LAG_ENTRIES_MAX = 100
 """The most metadata entries that a learner may lag behind when it is promoted."""
 
 
 class Step(NamedTuple):
-    """The next change of votes: at most one of the three fields is set."""
+    """The next change to the quorum's voters; at most one of the three fields is set."""
 
     changes: tuple[Change, ...] = ()
     command: c.SetVote | c.ReplaceBroker | c.RemoveBroker | None = None
@@ -106,7 +106,7 @@ def pending(state: ClusterState, status: Status, broker: BrokerRecord) -> str | 
 
 
 def next_step(state: ClusterState, status: Status) -> Step:
-    """Decide the controller's next change of votes."""
+    """Decide the controller's next change to the membership of the metadata quorum."""
     if status.membership_pending:
         return NOTHING
     for broker in state.brokers.values():
@@ -121,7 +121,7 @@ def next_step(state: ClusterState, status: Status) -> Step:
 
 
 def _fill_voters(state: ClusterState, status: Status) -> Step:
-    """Request a vote for a learner, if the cluster can have three voters and has fewer."""
+    """Request a learner's promotion if the cluster could have three voters but has fewer."""
     membership, brokers = status.membership, state.brokers.values()
     if any(each.replaced_by != NO_BROKER for each in brokers):
         return NOTHING  # a replacement moves the votes itself
@@ -140,7 +140,7 @@ def _fill_voters(state: ClusterState, status: Status) -> Step:
 
 
 def _role_step(status: Status, broker: BrokerRecord) -> Step:
-    """The next step towards a broker's requested role."""
+    """Return the next step that makes a broker a voter or a learner, as requested."""
     number, membership = NodeId(broker.broker_id), status.membership
     known = status.members.get(number)
     if number not in membership.members():
@@ -161,7 +161,7 @@ def _role_step(status: Status, broker: BrokerRecord) -> Step:
 
 
 def _replace(state: ClusterState, status: Status, old: BrokerRecord) -> Step:
-    """The next step of a replacement."""
+    """Return the next quorum change needed to replace the broker ``old``."""
     left = list(held_by(state, old.broker_id))
     if left:
         placed = any(old.broker_id not in record.removing for _, _, record in left)
@@ -196,7 +196,7 @@ def _replace(state: ClusterState, status: Status, old: BrokerRecord) -> Step:
 
 
 def strangers(state: ClusterState, membership: Membership) -> list[NodeId]:
-    """Members of the group that were removed from the cluster."""
+    """Brokers that were removed from the cluster, but are still members of the Raft group."""
     return [
         each for each in membership.members() if each in state.removed and each not in state.brokers
     ]

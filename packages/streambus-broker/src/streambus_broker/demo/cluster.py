@@ -192,9 +192,10 @@ def local_addresses(count: int) -> list[str]:
 
 
 def _reserve(probe: socket.socket) -> None:
-    """Leave a connection of this port in TIME_WAIT: then only SO_REUSEADDR can bind it.
+    """Reserve a port by leaving a connection to it in TIME_WAIT.
 
-    Servers set that option, and probes bind without it.
+    Only a socket with SO_REUSEADDR can then bind the port. Brokers set that option, but the search
+    for free ports does not.
     """
     probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     probe.listen()

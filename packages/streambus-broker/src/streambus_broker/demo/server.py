@@ -13,7 +13,10 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 RUN_MODULE = (sys.executable, "-P", "-m")
-"""Runs a module. Without ``-P``, a ``random.py`` in the working directory would be imported."""
+"""The command prefix that runs a Python module.
+
+``-P`` keeps files in the working directory, such as a ``random.py``, from shadowing imports.
+"""
 _LOG_LINES_SHOWN = 20
 
 
@@ -73,7 +76,7 @@ class ServerProcess:
             )
 
     def wait_listening(self) -> None:
-        """Wait until the broker listens; raises as `start`."""
+        """Wait until the broker listens; raise `BrokerDiedError` if it exits first."""
         process = self._running()
         assert process.stdout is not None
         line = process.stdout.readline()

@@ -45,7 +45,7 @@ class Counts(NamedTuple):
 
 
 def summed(results: Iterable[Counted]) -> Counts:
-    """Add results up."""
+    """Sum the workers' results, and count the lines that were processed more than once."""
     lines = size_bytes = twice = 0
     ends: dict[int, int] = {}
     for partition, start, stop, counted_bytes in sorted(results):

@@ -89,7 +89,10 @@ def _service(name: str, more: dict[str, Any], labels: dict[str, str]) -> dict[st
 
 
 def _disruptions() -> dict[str, Any]:
-    """Allow one disrupted broker at a time; a pod is available once it is in sync (`_probes`)."""
+    """Build the PodDisruptionBudget, which allows one unavailable broker at a time.
+
+    A pod counts as available once its replicas are in sync (`_probes`).
+    """
     spec = {"maxUnavailable": 1, "selector": {"matchLabels": LABELS}}
     return _named("PodDisruptionBudget", "policy/v1", NAME, spec)
 
@@ -109,7 +112,10 @@ def _network() -> dict[str, Any]:
 
 
 def _monitor() -> dict[str, Any]:
-    """Set the job labels that alerts and dashboards expect; the default is the service name."""
+    """Build the Prometheus monitor, with the job labels that alerts and dashboards expect.
+
+    Without them, the job label would be the service name.
+    """
     job = f"streambus-{NAMESPACE}-{NAME}"
     endpoints = [
         {
@@ -135,7 +141,10 @@ def _probe(path: str, **more: int) -> dict[str, Any]:
 
 
 def _probes() -> dict[str, Any]:
-    """Each probe checks only this broker, so another broker's outage does not fail it."""
+    """Build the container's health probes.
+
+    Each probe checks only its own broker, so that another broker's outage does not fail it.
+    """
     return {
         # The next pod is not replaced until this broker's replicas are in sync. The probe succeeds
         # after ten minutes regardless; otherwise Kubernetes would kill the broker while it catches

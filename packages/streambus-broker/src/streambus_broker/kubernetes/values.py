@@ -1,4 +1,4 @@
-"""The options, with the same names and defaults for the command and for the chart."""
+"""The deployment values shared by ``streambus kubernetes`` and the Helm chart."""
 
 from __future__ import annotations
 
@@ -121,7 +121,7 @@ TOO_FEW_REPLICAS = (
     "replicas (%d) must be at least voters (%d), or 0 to stop the cluster;"
     " for a new cluster of one broker, set voters=1 too"
 )
-"""The error message of both the command and the chart."""
+"""The error message for ``replicas`` below ``voters``, shared by the command and the chart."""
 
 
 def type_of(name: str) -> ValueType:

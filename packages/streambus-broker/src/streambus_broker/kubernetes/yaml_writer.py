@@ -88,7 +88,7 @@ def write(documents: list[Any]) -> str:
 
 
 def _lines(part: Any, depth: int) -> Iterator[str]:
-    """The lines of a map or a list that is not empty."""
+    """Yield the YAML lines of a non-empty map or list."""
     margin = "  " * depth
     entries = part.items() if isinstance(part, dict) else (("-", each) for each in part)
     for key, each in entries:

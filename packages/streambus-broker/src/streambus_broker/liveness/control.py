@@ -34,13 +34,22 @@ _CHECK_INTERVAL_S_MIN = 0.05
 _STEP_S = 0.5
 """The interval of the controller's checks, unless a keepalive deadline comes earlier."""
 _IDLE_S = 1.0
-"""The check interval on non-controllers and single brokers; a controller change wakes the job."""
+"""The check interval on a broker that is not the controller, or is the only broker.
+
+A change of controller triggers a check immediately.
+"""
 _AWAY_S = 5.0
-"""A removed broker that rejoins responds within this time, and must not be dropped again."""
+"""How long a removed broker must be silent before it is dropped from the Raft group.
+
+A broker that is rejoining responds within this time, and must not be dropped again.
+"""
 _SUSPECT_S = 0.4
-"""The timeout of a suspected broker: long enough for two keepalives, if it is alive."""
+"""The keepalive timeout of a broker that is suspected dead; long enough for two keepalives."""
 _GROWN_MAX = 16
-"""Topics that get more replicas in one round; more would delay the fencing of dead brokers."""
+"""The most topics whose replication factor is raised in one round of the controller.
+
+More would delay the fencing of dead brokers.
+"""
 
 
 class Control:
@@ -279,7 +288,7 @@ class Control:
         )
 
     async def _grow(self) -> None:
-        """Give topics the replicas that a grown cluster needs."""
+        """Raise the replication factor of topics that were created when the cluster was smaller."""
         node, quorum = self._node, self._quorum
         factor = node.default_replication_factor()
 

@@ -1,4 +1,4 @@
-"""Reports this broker's topic defaults to the cluster, and logs overruled ones."""
+"""Reports this broker's topic defaults to the cluster, and logs any that the cluster overrides."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _IDLE_INTERVAL_S = 60.0  # a metadata change wakes the job earlier
 
 
 class DefaultsReporter:
-    """The job that keeps this broker's report in the metadata current.
+    """The background job that publishes this broker's ``default_*`` settings in the metadata.
 
     Args:
         node: This broker.
@@ -31,7 +31,7 @@ class DefaultsReporter:
         self._logged: dict[str, Value | None] = {}
 
     async def check(self) -> float | None:
-        """Report the flags if the metadata lacks them; return the seconds until the next check."""
+        """Publish the settings if the metadata lacks them; return seconds until the next check."""
         node, me = self._node, self._node.me
         if me is None or node.state.cluster.level < LEVEL_OF[ReportTopicDefaults]:
             return _IDLE_INTERVAL_S

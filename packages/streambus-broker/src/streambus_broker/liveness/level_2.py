@@ -26,7 +26,7 @@ _STAMP_S = 10.0
 
 
 async def find_short_logs(node: Node, quorum: MetadataQuorum) -> tuple[int, ...]:
-    """Return the ids of the partitions for which all responding members have more records."""
+    """Return the ids of the partitions in which this broker is behind all responding ISR peers."""
     mine = node.config.node_id
     held = [each for each in node.replicas.values() if mine in each.record.in_sync]
 
@@ -56,7 +56,11 @@ def _is_behind(replica: Replica, other: LogEnd) -> bool:
 
 
 async def stamp_periodically(node: Node, quorum: MetadataQuorum) -> None:
-    """Record stamps during writes, to detect an older directory copy; stop at level 3."""
+    """Periodically record a new generation number (stamp) for the data directory during writes.
+
+    This detects a later start from an outdated copy of the directory. The job ends at cluster level
+    3.
+    """
     end_offsets = None
     while not node.knows_latest or node.state.cluster.level <= LEVEL:
         now = sum(each.stored.log.next_offset for each in node.replicas.values())

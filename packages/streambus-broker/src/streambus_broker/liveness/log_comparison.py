@@ -1,7 +1,8 @@
-"""The controller compares the logs of a partition that has no live, proven member.
+"""Leader election for partitions where no live replica is known to have all committed records.
 
-It asks the live members where their logs end, and proposes the responses. The state machine elects
-the most up-to-date log (`controller.election`).
+The controller requests the log ends of the live ISR members, and proposes them in a metadata
+command. The state machine then elects the replica with the most up-to-date log
+(`controller.election`).
 """
 
 from __future__ import annotations
@@ -30,11 +31,11 @@ CHECK_INTERVAL_S = 0.1
 _IDLE_INTERVAL_S = 1.0
 _NO_REPLICA = -1
 _ELECTED_AT_ONCE = 2_000
-"""Partitions in one command: about a hundred kilobytes."""
+"""The most partitions in one election command, which is then about a hundred kilobytes."""
 
 
 class LogComparison:
-    """Elects leaders by their logs while this broker is the controller.
+    """Elects leaders by comparing replicas' log ends, while this broker is the controller.
 
     Args:
         node: This broker.
@@ -68,11 +69,16 @@ class LogComparison:
             for first in range(0, len(compared), _ELECTED_AT_ONCE):
                 command = ElectByLogs(tuple(compared[first : first + _ELECTED_AT_ONCE]))
                 count = await self._quorum.propose(command)
-                node.cluster_logger.info("elect", "leaders elected by their logs", partitions=count)
+                node.cluster_logger.info(
+                    "elect", "leaders elected by comparing replica logs", partitions=count
+                )
         return None
 
     def _find_waiting(self) -> list[Placed]:
-        """The leaderless partitions with enough live members; warn of those with too few."""
+        """Find leaderless partitions that have enough live ISR members for a log comparison.
+
+        A warning is logged for leaderless partitions that have too few.
+        """
         state = self._node.state
         alive, waiting, absent = state.live_brokers, [], set[int]()
         for topic in state.topics.values():
@@ -94,7 +100,7 @@ class LogComparison:
         return waiting
 
     async def _collect(self, waiting: Sequence[Placed]) -> dict[int, list[LogEnd]]:
-        """Ask all live members at once; return the logs by partition id."""
+        """Query the log ends of all live ISR members in parallel; return them by partition id."""
         requested: dict[int, list[int]] = {
             each: [] for each in sorted(self._node.state.live_brokers)
         }
@@ -118,7 +124,7 @@ class LogComparison:
 async def query_log_ends(
     node: Node, quorum: MetadataQuorum, broker_id: int, partition_ids: Sequence[int]
 ) -> dict[int, LogEnd]:
-    """Return where a broker's logs end, by partition id; nothing without a response."""
+    """Query a broker's log ends, by partition id; the result is empty if it does not respond."""
     request = ReplicaEndsRequest(node.config.node_id, node.state.index, tuple(partition_ids))
     if broker_id == node.config.node_id:
         response = await report_log_ends(node, quorum, request)
@@ -136,7 +142,11 @@ async def query_log_ends(
 async def report_log_ends(
     node: Node, quorum: MetadataQuorum, request: ReplicaEndsRequest
 ) -> ReplicaEndsResponse:
-    """Handle REPLICA_ENDS. With the sender's metadata applied, no deposed leader is followed."""
+    """Handle REPLICA_ENDS: return the end offsets and last epochs of this broker's replicas.
+
+    The broker first catches up with the sender's metadata, so that it no longer fetches from a
+    deposed leader.
+    """
     if node.state.index < request.metadata_index and not await quorum.catch_up(REQUEST_TIMEOUT_S):
         return ReplicaEndsResponse(ErrorCode.NO_QUORUM, quorum.why_no_quorum(), (), ())
     if node.storage.is_final:
@@ -150,7 +160,7 @@ async def report_log_ends(
 
 
 def end_of(replica: Replica | None) -> tuple[int, int]:
-    """The offset after the records that may be committed, and the epoch of the last one."""
+    """Return the end offset and last leader epoch of a replica's possibly committed records."""
     if replica is None:
         return _NO_REPLICA, NO_EPOCH
     end, leading = replica.stored.log.next_offset, replica.leading

@@ -1,8 +1,9 @@
-"""The data directory's state as reported at registration: a clean stop, or lost records.
+"""Determines whether this broker shut down cleanly or has lost records, for its registration.
 
-A stopping broker writes its incarnation after all its records. The tree recovers a prefix of its
-writes, so a directory with the registered incarnation has everything that the broker acknowledged.
-Any other directory is unproven (`controller.election`).
+At shutdown, a broker writes its incarnation id after all its records. The storage engine always
+recovers a prefix of its writes. So a data directory that contains the registered incarnation id has
+everything that the broker acknowledged. Any other directory may have lost records
+(`controller.election`).
 """
 
 from __future__ import annotations
@@ -26,10 +27,12 @@ if TYPE_CHECKING:
 
 
 def note_clean_stop(node: Node) -> None:
-    """Record a clean stop; call it once the broker acknowledges nothing more, and then sync.
+    """Write the clean-shutdown marker.
+
+    Call this after the broker has stopped acknowledging writes, and sync afterwards.
 
     Raises:
-        StorageError: It was not recorded.
+        StorageError: The marker could not be written.
     """
     if node.knows_latest and not node.storage.is_final:
         node.store.tree.put(CLEAN_STOP_KEY, node.incarnation)
@@ -76,7 +79,7 @@ async def with_losses(
 
 
 def _has_lost_records(node: Node) -> bool:
-    """Whether the directory is an older copy, or a repaired log still counts as in sync."""
+    """Whether the data directory is an outdated copy, or has a repaired log still in an ISR."""
     repaired = (node.replicas[each] for each in node.repaired.ids & node.replicas.keys())
     mine = node.config.node_id
     return node.stamps.is_older_copy or any(mine in each.record.in_sync for each in repaired)

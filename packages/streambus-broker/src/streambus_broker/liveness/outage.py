@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 CHECK_INTERVAL_S = 1.0
 WAIT_S_MAX = 5.0
-"""Shorter outages, such as elections and restarts, are not logged."""
+"""How long an outage must last to be logged; elections and restarts are shorter."""
 
 
 def why_apart(node: Node, quorum: MetadataQuorum) -> str | None:

@@ -42,7 +42,10 @@ _PAUSE_S = 0.05
 _EARLY_SHARE = 0.6
 """A keepalive may be sent early, after this fraction of the usual interval."""
 _DUPLICATE_TIMEOUTS = 4
-"""How many timeouts a duplicate node id is tolerated: it may be this broker's previous process."""
+"""How long registration is retried while the node id is in use, in broker timeouts.
+
+The id may still belong to this broker's previous process.
+"""
 
 
 def _bootstrap_command(random: Random) -> c.FormCluster:
@@ -129,15 +132,15 @@ class Registration:
             await set_or_later(self._due, pause_s)
 
     def send_if_due(self) -> None:
-        """Send the next keepalive now if it is nearly due: Raft's heartbeat has just come.
+        """Send the next keepalive early if it is nearly due; called on each Raft heartbeat.
 
-        So an idle broker wakes up once for both.
+        An idle broker then wakes up only once for the heartbeat and the keepalive.
         """
         if self._node.loop.time() >= self._early_s:
             self._due.set()
 
     async def _try_to_register(self) -> None:
-        """Register, or wait a moment; raises as `run` on a permanent refusal."""
+        """Try once to register, and back off on a failure; permanent errors raise as in `run`."""
         try:
             await self._register()
             self._refused_since_s = None
@@ -207,9 +210,10 @@ class Registration:
         self._refused_since_s = None
 
     def _find_controller(self, found: DescribeClusterResponse) -> None:
-        """Learn the address of a controller that joined or moved while this broker was away.
+        """Learn the address of a controller that joined or moved while this broker was offline.
 
-        The metadata log has that address. But the controller sends its log only after a response.
+        The address is in the metadata log, but the controller replicates that log only after this
+        broker has responded to it, which requires the address.
         """
         known = self._node.state.brokers.get(found.controller)
         for each in found.members:
@@ -219,7 +223,7 @@ class Registration:
                 )
 
     async def _announce_address(self, controller: int) -> None:
-        """Announce a new address: a broker cannot register until the controller reaches it."""
+        """Send this broker's new address to the controller, which needs it for registration."""
         link = self._quorum.transport.link(controller)
         if link is not None:
             request = AlterMemberRequest("moved", self._node.config.node_id, *self._node.advertised)
@@ -327,7 +331,7 @@ class Registration:
 
     @property
     def _lease_s_max(self) -> float:
-        """The longest lease for which every later controller waits."""
+        """The longest safe lease: any future controller waits this long before fencing."""
         reported_s = self._node.state.topic_defaults.timeout_s(self._node.config.node_id)
         return min(self._timeout_s, reported_s or math.inf)
 
@@ -353,7 +357,7 @@ class Registration:
             self._use_lease(known_s, self._lease_s_max * CONTROLLER_SHARE)
 
     def another_votes(self) -> None:
-        """Switch to a finite lease: another broker is about to become a voter."""
+        """Replace a sole voter's unlimited lease by a finite one before a second voter is added."""
         self.lease.shortened(self._node.steady_s(), self._control.leadership.own_lease_s)
         self._node.leads_until_s = self.lease.until_s
         self._due.set()  # to renew the lease in time

@@ -40,7 +40,7 @@ class Trials:
     """When to send a trial write to failed storage, and whether it has recovered. Pure.
 
     Attributes:
-        sound: A trial has passed since the last failure, or since the start.
+        sound: Whether a trial write has succeeded since the last failure, or since startup.
     """
 
     __slots__ = ("_due_s", "_passed_s", "_pause_s", "_trying", "sound")
@@ -62,7 +62,7 @@ class Trials:
         self._due_s = now_s + self._pause_s
 
     def begin(self, now_s: float) -> bool:
-        """Whether to start a trial now. Only one trial runs at a time."""
+        """Whether to start a trial write now. Only one trial write runs at a time."""
         if self.sound or self._trying or now_s < self._due_s:
             return False
         self._trying = True
@@ -145,7 +145,7 @@ class StorageWatch:
         return problem is not None
 
     async def _release_deleted(self) -> None:
-        """While space is low, flush after deletions: the write-ahead log still has the records."""
+        """If disk space is low, flush after deletions to free their write-ahead log space."""
         node, before = self._node, self._starts
         if not node.disk.is_low:
             self._starts = None
@@ -165,7 +165,7 @@ class StorageWatch:
                 self._node.storage.damaged(tree.background_error)
 
     def _hangs(self) -> bool:
-        """Whether a sync takes longer than a leader allows its followers.
+        """Whether a disk sync has been running for longer than a follower may lag.
 
         This counts checks, not time, so a paused process does not mistake the pause for a hang.
         """
@@ -206,12 +206,17 @@ class StorageWatch:
             node.durability.when_durable(sequence, ended)
 
     async def _report(self, command: c.SetReadOnly) -> None:
-        """Propose the change of the read-only mark; the next check retries a failure."""
+        """Propose setting or clearing the broker's read-only flag; the next check retries."""
         logger = self._node.cluster_logger
         try:
             await self._quorum.propose(command)
         except (RefusedError, UncertainError) as error:
-            logger.info("read_only", f"not reported yet: {error}", category="storage", sparse=True)
+            logger.info(
+                "read_only",
+                f"cannot report the storage state to the controller yet: {error}",
+                category="storage",
+                sparse=True,
+            )
             return
         if command.on:
             event = "storage refuses writes: leadership moves to other brokers if possible"

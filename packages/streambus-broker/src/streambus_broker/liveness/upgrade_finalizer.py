@@ -17,7 +17,7 @@ NEVER = -1
 
 
 class Finalizing:
-    """Raises the cluster's level automatically.
+    """Finalizes an upgrade automatically, by raising the cluster level after a delay.
 
     The time runs from when this controller first saw that every broker could go to a higher level.
     A new controller restarts the timer: an upgrade is finalized later rather than sooner.

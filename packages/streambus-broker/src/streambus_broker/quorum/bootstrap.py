@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 JOIN_TIMEOUT_S = 5.0
 JOIN_RETRY_FOR_S = 10.0
-"""How long a new broker waits for the cluster that it joins: both may be started at once."""
+"""How long a new broker retries joining a cluster, which may itself still be starting."""
 _JOIN_PAUSE_S = 0.2
 _FIRST_NODE_ID = 1
 
@@ -148,7 +148,7 @@ async def _bootstrap_or_rejoin(
 async def _cluster_of(
     voter: int, address: tuple[str, int], credentials: Credentials | None
 ) -> DescribeClusterResponse | None:
-    """A voter's description of its cluster; None if it has none, or does not respond."""
+    """Request a voter's cluster description; None if it has no cluster or does not respond."""
     try:
         async with query_member(address, credentials) as (link, response):
             has_cluster = link.broker_id == voter and (link.cluster_id or response.cluster_id)
@@ -160,7 +160,7 @@ async def _cluster_of(
 async def _query_members(
     config: BrokerConfig, credentials: Credentials | None, logger: Logger
 ) -> Origin:
-    """Ask the cluster to join for its members; wait for it if it is still starting."""
+    """Fetch the members of the cluster named by ``join``, retrying while it is starting."""
     address, loop = config.join, asyncio.get_running_loop()
     ends_s, reported = loop.time() + JOIN_RETRY_FOR_S, False
     while True:

@@ -35,8 +35,9 @@ async def inspect(directory: DataDirectory, config: BrokerConfig) -> None:
     """Refuse a directory that this broker must not use, without changing it.
 
     Raises:
-        DataDirectoryError: It is another broker's or of an unknown format, lacks one of its
-            trees, holds another store, or belongs to a cluster that needs a full stop.
+        DataDirectoryError: The directory belongs to another broker, has an unknown format, lacks
+            ``meta`` or ``data``, or contains a foreign store. Also raised if all brokers must be
+            stopped for the upgrade.
     """
     found = Format.NONE
     has_data = directory.has_tree("data")

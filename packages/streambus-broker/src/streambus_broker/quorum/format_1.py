@@ -47,7 +47,7 @@ if TYPE_CHECKING:
     from streambus_storage import LSMTree
 
 _MIGRATED = 2
-"""The format that a migrated directory names, so that release d22ac96 refuses it."""
+"""The format version written to a migrated directory, so that release d22ac96 refuses it."""
 _CLUSTER_KEY, _TOPIC_PREFIX, _TOPIC_END = b"cluster", b"topic/", b"topic0"
 _PROBE_TIMEOUT_S = 2.0
 
@@ -119,7 +119,7 @@ def check_single(meta: LSMTree, data: LSMTree | None, config: BrokerConfig) -> N
 
 
 def migrate(meta: LSMTree, data: LSMTree, config: BrokerConfig, random: Random) -> None:
-    """Make a single broker's directory the only voter of a cluster with the same id.
+    """Migrate a standalone broker's directory to a single-voter cluster, keeping the cluster id.
 
     Raises:
         StoredStateError: As `read_single`; nothing was changed.

@@ -30,10 +30,10 @@ _SCRUB_KEY = b"cluster/scrubbed"
 _REPAIR_KEY = b"cluster/repaired"
 _CLUSTER_KEY = b"cluster/id"
 RECOVERING_KEY = b"cluster/recovering"
-"""Present while `streambus recover` rewrites the directory."""
+"""A key that exists in the metadata tree only while `streambus recover` rewrites the directory."""
 _OWN, _OWN_END = b"cluster/", b"cluster0"
 FORMAT_KEY = b"format"
-"""Present in the directories of single brokers of format 1."""
+"""A key that exists in the metadata tree of a standalone broker's format 1 directory."""
 REPLACE_REMEDY = (
     "keep it; if other brokers hold its partitions, start this one with an empty directory, and it"
     " is rebuilt from its peers; otherwise restore a copy or a backup"
@@ -41,7 +41,7 @@ REPLACE_REMEDY = (
 
 
 class Format(Enum):
-    """The kinds of data directories; `format_1` has the two of release d22ac96."""
+    """The formats of a data directory; `format_1` handles the two written by release d22ac96."""
 
     NONE = auto()
     SINGLE_1 = auto()
@@ -169,7 +169,7 @@ def _decode(stored: bytes, path: str, node_id: int | None) -> Identity:
 def keep_group(
     meta: LSMTree, data: LSMTree, identity: Identity, group: str, founders: tuple[int, ...]
 ) -> None:
-    """Store the identity where it is missing: in a new directory, or after a repair."""
+    """Write the identity to the trees that lack it, in a new directory or after a repair."""
     if data.get(_DATA_KEY) != identity.storage_id:
         data.put(_DATA_KEY, identity.storage_id, sync=True)
     if not identity.group:
@@ -184,7 +184,10 @@ def identity_entry(identity: Identity) -> tuple[bytes, bytes]:
 def replace_identity(
     batch: WriteBatch, identity: Identity, cluster_id: str, damaged: list[str]
 ) -> None:
-    """Add the writes that move a directory to a recovered cluster, which knows of its damage."""
+    """Add writes to ``batch`` that make the directory a member of a recovered cluster.
+
+    They also clear the corruption marker, because the recovery has taken the damage into account.
+    """
     batch.put(*identity_entry(identity))
     batch.put(_CLUSTER_KEY, cluster_id.encode())
     batch.put(_REPAIR_KEY, msgpack.packb(damaged))
@@ -206,7 +209,7 @@ def noted_cluster_id(meta: LSMTree) -> str:
 
 
 def read_own(meta: LSMTree) -> dict[bytes, bytes]:
-    """Read the entries that the metadata tree holds beside the quorum's log."""
+    """Read the metadata tree's entries that are not part of the Raft log."""
     return dict(meta.scan(_OWN, _OWN_END))
 
 
@@ -231,15 +234,16 @@ def last_scrub_ms(meta: LSMTree) -> int | None:
 
 
 def note_repair(meta: LSMTree, data: LSMTree, damaged: list[str], scrubbed_ms: int) -> None:
-    """Distrust the records once after each `storage repair`: it leaves gaps, or a shorter log.
+    """Mark all local logs as possibly incomplete, once after each `storage repair`.
 
-    Its broker leaves every in-sync set, and copies its logs again (`partitions.repaired`).
+    A repair can leave gaps or shorten a log. So the broker leaves every ISR, and replicates its
+    logs again (`partitions.repaired`).
 
     Args:
         meta: The metadata tree.
         data: The data tree.
-        damaged: The names of the damaged files that repairs have left in that tree.
-        scrubbed_ms: A time of the last scrub that makes the next one due.
+        damaged: The names of the damaged files that repairs have left in the data tree.
+        scrubbed_ms: The value to store as the last scrub time, early enough that a scrub is due.
 
     Raises:
         StorageError: The trees cannot be read or written.
@@ -257,15 +261,16 @@ def has_new_repair(meta: LSMTree, damaged: list[str]) -> bool:
 
 
 def has_damage(meta: LSMTree) -> bool:
-    """Whether `note_damage` has marked this directory."""
+    """Whether the data directory has been marked as corrupt by `note_damage`."""
     return meta.get(_DAMAGE_KEY) is not None
 
 
 def note_damage(meta: LSMTree, problem: str) -> None:
-    """Mark this directory as corrupt, so that every later start refuses it.
+    """Mark this directory as corrupt, so that the broker refuses to start on it.
 
-    A broker that merely stopped would come back, count as in sync and be elected, with records that
-    it cannot read. If the note cannot be stored either, every start finds the damage again.
+    Without the marker, a restarted broker would count as in sync, and could be elected although it
+    cannot read its records. If the marker cannot be written, every start detects the corruption
+    again.
     """
     with contextlib.suppress(StorageError):
         meta.put(_DAMAGE_KEY, problem.encode(), sync=True)

@@ -29,9 +29,9 @@ _PAUSE_S = 0.2
 
 
 def seeds(config: BrokerConfig, group: str) -> list[tuple[str, int]]:
-    """Where a broker asks to be added to a quorum; empty if it is a member from the start.
+    """The addresses to which a broker sends its join request; empty for an initial voter.
 
-    A recovery removes the lost initial voters, so they have to ask the other ``voters``.
+    An initial voter that `streambus recover` has removed must rejoin through the other ``voters``.
     """
     if config.join:
         return [split_address(config.join)]

@@ -82,7 +82,7 @@ class LogGapError(StorageError):
 
 
 class TreeLogStorage:
-    """``LogStorage`` and ``SelfSyncing`` of streambus_raft; see the module.
+    """Stores the Raft log in an LSM tree; implements ``LogStorage`` and ``SelfSyncing``.
 
     Args:
         tree: The ``meta`` tree; the caller closes it.
@@ -91,7 +91,7 @@ class TreeLogStorage:
             does not cover: later entries could give a topic the partition ids of a lost one.
 
     Attributes:
-        has_gap: Whether ``salvage`` has met a gap.
+        has_gap: Whether a missing entry was found while the log was opened with ``salvage``.
         clock: Measures syncs, in seconds.
         synced_in: Called with the duration of each background sync, by the thread that syncs.
 
@@ -144,7 +144,7 @@ class TreeLogStorage:
             self._start_term = Term(term)
 
     def _load_entries(self) -> bool:
-        """Read the entries up to the first gap; return whether these are all."""
+        """Load the log entries up to the first missing index; return True if none is missing."""
         # A repair without a manifest can bring compacted entries back.
         for key, value in self._tree.scan(_entry_key(self._start_index + 1), _LOG_END):
             index = int.from_bytes(key[len(_LOG) :], "big")
@@ -157,7 +157,7 @@ class TreeLogStorage:
     # --- reading -------------------------------------------------------------------------------
 
     def state(self) -> StorageState:
-        """See ``LogReader``."""
+        """Return the persistent Raft state; see ``LogReader``."""
         return StorageState(
             self._id,
             self._hard,
@@ -168,15 +168,15 @@ class TreeLogStorage:
         )
 
     def first_index(self) -> int:
-        """See ``LogReader``."""
+        """Return the index of the first log entry; see ``LogReader``."""
         return self._start_index + 1
 
     def last_index(self) -> int:
-        """See ``LogReader``."""
+        """Return the index of the last log entry; see ``LogReader``."""
         return self._start_index + len(self._entries)
 
     def term(self, index: int) -> Term:
-        """See ``LogReader``."""
+        """Return the term of the entry at an index; see ``LogReader``."""
         if index == self._start_index:
             return self._start_term
         if index < self._start_index:
@@ -193,7 +193,7 @@ class TreeLogStorage:
         return self.term(index)
 
     def entries(self, start: int, stop: int, bytes_max: int) -> list[Entry]:
-        """See ``LogReader``."""
+        """Read a range of log entries; see ``LogReader``."""
         if start <= self._start_index:
             raise CompactedError(start, self.first_index())
         if stop - 1 > self.last_index() or start >= stop:
@@ -202,11 +202,11 @@ class TreeLogStorage:
         return limit_bytes(self._entries[low : low + stop - start], bytes_max)
 
     def snapshot(self) -> SnapshotMeta:
-        """See ``LogReader``."""
+        """Return the latest snapshot's metadata; see ``LogReader``."""
         return self._snapshot
 
     def read_snapshot(self, meta: SnapshotMeta, offset: int, bytes_max: int) -> bytes:
-        """See ``LogReader``."""
+        """Read a chunk of a snapshot; see ``LogReader``."""
         if meta != self._snapshot:
             raise SnapshotGoneError(f"the snapshot at {meta.index} is no longer there")
         return self._data[offset : offset + bytes_max]
@@ -214,7 +214,7 @@ class TreeLogStorage:
     # --- writing -------------------------------------------------------------------------------
 
     def write(self, write: Write) -> None:
-        """See ``LogStorage``."""
+        """Apply one of Raft's writes atomically; see ``LogStorage``."""
         batch = WriteBatch()
         if write.hard_state is not None:
             batch.put(_HARD, pack_value(write.hard_state))
@@ -245,7 +245,7 @@ class TreeLogStorage:
             self._entries += write.entries
 
     def _drop_partial(self) -> None:
-        """Drop the pieces of a damaged snapshot: the next transfer has to start over."""
+        """Discard the received chunks of a corrupt snapshot, so that its transfer starts over."""
         batch = WriteBatch()
         batch.delete(_PARTIAL)
         batch.delete(_PARTIAL_DATA)
@@ -262,7 +262,7 @@ class TreeLogStorage:
     def save_snapshot(
         self, index: int, membership: Membership, chunks: Iterable[bytes]
     ) -> SnapshotMeta:
-        """See ``LogStorage``."""
+        """Store a snapshot of the state machine; see ``LogStorage``."""
         term = self.term(index)
         data = b"".join(chunks)
         meta = SnapshotMeta(index, term, membership, len(data), _checksum(data))
@@ -275,7 +275,7 @@ class TreeLogStorage:
         return meta
 
     def compact(self, index: int) -> None:
-        """See ``LogStorage``."""
+        """Discard log entries that a snapshot covers; see ``LogStorage``."""
         if index > self._snapshot.index:
             raise StorageError(f"no snapshot covers the log up to {index}")
         if index <= self._start_index:
@@ -333,14 +333,14 @@ class TreeLogStorage:
             raise StorageError(f"the metadata log cannot be written: {exc}") from exc
 
     def sync(self) -> None:
-        """See ``LogStorage``."""
+        """Make all earlier writes durable; see ``LogStorage``."""
         try:
             self._tree.sync()
         except TreeError as exc:
             raise StorageError(f"the metadata log cannot be synced: {exc}") from exc
 
     def sync_soon(self, done: Callable[[StorageError | None], None]) -> None:
-        """See ``SelfSyncing``."""
+        """Sync in the background, then call ``done``; see ``SelfSyncing``."""
         began_s = self.clock()
 
         def synced(error: TreeError | None) -> None:
@@ -363,7 +363,7 @@ class TreeLogStorage:
 
 
 def begin_with_snapshot(batch: WriteBatch, index: int, membership: Membership, data: bytes) -> None:
-    """Add the writes that replace a tree's log by a committed snapshot of the first term."""
+    """Add writes to ``batch`` that replace the Raft log with a committed first-term snapshot."""
     batch.delete(_LOSS)
     _put_snapshot(SnapshotMeta(index, Term(1), membership, len(data), _checksum(data)), data, batch)
     batch.put(_HARD, pack_value(HardState()._replace(term=Term(1), commit=index)))
@@ -372,7 +372,7 @@ def begin_with_snapshot(batch: WriteBatch, index: int, membership: Membership, d
 def _with_pieces(
     partial: SnapshotMeta | None, received: bytearray, pieces: Iterable[SnapshotPiece]
 ) -> tuple[SnapshotMeta, bytearray]:
-    """Return a partial snapshot extended by more pieces; the arguments are not changed."""
+    """Return a partly received snapshot with more chunks appended, leaving the inputs unchanged."""
     received = bytearray(received)
     for piece in pieces:
         if piece.offset == 0:

@@ -36,25 +36,32 @@ if TYPE_CHECKING:
 _PAUSE_S_MIN, _PAUSE_S_MAX = 0.05, 0.4
 _TIMEOUT_S = 2.0
 _PROBE_S, _PROBE_TIMEOUT_S = 1.0, 1.0
-"""A connection can die without either end being told, for instance when a firewall forgets it.
-Messages are not answered on the connection that carries them, and TCP needs a quarter of an hour to
-notice. Without probes the leader could not reach the node for so long."""
+"""The interval and the timeout of the probes that detect dead connections.
+
+A connection can die silently, for instance when a firewall drops its state. Raft replies arrive on
+a different connection, and TCP needs a quarter of an hour to notice. Without probes the leader
+could not reach the node during that time.
+"""
 _RESPONSES = (HeartbeatReply, AppendReply)
-"""Replies prove that the outgoing connection works, although they arrive on the incoming one."""
+"""The reply types that prove that the outgoing connection to their sender works.
+
+The replies themselves arrive on the incoming connection.
+"""
 _ORDERS = (AppendRequest, Heartbeat)
 """The messages with which a leader changes or commits another node's log."""
 _FORWARD, _REFUSED, _CORE = b"f", b"r", b"c"
 
 
 class RaftTransport:
-    """``Transport`` of streambus_raft; see the module.
+    """Sends Raft messages over inter-broker connections; implements ``Transport``.
 
     Args:
         node_id: This node.
-        group: The name that the members have in common.
-        cluster_id: Tells the cluster's id once it is known.
+        group: The name of the Raft group.
+        cluster_id: Returns the cluster id; empty while it is unknown.
         gone: Called with a node whose connection broke and whose address refuses new ones.
-        may_lead: Tells whether this node's log is of a cluster, while its own id is unknown.
+        may_lead: Returns whether the local log belongs to the cluster with a given id. Used while
+            this node does not know its own cluster id.
         handshake: Checks a new connection before it is used; raises `PeerError` to reject it.
         complain: Called once for each reason why a node cannot be reached.
         credentials: This broker's certificates; None connects without TLS.
@@ -67,7 +74,7 @@ class RaftTransport:
         superseded: Called when a node belongs to a cluster that has replaced this one.
         awake: Called when messages of another node arrive, so that other work can share the
             wake-up.
-        admits: Tells whether an arriving message is delivered.
+        admits: Returns whether an incoming message should be passed to Raft.
         acknowledging: Called with the index up to which this node is about to acknowledge entries.
     """
 
@@ -116,13 +123,13 @@ class RaftTransport:
             self._dial(node_id)
 
     def learn_peer(self, node_id: int, address: tuple[str, int], epoch: int) -> None:
-        """Set a node's address from a registration that the local metadata lacks yet."""
+        """Set a node's address from a registration that is not in the local metadata yet."""
         if epoch >= self.learned_epoch(node_id):
             self._epochs[node_id] = epoch
             self.set_peer(node_id, address)
 
     def learned_epoch(self, node_id: int) -> int:
-        """The registration whose address `learn_peer` has set; -1 for none."""
+        """The broker epoch of the address that `learn_peer` last set for a node; -1 for none."""
         return self._epochs.get(node_id, -1)
 
     def address_of(self, node_id: int) -> tuple[str, int] | None:
@@ -149,11 +156,11 @@ class RaftTransport:
         return node_id in self._links
 
     def link(self, node_id: int) -> PeerConnection | None:
-        """The connection to a node, for small requests beside the messages."""
+        """Return the Raft connection to a node, which may also carry small requests."""
         return self._links.get(node_id)
 
     async def link_within(self, node_id: int, wait_limit_s: float) -> PeerConnection | None:
-        """As `link`, but wait for a connection: either node may have started only now."""
+        """Return the connection to a node, waiting for it in case either node has just started."""
         for _ in range(round(wait_limit_s / _PAUSE_S_MIN)):
             if node_id in self._links:
                 break
@@ -166,7 +173,7 @@ class RaftTransport:
 
     @asynccontextmanager
     async def running(self, receiver: Receiver) -> AsyncIterator[None]:
-        """See ``Transport``."""
+        """Run the transport while the context is open; see ``Transport``."""
         self._receiver = receiver
         for node_id in list(self._addresses):
             self._dial(node_id)
@@ -182,7 +189,7 @@ class RaftTransport:
                 await asyncio.gather(*tasks, return_exceptions=True)
 
     def send(self, to: NodeId, messages: Sequence[PeerMessage]) -> None:
-        """See ``Transport``."""
+        """Send messages to a node, or drop them if it is unreachable; see ``Transport``."""
         link = self._links.get(to)
         for message in messages:
             if isinstance(message, AppendReply) and not message.rejected:
@@ -198,7 +205,7 @@ class RaftTransport:
         self.metrics.bytes_sent += sum(map(len, encoded))
 
     def _is_foreign(self, other: str, messages: Sequence[PeerMessage]) -> bool:
-        """Whether a node with this cluster id must not get the messages.
+        """Whether to withhold messages because the peer belongs to a different cluster.
 
         Empty directories with the same ``voters`` bootstrap a new cluster under the old quorum's
         name. Their brokers may have connected to a survivor of the old cluster before the new

@@ -30,7 +30,10 @@ if TYPE_CHECKING:
 _POSITION = struct.Struct(">QQ")
 """(term, index) of an entry; such pairs compare as Raft compares logs."""
 _SYNC_DELAY_S = 0.1
-"""The mark is synced after this time, unless records were synced first. Nothing waits for that."""
+"""The delay before the last acknowledged metadata position is synced to the data tree.
+
+A sync of records may persist the position earlier. No request waits for this sync.
+"""
 
 
 def stored_mark(data: LSMTree) -> tuple[int, int]:
@@ -64,24 +67,28 @@ class VoteFloor:
 
     @property
     def is_log_short(self) -> bool:
-        """Whether the log had lost entries at the start, and the broker has not registered yet."""
+        """Whether metadata entries were missing at startup and the broker has yet to register."""
         return self._floor is not None
 
     def note(self, index: int) -> None:
-        """Raise the mark to an entry that is being acknowledged or applied."""
+        """Record in the data tree that a metadata entry is being acknowledged or applied."""
         log = self._log
         index = min(index, log.last_index())
         if index >= log.first_index() - 1 and (log.term(index), index) > self._mark:
             self._write((log.term(index), index))
 
     def caught_up(self) -> None:
-        """Vote freely again: a registration of this process is committed and applied."""
+        """Lift the voting restriction, once this process's registration has been applied."""
         if self._floor is not None:
             self._floor = None
             self._write(self._end())
 
     def admits(self, message: PeerMessage) -> bool:
-        """Whether to pass a message to Raft; False if it could elect a log below the floor."""
+        """Whether to pass a message to Raft.
+
+        The result is False if the message could elect a candidate that lacks entries which this
+        broker has acknowledged.
+        """
         if self._floor is None or self._end() >= self._floor:
             return True
         candidate: tuple[int, int]

@@ -1,4 +1,4 @@
-"""Surveys a stopped broker's data directory without changing it."""
+"""Reads a stopped broker's data directory into a summary (`Survey`), without changing it."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from streambus_storage import LSMTree
 
 SURVEYS_KEY = b"recovery/surveys"
-"""In the metadata tree: the surveys from which the directory's last recovery was planned."""
+"""The metadata tree key that stores the inputs (surveys) of the directory's last recovery."""
 _MARK_IDS_FROM = 1 << 60  # tree-wide keys look like marks of ids from here on
 _UNREADABLE = (
     "leave it out; if it is damaged and you need it, copy it, and run `streambus storage repair`"
@@ -51,13 +51,13 @@ _UNREADABLE = (
 
 
 class Survivor(NamedTuple):
-    """A surveyed directory on this machine.
+    """The data directory of a surviving broker on this machine, and a summary of its contents.
 
     Attributes:
         directory: The directory.
         doors: Its file system.
-        survey: Its state. After a recovery this stays the former state until the new cluster has
-            run, so that the recovery can be repeated.
+        survey: The summary. After a recovery it still describes the state before the recovery,
+            until the new cluster has run. So the recovery can be repeated.
         interrupted: All surveys of a recovery that was interrupted here; otherwise empty.
     """
 
@@ -68,7 +68,7 @@ class Survivor(NamedTuple):
 
 
 def read_survivor(path: str, environment: Environment) -> Survivor:
-    """Survey a directory.
+    """Read a stopped broker's data directory, and summarize its metadata and logs.
 
     Raises:
         DataDirectoryError: It is in use, cannot be read, or does not belong to a cluster.
@@ -88,7 +88,7 @@ def read_survivor(path: str, environment: Environment) -> Survivor:
 def survey_trees(
     directory: DataDirectory, environment: Environment, meta: LSMTree, data: LSMTree
 ) -> Survivor:
-    """Survey the open trees of a directory; call it within `translated`."""
+    """Summarize a directory's open metadata and data trees; call it within `translated`."""
     path, damaged = directory.path, directory.damaged_files()
     identity = read_identity(meta, data, path, repaired=bool(damaged))
     if identity is None:
@@ -128,7 +128,7 @@ def survey_trees(
 
 
 def open_log(store: LogStore, partition_id: int) -> ReplicaLog:
-    """Open a replica by its id alone: the metadata may not know it."""
+    """Open a replica by partition id, even if the partition is missing from the metadata."""
     replica = ReplicaLog(PartitionLog("id", partition_id, partition_id, TopicSettings()), store)
     replica.recover()
     return replica
@@ -152,7 +152,7 @@ def translated(path: str, problem: str, remedy: str) -> Iterator[None]:
 
 
 def _unstarted_recovery(meta: LSMTree, data: LSMTree, log: TreeLogStorage) -> tuple[Survey, ...]:
-    """The surveys of the last recovery, unless the new cluster has run since."""
+    """Return the stored inputs of the last recovery, unless the recovered cluster has run since."""
     stored = meta.get(SURVEYS_KEY)
     # A recovery writes its snapshot in term 1, and the first election raises the term.
     # The data tree's mark shows that even if the metadata log has been cut.

@@ -35,21 +35,21 @@ if TYPE_CHECKING:
     from streambus_raft import Membership
 
 PARTITIONS_AHEAD = 1_000_000
-"""Partition ids that the lost brokers can have issued without the survivors."""
+"""An upper bound on the partition ids that lost brokers allocated unknown to the survivors."""
 _DIGEST_DIGITS = 12
 
 
 class Plan(NamedTuple):
-    """A recovery.
+    """The plan for rebuilding a cluster from its surviving brokers.
 
     Attributes:
         surveys: The survivors, by node id.
         newest: The survivor with the most recent metadata.
-        former: That metadata.
+        former: The metadata of ``newest`` before the recovery.
         state: The new cluster's metadata.
         group: The name of the new quorum.
         membership: Its voters and learners.
-        choices: Every partition, by id.
+        choices: The leader and the replicas chosen for each partition, by partition id.
     """
 
     surveys: dict[int, Survey]
@@ -80,10 +80,10 @@ class Plan(NamedTuple):
 
 
 def make_plan(given: Iterable[Survey]) -> Plan:
-    """Plan a recovery; the order of the surveys and repetitions do not matter.
+    """Plan a recovery from the survivors' surveys, ignoring their order and any duplicates.
 
     Raises:
-        RecoveryError: The surveys are not those of different members of one cluster.
+        RecoveryError: The surveys do not describe distinct members of a single cluster.
     """
     surveys = _by_node(given)
     newest = max(surveys.values(), key=lambda each: each.position)
@@ -140,7 +140,7 @@ def _by_node(given: Iterable[Survey]) -> dict[int, Survey]:
 
 def _check_members(state: ClusterState, surveys: Mapping[int, Survey]) -> None:
     if state.cluster.level > LEVEL_MAX:
-        problem = f"the cluster is at level {state.cluster.level}, beyond this release"
+        problem = f"the cluster is at level {state.cluster.level}, too new for this release"
         raise RecoveryError(problem, "use the release that its brokers ran")
     if unknown := surveys.keys() - state.brokers.keys():
         problem = f"broker {min(unknown)} is not a member according to the most recent metadata"
@@ -182,7 +182,10 @@ def _skip_ids(state: ClusterState, surveys: Mapping[int, Survey]) -> None:
 
 
 def _placed(state: ClusterState, topic: TopicRecord, choices: Mapping[int, Choice]) -> TopicRecord:
-    """Make each chosen log the only in-sync replica: it is elected when its broker registers."""
+    """Assign a topic's partitions to the survivors, with the chosen replica as the whole ISR.
+
+    That replica is elected leader when its broker registers.
+    """
     partitions = tuple(
         PartitionRecord(
             record.partition_id,

@@ -36,7 +36,7 @@ class Choice(NamedTuple):
         topic: Its topic.
         partition: Its number in the topic.
         status: How complete its log is.
-        leader: The broker whose log counts.
+        leader: The broker whose log becomes the authoritative copy.
         replicas: The brokers that keep it.
         log: The leader's log.
     """
@@ -52,7 +52,11 @@ class Choice(NamedTuple):
 def choose(
     state: ClusterState, topic: TopicRecord, number: int, surveys: Mapping[int, Survey]
 ) -> Choice:
-    """Choose the most up-to-date log that may have been in sync, or else the best of all logs."""
+    """Choose the surviving replica that leads a partition after the recovery.
+
+    The most up-to-date log among the replicas that may have been in sync wins. If there is no such
+    replica, all surviving logs are compared.
+    """
     record = topic.partitions[number]
     partition_id = record.partition_id
     logs = {each: survey.log(partition_id) for each, survey in surveys.items()}
@@ -82,12 +86,12 @@ def choose(
 
 
 def is_repaired(survey: Survey, partition_id: int) -> bool:
-    """Whether a replica may have gaps."""
+    """Whether a replica may have gaps because `storage repair` has changed it."""
     return ALL_PARTITIONS in survey.repaired or partition_id in survey.repaired
 
 
 def is_current(state: ClusterState, survey: Survey) -> bool:
-    """Whether a directory is undamaged, and neither a replaced one nor an older copy."""
+    """Whether a data directory is undamaged, has not been replaced, and is not an outdated copy."""
     return (
         not survey.is_damaged
         and survey.identity.storage_id == state.brokers[survey.node_id].storage_id

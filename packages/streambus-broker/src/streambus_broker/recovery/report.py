@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from streambus_broker.recovery.plan import Plan
 
 _MEANINGS = {
-    Status.COMPLETE: "too few replicas were lost to acknowledge a record without a survivor",
+    Status.COMPLETE: "every acknowledged record is on a surviving replica",
     Status.IN_SYNC: "complete, unless the lost brokers went on serving without the survivors",
     Status.POSSIBLY_BEHIND: "no intact in-sync replica survives; acknowledged records may be lost",
     Status.NO_REPLICA: "all records are lost; the partition starts again at offset 0",

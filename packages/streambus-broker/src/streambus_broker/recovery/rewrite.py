@@ -1,9 +1,9 @@
-"""Applies a plan to data directories, in three durable steps that can be repeated.
+"""Applies a recovery plan to data directories, in three durable, idempotent steps.
 
-1. One write replaces the metadata log and the identity, stores the surveys, and marks the directory
-   so that no broker starts on it.
-2. The data tree gets its new marks, and the corrections of the coordination log.
-3. The mark of step 1 is removed.
+1. One write replaces the metadata log and the identity, and stores the surveys. It also sets a
+   recovery marker, which keeps a broker from starting on the directory.
+2. The data tree's bookkeeping keys are reset, and corrections are appended to the coordination log.
+3. The recovery marker is removed.
 """
 
 from __future__ import annotations
@@ -92,7 +92,11 @@ def _replace_metadata(plan: Plan, opened: _Opened) -> None:
 
 
 def _reset_marks(plan: Plan, opened: _Opened) -> None:
-    """Forget the former metadata log. A repaired log is copied again, unless it was chosen."""
+    """Reset the data tree's bookkeeping keys for the recovered cluster.
+
+    The recorded position in the old metadata log is deleted. Each repaired log is flagged to be
+    replicated again, unless this broker was chosen as its leader.
+    """
     survey, batch = opened.survivor.survey, WriteBatch()
     batch.delete(METADATA_END_KEY)
     batch.delete(repaired_key(ALL_PARTITIONS))
@@ -106,7 +110,10 @@ def _reset_marks(plan: Plan, opened: _Opened) -> None:
 
 
 def _correct_coordination(plan: Plan, opened: _Opened) -> None:
-    """Append the corrections to the chosen logs; their followers copy them."""
+    """Append corrections of group and transaction state to the coordination log.
+
+    Only the chosen leader of each partition appends them; its followers replicate them later.
+    """
     survivor, survey = opened.survivor, opened.survivor.survey
     store = LogStore(opened.data, survivor.directory.path, 0)
     ends, now_ms = plan.ends, survivor.doors.clock_ms()

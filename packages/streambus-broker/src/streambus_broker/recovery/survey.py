@@ -15,7 +15,11 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
 MAGIC = b"streambus-survey 1\n"
-"""Raise the number when the encoding or the rules of `plan` change: all machines must agree."""
+"""The header of a survey file, with its format version.
+
+Increment the version when the encoding or the rules of `plan` change, because all machines must
+compute the same plan.
+"""
 _DIGEST_BYTES = 32
 
 
@@ -40,9 +44,11 @@ class Survey(NamedTuple):
         identity: Its node id, storage id and quorum.
         cluster_id: Its cluster.
         position: Term and index of the last entry in its metadata log.
-        seen_position: The last entry that its data tree has recorded; later if the log was cut.
+        seen_position: Term and index of the last metadata entry recorded in the data tree. It is
+            beyond ``position`` if the metadata log has lost entries.
         voter_sets: The voters in its log; two sets during a membership change.
-        stamp: See `partitions.stamps`.
+        stamp: The directory's generation number, which detects outdated copies
+            (`partitions.stamps`).
         is_damaged: Whether its broker has found damage, and refuses to start.
         repaired: The ids of the logs that may have gaps; may include `ALL_PARTITIONS`.
         logs: Its replicas, by partition id.
@@ -68,7 +74,7 @@ class Survey(NamedTuple):
         return self.identity.node_id
 
     def log(self, partition_id: int) -> LogSummary:
-        """A replica's log; an empty one if the directory has nothing of it."""
+        """The summary of a partition's log; that of an empty log if the directory has none."""
         return self.logs.get(partition_id, LogSummary())
 
     def state(self) -> ClusterState:
@@ -78,7 +84,10 @@ class Survey(NamedTuple):
         return state
 
     def fingerprint(self) -> bytes:
-        """Equal for two surveys of an unchanged directory; positions determine the contents."""
+        """A value that is equal for two surveys of an unchanged directory.
+
+        Log positions are enough for the comparison, because they determine the logs' contents.
+        """
         return hashlib.sha256(msgpack.packb(self._replace(metadata=b"", coordination={}))).digest()
 
 

@@ -34,7 +34,7 @@ DIRECTIONS = {
     "NONE": "", "BACKWARD": "B", "FORWARD": "F", "FULL": "BF", "BACKWARD_TRANSITIVE": "B",
     "FORWARD_TRANSITIVE": "F", "FULL_TRANSITIVE": "BF",
 }  # fmt: skip
-"""The checks of each rule: ``B`` for backward compatibility, ``F`` for forward compatibility."""
+"""The checks that each compatibility level requires: ``B`` is backward, ``F`` is forward."""
 IMPORT, READONLY = "IMPORT", "READONLY"
 MODES = (READWRITE, READONLY, IMPORT, "READONLY_OVERRIDE")
 SIZE_BYTES_MAX = 256 * 1024 * 1024
@@ -103,7 +103,7 @@ def _check_name(subject: str) -> None:
         SchemaError: The name is invalid.
     """
     if not subject.strip() or len(subject) > SUBJECT_CHARACTERS_MAX or not subject.isprintable():
-        detail = f"a subject has 1 to {SUBJECT_CHARACTERS_MAX:,} printable characters"
+        detail = f"a subject name must have 1 to {SUBJECT_CHARACTERS_MAX:,} printable characters"
         raise SchemaError(42208, detail)
 
 
@@ -125,7 +125,7 @@ def register(
     _check_name(subject)
     schema_id = sent.schema_id or _id_of(schemas, sent, digest) or schemas.next_id
     if schema_id > ID_MAX:
-        raise SchemaError(NOT_PERMITTED, "there are no more ids")
+        raise SchemaError(NOT_PERMITTED, "the registry has run out of schema ids")
     record = schemas.records.get(schema_id)
     if record is not None and record.digest != digest:
         detail = f"Overwrite new schema with id {schema_id} is not permitted."
@@ -152,9 +152,11 @@ def register(
 
 
 def _id_of(schemas: Schemas, sent: Sent, digest: bytes) -> int | None:
-    """Find the id of an equal schema with the same referenced subjects, or a hard-deleted one.
+    """Find an existing id to reuse for a schema.
 
-    A digest does not cover those subjects. Readers fetch them, and need permissions on them.
+    The id belongs to an equal schema that references the same subjects, or that was hard-deleted.
+    The subjects are compared separately because the digest does not cover them. They matter because
+    readers fetch them, and need permissions on them.
 
     Cost: a scan of all schemas, if an equal schema with references exists.
     """

@@ -1,4 +1,4 @@
-"""The parts of a schema, and how a schema is looked up. Pure.
+"""Parses schemas from requests, resolves their references, and looks them up. Pure.
 
 Equal schemas have equal digests, however they are written. A digest covers the normal form, the ids
 of the schemas that it uses, and the fields that are kept for clients.
@@ -33,7 +33,7 @@ INVALID_VERSION = 42202
 NO_SUBJECT, NO_VERSION, NO_SCHEMA = 40401, 40402, 40403
 
 Source = tuple[str, tuple[tuple[str, str], ...]]
-"""A text, and (name, text) of its references, each after its own dependencies."""
+"""A schema's text, and the (name, text) of each referenced schema in dependency order."""
 
 
 class Sent(NamedTuple):
@@ -43,10 +43,11 @@ class Sent(NamedTuple):
         kind: ``AVRO``, ``JSON`` or ``PROTOBUF``.
         text: The schema.
         references: The referenced schemas; a version may be `LATEST`.
-        more: As `SchemaRecord.more`.
+        more: The ``metadata`` and ``ruleSet`` fields, encoded as in `SchemaRecord.more`.
         schema_id: The id that an import gives it; 0 for none.
         version: The version to register; 0 for the next one.
-        omitted: The kept fields that were absent or null; a new version inherits these.
+        omitted: Which of ``metadata`` and ``ruleSet`` were absent or null. A new version inherits
+            those fields from the latest version.
     """
 
     kind: str
@@ -75,10 +76,10 @@ def read_sent(body: Mapping[str, Any]) -> Sent:
         references = tuple(map(_reference, body.get("references") or ()))
         schema_id, version = _number(body.get("id") or 0), _number(body.get("version") or 0)
     except (TypeError, KeyError, AttributeError) as error:
-        detail = "references need name, subject and version; id and version are numbers"
+        detail = "references need name, subject and version; id and version must be numbers"
         raise SchemaError(INVALID_SCHEMA, detail) from error
     if not 0 <= max(schema_id, version) < 2**31:
-        raise SchemaError(INVALID_VERSION, "id and version are numbers from 1 to 2,147,483,647")
+        raise SchemaError(INVALID_VERSION, "id and version must be numbers from 1 to 2,147,483,647")
     if refused := [key for key in _UNSUPPORTED if body.get(key)]:
         detail = f"{', '.join(refused)}: not supported; put tags in the schema or in metadata.tags"
         raise SchemaError(INVALID_SCHEMA, detail)
@@ -221,7 +222,9 @@ def source_of(schemas: Schemas, text: str, references: tuple[Reference, ...]) ->
             record = chosen[each.name] = record_of(schemas, version.schema_id)
             size += len(record.text)
             if len(chosen) > OTHERS_MAX or size > OTHERS_BYTES_MAX:
-                raise SchemaError(INVALID_SCHEMA, "the schema refers to too many others")
+                raise SchemaError(
+                    INVALID_SCHEMA, "the schema references too many or too large schemas"
+                )
             further += record.references
         level = tuple(further)
     ordered: dict[str, str] = {}
@@ -243,7 +246,7 @@ def digest_of(schemas: Schemas, sent: Sent, normal: bytes) -> bytes:
 
     Args:
         schemas: The current schemas.
-        sent: The schema, with fixed references.
+        sent: The schema, with its references resolved to version numbers.
         normal: Its normal form.
     """
     if not sent.references and not sent.more:
@@ -264,7 +267,7 @@ _PLAIN_FACTS = {kind: _facts(kind, [], "") for kind in KINDS}
 
 
 def referring(schemas: Schemas, subject: str, number: int, *, deleted: bool) -> list[int]:
-    """Return the ids of the schemas that use a version.
+    """Return the ids of the schemas that reference a given version of a subject.
 
     Args:
         schemas: The current schemas.
@@ -283,7 +286,7 @@ def referring(schemas: Schemas, subject: str, number: int, *, deleted: bool) -> 
 
 
 def _is_used(schemas: Schemas, schema_id: int, *, deleted: bool) -> bool:
-    """Whether a subject has a version of a schema."""
+    """Whether a schema is registered under any subject."""
     return any(
         each.schema_id == schema_id and (deleted or not each.deleted)
         for name in schemas.uses.get(schema_id, ())

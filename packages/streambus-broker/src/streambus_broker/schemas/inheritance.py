@@ -26,7 +26,7 @@ def inherit(schemas: Schemas, subject: str, sent: Sent, number: int = 0) -> Sent
         schemas: All schemas.
         subject: The subject's name.
         sent: The schema in the request.
-        number: The version that it is to be; 0 for the one that a registration would create.
+        number: The version number that the schema will have; 0 for the subject's next version.
 
     Raises:
         SchemaError: Its own and the inherited fields together are too large.
@@ -45,7 +45,7 @@ def inherit(schemas: Schemas, subject: str, sent: Sent, number: int = 0) -> Sent
 
 
 def stored_forms(schemas: Schemas, subject: str, sent: Sent) -> list[Sent]:
-    """The forms in which an earlier, equal request may have been stored with inherited fields.
+    """List the variants of a schema, with inherited fields, that may already be registered.
 
     Cost: one encoding for each version, if ``confluent:version`` is inherited.
 

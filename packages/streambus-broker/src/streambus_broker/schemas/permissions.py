@@ -22,7 +22,7 @@ _SUFFIXES = ("-key", "-value")
 
 
 def topic_of(subject: str) -> str | None:
-    """The topic whose keys or values a subject describes by its name, if any."""
+    """Return the topic of a subject named ``TOPIC-key`` or ``TOPIC-value``, if it is so named."""
     for suffix in _SUFFIXES:
         if subject.endswith(suffix):
             return subject.removesuffix(suffix) or None
@@ -78,7 +78,7 @@ class Permissions:
             raise SchemaError(FORBIDDEN, detail)
 
     def may_read(self, schemas: Schemas, schema_id: int) -> bool:
-        """Whether the caller may read a schema by its id: through any subject that has it."""
+        """Whether the caller may read a schema by id, which needs access to one of its subjects."""
         if self._caller is None:
             return True
         return any(self.may("describe", each) for each in schemas.uses.get(schema_id, ()))

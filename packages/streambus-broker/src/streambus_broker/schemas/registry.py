@@ -1,8 +1,8 @@
 """The registry on one broker: serves reads, and proposes changes to the metadata quorum.
 
-This module decides each change, based on this broker's view of the schemas. The quorum accepts it
-only if these are still the newest. Otherwise it is decided again, so that two brokers never give
-one id to two schemas, or two ids to one.
+Each change is computed from this broker's copy of the schemas. The quorum accepts the change only
+if that copy is still current; otherwise the change is recomputed. So two brokers never assign one
+id to two schemas, or two ids to one schema.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 _T = TypeVar("_T")
 
 CHANGE_S = 15.0
-"""How long a change may take, elections included."""
+"""The timeout of a registry change, including any controller election."""
 CATCH_UP_S = 1.0
 _RETRY_S = 0.1
 _TRIES_MAX = 20
@@ -44,7 +44,7 @@ _DECODED_BYTES_MAX = 16 * 1024 * 1024
 
 
 class Decoded(NamedTuple):
-    """A record's key or value that names a schema.
+    """The result of decoding a record key or value that starts with a schema id.
 
     Attributes:
         schema_id: The schema's id.
@@ -63,10 +63,10 @@ class ParsedSchema(NamedTuple):
     """A successfully parsed schema from a request.
 
     Attributes:
-        sent: The schema, with fixed references.
-        digest: Equal for equal schemas.
+        sent: The schema, with its references resolved to version numbers.
+        digest: The hash of the schema's canonical form.
         text: The text to keep.
-        objection: Why it may only be imported; else empty.
+        objection: Why the schema is accepted only in import mode; empty if it is fully valid.
     """
 
     sent: Sent
@@ -93,7 +93,8 @@ class Author(NamedTuple):
         what: The caller's action.
         about: The target of the action.
         pay: Counts one change against the caller's quota, and may wait.
-        doubt: The result of `Registry.doubt` when the request came.
+        doubt: Why the caller's permissions may have been stale when the request arrived
+            (`Registry.doubt`); empty if they were current.
     """
 
     caller: Principal | None
@@ -190,7 +191,7 @@ class Registry:
         return contents.source_of(self.schemas, record.text, record.references)
 
     async def serialized(self, record: SchemaRecord) -> str:
-        """A Protobuf schema as its descriptor in base64; the text of any other kind."""
+        """Return a Protobuf schema as a base64 descriptor, and any other schema as its text."""
         if record.kind != "PROTOBUF":
             return record.text
         response: str = await self._worker_client.ask(
@@ -204,7 +205,7 @@ class Registry:
         """List a schema's incompatibilities with earlier versions.
 
         Args:
-            sent: The schema, with fixed references.
+            sent: The schema, with its references resolved to version numbers.
             earlier: The (version, schema id) of each earlier version.
             rule: A compatibility rule.
 
@@ -245,8 +246,8 @@ class Registry:
 
         Args:
             payloads: Keys or values as they were read.
-            permissions: Needed because a record can name any schema, and decoding shows its
-                fields.
+            permissions: The caller's permissions. They are checked because a record can carry any
+                schema id, and decoding reveals that schema's fields.
 
         Returns:
             One for each payload; None if it names no schema that the caller may read.
@@ -265,7 +266,9 @@ class Registry:
             if schema_id not in sources and not permissions.may_read(self.schemas, schema_id):
                 continue
             size += len(payload)
-            found[place] = Decoded(schema_id, record.kind, "", "too much for one page")
+            found[place] = Decoded(
+                schema_id, record.kind, "", "not decoded: the page exceeds the size limit"
+            )
             if size <= _DECODED_BYTES_MAX:
                 chosen[place] = (schema_id, payload[_HEAD_BYTES:])
                 sources[schema_id] = (record.kind, self.source(record))
@@ -358,7 +361,7 @@ class Registry:
         )
 
     async def register(self, author: Author, subject: str, sent: Sent) -> int:
-        """Add a version to a subject, or find it there; return the schema's id.
+        """Register a schema under a subject, unless it is already there; return the schema id.
 
         Raises:
             SchemaError: The schema is invalid or incompatible, or may not be added.

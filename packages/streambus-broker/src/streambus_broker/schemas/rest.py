@@ -84,7 +84,7 @@ async def handle_request(registry: Registry, ask: Ask) -> Answer:
 
 
 class _Call:
-    """Serves one request; a method for each path, named after it."""
+    """Handles one REST request, with a method for each endpoint."""
 
     def __init__(self, registry: Registry, ask: Ask) -> None:
         self._registry = registry
@@ -94,9 +94,10 @@ class _Call:
         self._doubt = registry.doubt()
 
     async def run(self) -> Any:
-        """Serve the request. A broker must catch up before it returns a not-found error.
+        """Serve the request, refreshing stale metadata before returning a not-found error.
 
-        The permission to read an id comes with its subjects, so a refusal may be outdated as well.
+        A permission error can be stale too, because access to a schema id depends on the subjects
+        that it is registered under.
         """
         ask, registry = self._ask, self._registry
         if ask.method not in ("GET", "POST", "PUT", "DELETE"):
@@ -378,7 +379,7 @@ class _Call:
         return record.compatibility if kind == "config" else record.mode
 
     def _effective(self, kind: str, subject: str | None) -> dict[str, str]:
-        """The rule or mode in force."""
+        """The effective compatibility level or mode, globally or for one subject."""
         schemas = self._registry.schemas
         own = "" if subject is None else self._own(kind, subject)
         if kind == "config":
@@ -391,7 +392,9 @@ class _Call:
         return self._query.get(name, "").lower() == "true"
 
     def _sent(self) -> Sent:
-        """The schema in the request; an error about it may quote the schemas that it refers to.
+        """Parse the request's schema, and check that the caller may read its references.
+
+        The check is needed because an error message may quote the referenced schemas.
 
         Raises:
             SchemaError: The schema is invalid, or the caller may not read a referenced subject.
@@ -432,7 +435,7 @@ def _is_missing(error: BaseException | None) -> bool:
 
 
 def _described(record: SchemaRecord) -> dict[str, Any]:
-    """A schema as clients know it; default values are left out."""
+    """Convert a schema to its JSON form in the REST API, omitting default values."""
     shown: dict[str, Any] = {"schema": record.text}
     if record.kind != "AVRO":
         shown["schemaType"] = record.kind
@@ -452,7 +455,7 @@ _decode_json = json.JSONDecoder(parse_float=_finite, parse_constant=_finite).dec
 
 
 def _check_config(body: dict[str, Any]) -> None:
-    """Refuse a configuration that sets a field which is not stored.
+    """Reject a ``/config`` request that sets a field which this registry does not support.
 
     False and empty values set nothing. Clients echo ``compatibilityLevel`` from a response.
 

@@ -36,8 +36,8 @@ def main(limit_s: float) -> None:
     """Serve requests until the broker closes the connection.
 
     Args:
-        limit_s: The process exits if a task takes longer, because the broker that would kill it may
-            be gone.
+        limit_s: The time limit of one task, in seconds. The process then exits by itself, in case
+            the broker has died and cannot kill it.
     """
     _limit()
     requests, responses = sys.stdin.buffer, os.fdopen(os.dup(1), "wb")
@@ -121,7 +121,7 @@ def _load(kind: str) -> None:
 
 
 def _read(kind: str, source: Any) -> tuple[bytes, str, str]:
-    """Return a schema's normal form, the text to keep, and the objection to adding it."""
+    """Parse a schema; return its canonical form, the text to store, and any reason to reject it."""
     form, parsed = format_of(kind), _parse(kind, Source(*source))
     return form.normal(parsed), form.shown(parsed, source[0]), form.objection(parsed)
 

@@ -47,7 +47,7 @@ class WorkerClient:
                 missing, too many requests are waiting, or the client is closed.
         """
         if self._waiting >= _WAITING_MAX:
-            raise SchemaError(42901, "too many schemas are being read: try again in a moment")
+            raise SchemaError(42901, "too many schemas are being parsed: try again in a moment")
         self._waiting += 1
         try:
             async with self._turn:
@@ -78,7 +78,7 @@ class WorkerClient:
         worker.close()
         self._check_open()
         if unloaded := sorted(set(kinds) - worker.loaded):
-            return [MISSING, f"loading it for {unloaded[0]} failed"]
+            return [MISSING, f"loading the {unloaded[0]} parser failed"]
         return [INVALID, f"the parser crashed, or took more than {RESPONSE_TIMEOUT_S:g} s"]
 
     def _check_open(self) -> None:
@@ -93,7 +93,7 @@ class WorkerClient:
 
 
 async def _ask(worker: WorkerProcess, kinds: Collection[str], request: Sequence[Any]) -> Any:
-    """Load the libraries for the kinds, then send the request; None if the worker ends."""
+    """Load the needed parsers in the worker, then send the request; None if the worker dies."""
     for kind in kinds:
         if kind not in worker.loaded:
             response = await worker.exchange(["load", kind], LOAD_S)

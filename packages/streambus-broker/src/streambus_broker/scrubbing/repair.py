@@ -1,12 +1,12 @@
-"""Repairs corrupt records in place, by copying them from other replicas in pieces.
+"""Repairs corrupt records in place, by copying them from other replicas in chunks.
 
-Each piece is one write: it deletes the damaged range and puts the batches that were there. So a
-reader sees either the corruption or the records, never a gap. Batches keep their offsets, epochs
-and bytes. The marks beside the logs are rewritten from memory.
+Each chunk is one atomic write, which deletes the damaged range and inserts the original batches. So
+a reader sees either the corruption or the records, never a gap. Batches keep their offsets, epochs
+and bytes. Bookkeeping keys, such as log start offsets, are rewritten from memory.
 
-A compacted log may differ between replicas until each of them has cleaned it, and corruption
-prevents this replica from cleaning. An old value must not reappear without its tombstone. So the
-repair copies the whole compacted part, from a replica that has finished cleaning.
+A compacted log may differ between replicas until each has compacted it, and corruption prevents
+this replica from compacting. An old value must not reappear without its tombstone. So the repair
+copies the whole compacted part, from a replica that has finished compacting.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ _RESPONSE_TIMEOUT_S = 10.0
 
 
 class Span(NamedTuple):
-    """Keys of one partition that cannot be read, and the offsets that they stand for.
+    """An unreadable range of storage keys in one partition, and the corresponding offsets.
 
     Attributes:
         first: The lowest base offset in the range.
@@ -101,7 +101,10 @@ def _with_cleaned(replica: Replica, span: Span) -> Span:
 
 
 def _offset_at(key: bytes) -> int:
-    """The lowest base offset whose key is at least this key; a key sorts after its prefixes."""
+    """Convert a storage key to the lowest base offset whose own key does not sort before it.
+
+    ``key`` may be incomplete: a key sorts after its prefixes.
+    """
     offset: int = KEY.unpack(key[: KEY.size].ljust(KEY.size, b"\0"))[1]
     return offset + (len(key) > KEY.size)
 
@@ -195,7 +198,7 @@ class Repairer:
         self._node.store.tree.write(batch)
 
     async def repair_span(self, replica: Replica, span: Span, source: int | None) -> None:
-        """Copy the records of one partition back; see `repair`."""
+        """Restore one partition's unreadable records from another replica; see `repair`."""
         node, log = self._node, replica.stored.log
         span = _with_cleaned(replica, span)
         position, start_key = max(span.first, log.log_start_offset), span.start_key
@@ -243,9 +246,9 @@ class Repairer:
         self._node.store.tree.write(write)
 
     def _totals_before(self, replica: Replica, key: bytes) -> tuple[int, int]:
-        """Position and running timestamp at the end of the last batch that can be read.
+        """Return the byte position and the maximum timestamp of the log just before ``key``.
 
-        Nothing from the key on is examined: it is corrupt.
+        Data from ``key`` onwards is corrupt, and is not read.
         """
         prefix = partition_prefix(replica.partition_id)
         found = self._node.store.tree.scan(prefix, key, reverse=True)
@@ -258,7 +261,7 @@ class Repairer:
         return replica.stored.log.start_position, -1
 
     def _timestamp_behind(self, replica: Replica, key: bytes) -> int:
-        """The running timestamp of the next readable batch; running timestamps never decrease."""
+        """Return the log's running maximum timestamp at the next readable batch after ``key``."""
         stop = partition_prefix(replica.partition_id + 1)
         if key < stop:
             found = self._node.store.tree.scan(key, stop)
@@ -290,7 +293,7 @@ class Repairer:
                 reasons.append(f"broker {broker_id}: {error}")
         why = "; ".join(reasons) or "no other broker has a replica that is in sync"
         where = f"{replica.topic}[{replica.partition}]"
-        raise NotRepairedError(f"{where} from offset {offset} on is on no other broker ({why})")
+        raise NotRepairedError(f"no other broker can supply {where} from offset {offset} ({why})")
 
     async def _ask(
         self, replica: Replica, broker_id: int, offset: int
@@ -312,7 +315,7 @@ class Repairer:
         log = replica.stored.log
         lacks_mark = known.high_watermark <= log.compaction.mark(log.high_watermark).offset
         if lacks_mark or known.log_start_offset > max(found.log_start_offset, offset):
-            raise NotRepairedError("has to clean its log there first")
+            raise NotRepairedError("has not finished compacting that part of its log")
         batches = []
         for header, view in iterate_batches(found.batches):
             check_batch(view)

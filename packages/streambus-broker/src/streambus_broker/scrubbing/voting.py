@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from streambus_protocol import ReplicaDigestResponse
 
 UNDECIDED = -1
-"""The vote is inconclusive, and this replica may be wrong."""
+"""Returned when the correct replica cannot be determined, and the local copy may be wrong."""
 
 
 def source_of(
@@ -31,16 +31,17 @@ def source_of(
     cleaned: bool,
     replicas: int,
 ) -> int | None:
-    """Choose the broker from which a replica copies the piece; None if it keeps its own.
+    """Choose the broker from which to copy a disputed log range; None keeps the local copy.
 
-    The result is `UNDECIDED` if rule 4 lets neither side yield, unless this side has more batches.
+    The result is `UNDECIDED` if a compacted range has no majority and the leader's copy does not
+    win (rule 4 of this module), unless the local copy has more batches.
 
     Args:
-        digests: The piece on each broker that could read it, this one included. All have run the
-            same compaction.
+        digests: The digest of the range on each broker that could read it, including this broker.
+            All have run the same compaction.
         me: This broker.
         leader: The partition's leader.
-        cleaned: Whether compaction has passed the piece.
+        cleaned: Whether the range has been compacted.
         replicas: How many replicas the partition has.
     """
     votes = Counter(each.digest for each in digests.values())

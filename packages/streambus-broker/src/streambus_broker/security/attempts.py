@@ -64,7 +64,10 @@ class Attempts:
 
 
 def network_of(address: str) -> str:
-    """The network that counts as one address: for IPv6 the /64, as hosts choose the rest."""
+    """The network by which logins from an address are rate-limited.
+
+    For IPv6 this is the /64 prefix, because a host can choose the remaining bits freely.
+    """
     if ":" not in address:
         return address
     try:

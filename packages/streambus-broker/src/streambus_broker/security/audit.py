@@ -43,11 +43,11 @@ _RESERVE_BYTES_MAX = 256 * 1024
 _PIECE_BYTES = 4 * 1024 * 1024
 _CHARACTERS_MAX = 1_000
 _ABSENT_MAX = 100
-"""The most nonexistent resources that one logged state lists."""
+"""The most nonexistent resources listed in an audit entry's before or after state."""
 
 
 class AuditLog:
-    """Appends sealed entries to the audit files, and reads them back.
+    """Appends hash-chained entries to the audit files, and reads them back.
 
     Args:
         folder: The directory of the audit files.
@@ -124,7 +124,7 @@ class AuditLog:
             who: The caller; None without authentication.
             address: The caller's address.
             what: The API, in lower case.
-            before: The state of the change's subject before the change.
+            before: The state of the affected resource before the change.
 
         Raises:
             RefusedError: The change cannot be logged, and must not be made.
@@ -146,12 +146,14 @@ class AuditLog:
         Args:
             number: The entry number returned by `begin_change`.
             result: ``ok``, or the error.
-            after: The state of the change's subject after the change.
+            after: The state of the affected resource after the change.
         """
         self._try("outcome", {"of": number, "result": _short(result), "after": _short(after)})
 
     async def check_present(self, number: int, seal: str, *, is_new_directory: bool) -> None:
-        """Log a finding if an entry known to the cluster is missing; runs once per start.
+        """Check that the audit entry recorded in the cluster metadata exists, and log if not.
+
+        The check runs once per broker start.
 
         Args:
             number: The entry's number.
@@ -320,7 +322,7 @@ class AuditLog:
         return self._files.create(path)
 
     def _remove_oldest(self) -> None:
-        """Delete the oldest files to free space, after an entry that says so."""
+        """Delete the oldest audit files to free space, after logging their deletion."""
         numbers = self._numbers()
         size = 0
         for place in range(len(numbers) - 1, -1, -1):
@@ -343,7 +345,7 @@ class AuditLog:
                 return
 
     def _numbers(self) -> list[int]:
-        """The first entry of each file, in order."""
+        """The number of the first entry in each audit file, in ascending order."""
         names = self._files.list_directory(self._folder)
         return sorted(int(name.removesuffix(_SUFFIX)) for name in names if name.endswith(_SUFFIX))
 

@@ -36,7 +36,7 @@ _SigningKey: TypeAlias = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 """A CA's private key; existing corporate CAs often use RSA."""
 AUTHORITY_DAYS = 3650
 BROKER_DAYS = 90
-"""Brokers renew their certificates automatically (`streambus_broker.security.renewal`)."""
+"""How long a broker certificate is valid; `streambus_broker.security.renewal` renews it."""
 USER_DAYS = 730
 _CLOCK_SKEW = dt.timedelta(hours=1)
 _OURS = "StreamBus "
@@ -275,7 +275,7 @@ def write_files(folder: Path, files: dict[str, bytes]) -> None:
 
 
 def _inherit_access(descriptor: int, replaced: Path) -> None:
-    """Give a private file the owner and mode of the file that it replaces.
+    """Give a newly written file the owner and mode of the file that it replaces.
 
     This lets the broker's account read files written by root. A new file gets only the owner of the
     folder's ``ca.crt``. A key stays private if everybody could read the old one.
@@ -289,7 +289,7 @@ def _inherit_access(descriptor: int, replaced: Path) -> None:
 
 
 def finish_writing(folder: Path) -> None:
-    """Put the files of a committed `write_files` in place, if there is one."""
+    """Finish the renames of a `write_files` call that was committed but not completed."""
     if not os.path.exists(folder / COMMITTED_FILE):
         return
     with suppress(FileNotFoundError):  # a broker and a command may both be finishing
@@ -312,7 +312,7 @@ def _authority(
     issuer: x509.Name,
     issuer_key: _SigningKey,
 ) -> x509.Certificate:
-    """Create a CA certificate whose path length allows one successor."""
+    """Create a CA certificate whose path length constraint lets it cross-sign its successor."""
     usage = x509.KeyUsage(
         digital_signature=False,
         content_commitment=False,
@@ -333,7 +333,7 @@ def _authority(
 
 
 def _domain(certificate: x509.Certificate) -> str:
-    """A CA's domain; for an external CA, a hash of its whole subject."""
+    """The name that identifies a CA in principal URIs; for an external CA, its subject's hash."""
     names = certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
     common = str(names[0].value) if names else ""
     if common.startswith(_OURS):

@@ -35,10 +35,13 @@ _RENEWED_AT = 1 / 3
 AUTHORITY, AUTHORITY_KEY = "ca.crt", "ca.key"
 CERTIFICATE, KEY = "broker.crt", "broker.key"
 COMMITTED_FILE = "committed-files"
-"""Lists the files that `authority.write_files` has yet to put in place."""
+"""The name of the file that lists the pending renames of `authority.write_files`."""
 KEY_GROUP = "prime256v1"
-"""Every TLS 1.3 client supports this group (RFC 8446, 9.1). Otherwise untrusted clients could
-choose ffdhe8192, and saturate the broker with a few handshakes per second."""
+"""The only key exchange group that the broker allows.
+
+Every TLS 1.3 client supports it (RFC 8446, 9.1). Without the restriction, untrusted clients could
+choose ffdhe8192, and saturate the broker with a few handshakes per second.
+"""
 _STEPS_MAX = 10
 _NOT_YET_VALID = 9  # X509_V_ERR_CERT_NOT_YET_VALID
 _EXPIRED = 10  # X509_V_ERR_CERT_HAS_EXPIRED
@@ -84,7 +87,8 @@ class Credentials:
         begins_s: When the certificate becomes valid, in Unix seconds.
         expires_s: When the certificate expires, in Unix seconds.
         authority_expires_s: The earliest expiry of a CA in the chain, in Unix seconds.
-        is_rotating: Whether two CAs of one name are trusted, as between ``rotate`` and its drop.
+        is_rotating: Whether two CAs with the same name are trusted, as they are between ``rotate``
+            and ``rotate --drop``.
         data: The data port's TLS context; clients without a certificate must log in.
         http: The HTTP port's TLS context; client certificates are optional.
         peer: The TLS context for connections to other brokers.
@@ -167,7 +171,7 @@ class Credentials:
 
     @property
     def has_authority(self) -> bool:
-        """Whether the CA's key is here, too, so that this broker can sign."""
+        """Whether this broker has the CA private key, so that it can sign certificates."""
         return os.path.exists(self._path(AUTHORITY_KEY))
 
     def owner_of(self, certificate: Mapping[str, Any] | None) -> Principal | None:
@@ -206,7 +210,7 @@ class Credentials:
         return f"{self.folder}/{name}"
 
     def _load(self) -> None:
-        """Rebuild all contexts; after an error the former ones stay."""
+        """Rebuild all TLS contexts from the files; on an error, keep the previous contexts."""
         data = self._context(ssl.PROTOCOL_TLS_SERVER)
         data.verify_mode = ssl.CERT_OPTIONAL
         peer = self._context(ssl.PROTOCOL_TLS_CLIENT)

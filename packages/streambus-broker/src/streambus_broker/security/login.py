@@ -35,7 +35,8 @@ class Channel(NamedTuple):
     Attributes:
         is_encrypted: Whether it is TLS.
         end_point: The channel binding; None if there is none.
-        offers_binding: Whether its clients were told of mechanisms with ``-PLUS``.
+        offers_binding: Whether the channel-binding (``-PLUS``) mechanisms were advertised to the
+            client.
     """
 
     is_encrypted: bool
@@ -95,7 +96,7 @@ class Login(Protocol):
     """One SASL exchange; it cannot continue after an error."""
 
     def step(self, message: bytes) -> bytes | Passed | Slow:
-        """Take the client's next message.
+        """Process the client's next SASL message.
 
         Raises:
             SaslError: Authentication failed, or the client violated the mechanism's protocol.
@@ -125,7 +126,7 @@ class _Plain:
         self._keys = checks.passwords
 
     def step(self, message: bytes) -> bytes | Passed | Slow:
-        """See `Login`."""
+        """Process the client's next SASL message; see `Login`."""
         user, password = read_plain(message)
         mechanism = self._keys.mechanism_of(user)
         kept = self._keys.keys(mechanism, user)
@@ -147,7 +148,7 @@ class _Bearer:
         self._verify_login = checks.tokens
 
     def step(self, message: bytes) -> bytes | Passed | Slow:
-        """See `Login`."""
+        """Process the client's next SASL message; see `Login`."""
         name, token = read_bearer(message)
 
         def evaluate() -> Passed:
@@ -182,13 +183,13 @@ def begin(mechanism: str, checks: Checks, channel: Channel, nonce: str) -> Login
     """Begin a login.
 
     Args:
-        mechanism: As the client names it.
+        mechanism: The name of the SASL mechanism that the client requested.
         checks: The credentials against which the login is checked.
         channel: The connection that carries the login.
         nonce: Random text that was never used before.
 
     Raises:
-        SaslError: The mechanism is unknown, or not for this channel.
+        SaslError: The mechanism is unknown, or not allowed on this connection.
     """
     make = _MECHANISMS.get(mechanism)
     if make is None:

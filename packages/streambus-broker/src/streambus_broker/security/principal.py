@@ -1,4 +1,4 @@
-"""The name in a certificate. Pure.
+"""The user or broker identity (principal) in a certificate. Pure.
 
 A certificate of StreamBus carries one URI, ``streambus://DOMAIN/broker/4`` or
 ``streambus://DOMAIN/user/alice``. The domain is chosen with the CA, so that a certificate of
@@ -60,7 +60,7 @@ def parse_uri(uri: str) -> Principal | None:
 
 
 def principal_of(certificate: Mapping[str, Any] | None) -> Principal | None:
-    """The owner of a verified certificate; None unless it names exactly one.
+    """The principal in a verified certificate; None if it has no principal or several.
 
     Args:
         certificate: As ``ssl.SSLSocket.getpeercert`` gives it.

@@ -49,7 +49,8 @@ def renew_folder(authority: Authority, folder: Path, *, is_new: bool = False) ->
     Args:
         authority: Signs the certificates.
         folder: The folder to update atomically.
-        is_new: Whether the CA replaces the folder's own one, in the same write.
+        is_new: Whether ``authority`` is a new CA. Its files then replace the folder's CA in the
+            same atomic write.
 
     Raises:
         AuthorityError: A certificate is damaged, or belongs to another cluster.

@@ -1,4 +1,4 @@
-"""Events that repeat: the first is logged at once, the others are counted. Pure."""
+"""Deduplicates audit events: the first is logged at once, and repetitions are counted. Pure."""
 
 from __future__ import annotations
 
@@ -13,7 +13,11 @@ if TYPE_CHECKING:
 QUIET_S = 60.0
 KINDS_MAX = 1_000
 REFUSALS_PER_CALLER_MAX = 100
-"""Keeps one caller's refusals from filling the table, which would anonymize all other events."""
+"""The most distinct denied requests tracked for one caller.
+
+Without this limit, one caller could fill the table of events. All other callers' events would then
+be counted together as ``others``.
+"""
 
 
 class Event(NamedTuple):
@@ -60,7 +64,7 @@ class Tally:
         return happening
 
     def ended(self, now_s: float) -> Iterator[tuple[Event, int]]:
-        """Yield each event whose minute has ended, and how often it was repeated."""
+        """Yield each event whose one-minute counting window has ended, with its repeat count."""
         for happening, (began_s, count) in list(self._known.items()):
             if now_s - began_s >= QUIET_S:
                 del self._known[happening]

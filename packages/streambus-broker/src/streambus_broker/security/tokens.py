@@ -40,7 +40,10 @@ _KINDS = ("RSA", "EC", "OKP")
 _KEYS_BYTES_MAX = 64 * 1024
 _FETCH_S = 5.0
 _FRESH_S, _PAUSE_S = 3600.0, 10.0
-"""Keys are refetched at this age. Refetches for an unknown key are rate-limited."""
+"""The age at which issuer keys are refetched, and the minimum pause between refetches.
+
+The pause limits the refetches caused by tokens with an unknown key id.
+"""
 _CLOCK_SKEW_S = 60
 
 
@@ -173,7 +176,7 @@ class Tokens:
 
 
 def _time(claims: dict[str, Any], name: str, missing: float) -> float:
-    """Read a time.
+    """Read a timestamp claim of a token; return ``missing`` if the claim is absent.
 
     Raises:
         SaslError: The claim is not a time.

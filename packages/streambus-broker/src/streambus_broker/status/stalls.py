@@ -36,12 +36,12 @@ class Stalls:
         self._since_s: dict[tuple[Replica, str, int], float] = {}
 
     def check(self) -> None:
-        """Start tracking new waits, and drop finished waits."""
+        """Start timing partitions that have begun to wait, and drop those that have progressed."""
         now_s, before = self._node.loop.time(), self._since_s
         self._since_s = {wait: before.get(wait, now_s) for wait in self._waits()}
 
     def conditions(self) -> list[BrokerCondition]:
-        """The waits that have lasted too long."""
+        """Report the partitions that have made no progress for too long, grouped by cause."""
         self.check()
         now_s = self._node.loop.time()
         found: dict[str, list[PartitionName]] = {}

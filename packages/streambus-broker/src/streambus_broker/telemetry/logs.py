@@ -123,7 +123,8 @@ class LibraryMessages(logging.Handler):
     """Forwards library warnings and errors from `logging` to the broker's log.
 
     Args:
-        logger: Receives them with rate limiting, because untrusted clients can trigger some.
+        logger: The destination of the messages. They are rate-limited, because untrusted clients
+            can trigger some of them.
     """
 
     def __init__(self, logger: Logger) -> None:

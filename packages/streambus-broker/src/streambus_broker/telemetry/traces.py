@@ -76,7 +76,7 @@ class Traces:
             yield
 
     def handling(self, api: int) -> contextlib.AbstractContextManager[None]:
-        """Open a span around a handler, unless the request's own context has opened one."""
+        """Open a span around a handler, unless one is open for the request's trace context."""
         if get_current_span().get_span_context().is_valid:
             return contextlib.nullcontext()
         return self.request(None, api)

@@ -37,7 +37,7 @@ class SimulatedBucket:
             raise OSError(f"simulated bucket failure: {name}")
 
     async def create(self, name: str, data: bytes | memoryview) -> None:
-        """See `streambus_broker.environment.ObjectStore`."""
+        """Store a new object; see `streambus_broker.environment.ObjectStore`."""
         if self._random.random() < self.failing / 2:
             self.objects.setdefault(name, bytes(data))
             raise OSError(f"the bucket has stored {name}, but the response was lost")
@@ -47,7 +47,7 @@ class SimulatedBucket:
         self.objects[name] = bytes(data)
 
     async def read(self, name: str) -> bytes:
-        """See `streambus_broker.environment.ObjectStore`."""
+        """Read an object; see `streambus_broker.environment.ObjectStore`."""
         await self._serve(name)
         if name not in self.objects:
             raise FileNotFoundError(name)
@@ -61,7 +61,7 @@ class SimulatedBucket:
         )
 
     async def delete(self, names: Sequence[str]) -> None:
-        """See `streambus_broker.environment.ObjectStore`."""
+        """Delete objects; see `streambus_broker.environment.ObjectStore`."""
         for name in names:
             await self._serve(name)
             self.objects.pop(name, None)

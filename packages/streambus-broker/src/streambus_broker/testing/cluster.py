@@ -40,8 +40,8 @@ class SimulatedCluster:
         brokers: The number of brokers, at least 1.
         faults: The network's random faults; by default it only adds latency.
         bucket: The store for all backups, regardless of their URL; None creates one.
-        beside: Another cluster, whose seed, network and time this one shares; for links. The `run`
-            of either runs both.
+        beside: Another simulated cluster whose seed, network and clock this cluster shares, for
+            testing cluster links. Calling `run` on either cluster runs both.
         settings: Settings of every broker, by name.
 
     Attributes:
@@ -63,7 +63,7 @@ class SimulatedCluster:
         **settings: Any,
     ) -> None:
         if brokers < 1:
-            raise ValueError(f"{brokers} brokers; a cluster has at least 1")
+            raise ValueError(f"a cluster needs at least 1 broker, not {brokers}")
         self.simulation: Simulation = beside.simulation if beside else Simulation(seed, faults)
         self.seed = self.simulation.seed
         self._sites: list[SimulatedCluster] = beside._sites if beside else []
@@ -236,7 +236,7 @@ class SimulatedCluster:
     def _ended(
         self, machine: Machine, process: SimulatedProcess, serving: asyncio.Task[None]
     ) -> None:
-        """Handle a broker's own exit: restart it if it found no cluster to join."""
+        """Handle a broker that exited by itself: restart it if it found no cluster to join."""
         error = serving.exception()
         if error is None:
             return

@@ -118,8 +118,8 @@ class SimulatedProcess:
         alive: False once killed; a killed process cannot be restarted.
         runs: Whether the process is alive and not paused.
         clock_skew_ms: How far its wall clock is ahead of the simulation's.
-        thread_s: Draws the delay before a thread's result reaches the event loop. The loop runs on
-            meanwhile, unaware that the work is done.
+        thread_s: Returns a random delay before a simulated thread's result reaches the event loop.
+            The loop keeps running during the delay.
     """
 
     def __init__(self, simulation: World, name: str, host: str) -> None:
@@ -167,7 +167,7 @@ class SimulatedProcess:
             self._simulation.loop.run_again(missed)
 
     def missed(self, handle: Handle) -> None:
-        """Keep a callback that is due while the process is paused; drop it if it is dead."""
+        """Queue a due callback until the paused process resumes; drop it if the process is dead."""
         if self.alive:
             self._missed.append(handle)
 
@@ -200,7 +200,7 @@ def _unwind_all(process: SimulatedProcess, tasks: list[asyncio.Task[Any]]) -> No
 
 
 def unwind(task: asyncio.Task[Any]) -> None:
-    """Close a task's coroutine. Its clean-up may await, raise and log: all of that is dropped."""
+    """Close a task's coroutine, ignoring any awaits, errors and log output of its clean-up."""
     coroutine: Any = task.get_coro()
     disabled = logging.root.manager.disable
     logging.disable()
@@ -291,7 +291,7 @@ class SimulatedLoop(base_events.BaseEventLoop):
         return self.schedule(Handle(callback, args, context, process, self.now_s + delay))
 
     def schedule(self, handle: Handle) -> Handle:
-        """Run a handle when it is due; those of one instant keep the order of their scheduling."""
+        """Schedule a callback; callbacks due at the same time run in the order of scheduling."""
         self._timer_count += 1
         heapq.heappush(self._timers, (handle._when, self._timer_count, handle))
         return handle
@@ -332,7 +332,7 @@ class SimulatedLoop(base_events.BaseEventLoop):
         return await self.network.connect(protocol_factory, host, port)
 
     def add_signal_handler(self, sig: int, callback: Any, *args: Any) -> None:
-        """Signals do not exist here."""
+        """Do nothing: the simulation has no signals."""
 
     def remove_signal_handler(self, sig: int) -> bool:
         return True
@@ -342,10 +342,10 @@ class SimulatedLoop(base_events.BaseEventLoop):
         super().close()
 
     def _run_once(self) -> None:
-        """Run until the loop is stopped: one call per iteration would be too slow.
+        """Run iterations until the loop is stopped, avoiding the cost of one call for each.
 
-        If no callback is ready, a turn advances the clock to the next timers. It runs all ready
-        callbacks. Callbacks that become ready meanwhile run in the next turn.
+        An iteration runs all ready callbacks. If none is ready, it first advances the clock to the
+        next timers. Callbacks that become ready meanwhile run in the next iteration.
         """
         ready, timers, pop_timer, next_ready = (
             self._ready, self._timers, heapq.heappop, self._ready.popleft

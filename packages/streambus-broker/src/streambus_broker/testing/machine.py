@@ -22,7 +22,10 @@ _TICK_S = 0.5
 
 
 class _TimedScheduler(SimulatedScheduler):
-    """Advances its clock while work is delayed, such as the retry of a flush on a full disk."""
+    """A scheduler for storage background work whose clock advances while a task is delayed.
+
+    An example of a delayed task is the retry of a flush on a full disk.
+    """
 
     def __init__(
         self, seed: int, loop: AbstractEventLoop, defer: Callable[[Callable[[], object]], object]
@@ -81,7 +84,7 @@ class Machine:
 
     @property
     def name(self) -> str:
-        """Its address in the simulated network."""
+        """The machine's address in the simulated network."""
         return f"{self._subnet}.{self.node_id}"
 
     @property

@@ -59,7 +59,7 @@ class Faults:
 
 
 class SimulatedServer:
-    """The result of ``create_server``; enough of ``asyncio.Server`` for a caller."""
+    """A simulated listener, returned by ``create_server``; a subset of ``asyncio.Server``."""
 
     def __init__(
         self, network: SimulatedNetwork, factory: Callable[[], Any], address: tuple[str, int]
@@ -227,7 +227,7 @@ class SimulatedTransport(asyncio.Transport):
         return True
 
     def fail(self, error: Exception | None) -> None:
-        """Break the connection: at once on this side; on the other after the data in flight."""
+        """Break the connection at once; the peer notices after receiving the data in flight."""
         if self.lost:
             return
         self._closing = True
@@ -239,7 +239,10 @@ class SimulatedTransport(asyncio.Transport):
             network.at(at_s, peer.tell, peer._lose, ConnectionResetError("reset by peer"))
 
     def tell(self, call: Callable[..., object], *args: Any) -> None:
-        """Run a callback in this end's process: now, when it resumes, or never."""
+        """Run a callback in the process that owns this transport.
+
+        The callback is deferred if the process is paused, and dropped if the process is dead.
+        """
         process = self.process
         if process is None or process.runs:
             self._context.run(call, *args)
@@ -247,7 +250,7 @@ class SimulatedTransport(asyncio.Transport):
             process.missed(Handle(call, args, self._context, process, 0.0))
 
     def deliver(self, piece: bytes | None) -> None:
-        """Take bytes that arrived, or None for the end of the stream."""
+        """Receive bytes from the peer; None signals the end of the stream."""
         if self.lost:
             return
         if piece is not None and self._reading and not self._inbox:  # the usual case
@@ -271,7 +274,7 @@ class SimulatedTransport(asyncio.Transport):
         network.at(at_s, self._arrive, piece)
 
     def _arrive(self, piece: bytes | None) -> None:
-        """Deliver a piece to the peer's host, unless the route is blocked."""
+        """Deliver a chunk of data to the peer's host, unless the route is blocked."""
         network = self._network
         if self.held or (network.blocked and network.is_blocked(self.local[0], self.remote[0])):
             network.hold(self, piece)
@@ -285,7 +288,7 @@ class SimulatedTransport(asyncio.Transport):
             self.land(piece)
 
     def land(self, piece: bytes | None) -> None:
-        """Deliver a piece to the peer's process."""
+        """Deliver a chunk of data to the peer's process."""
         peer = self.peer
         process = peer.process
         if process is None or process.runs:
@@ -389,7 +392,7 @@ class SimulatedNetwork:
         self.trouble_probability = sum(self._failures.values())
 
     def draw_trouble(self) -> str:
-        """Draw the kind of fault for a faulty write."""
+        """Randomly choose which kind of fault to inject into a write."""
         return self.random.choices(list(self._failures), list(self._failures.values()))[0]
 
     def latency_s(self) -> float:

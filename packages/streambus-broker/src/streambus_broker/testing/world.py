@@ -43,7 +43,7 @@ def _inline_threads() -> Iterator[None]:
 
 
 class Simulation:
-    """Everything that a run needs; the same seed gives the same run.
+    """A deterministic simulation's event loop, network and trace; a seed reproduces a run.
 
     Attributes:
         seed: The seed.
@@ -51,7 +51,7 @@ class Simulation:
         loop: The simulated event loop.
         network: The simulated network.
         keep_trace: Whether the trace is kept as text.
-        lines: That text.
+        lines: The lines of the trace, if ``keep_trace`` is set.
         counts: The number of faults of each kind.
     """
 
@@ -177,7 +177,7 @@ class Simulation:
         # Generators that are still open were left behind by killed processes: nobody closes them.
 
     def _forget_killed_tasks(self) -> None:
-        """Release tasks that never end; anyio's state for each task keeps it alive.
+        """Release the tasks of killed processes, which anyio's per-task state would keep alive.
 
         Otherwise the tasks would keep the whole simulation in memory. They are unwound here,
         because the garbage collector could do so at any time, on another simulation's event loop.

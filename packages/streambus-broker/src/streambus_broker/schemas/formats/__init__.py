@@ -49,7 +49,7 @@ class Format(Protocol):
         """
 
     def objection(self, parsed: Any) -> str:
-        """Explain why a readable schema may not be added; empty if it may.
+        """Return why a schema that parses must not be registered; empty if it is acceptable.
 
         Older registries accepted such schemas, and stored records refer to them. So they may be
         imported.
@@ -59,7 +59,7 @@ class Format(Protocol):
         """Return the canonical form, which is identical for equal schemas."""
 
     def shown(self, parsed: Any, text: str) -> str:
-        """Return the text to store: as sent, except that a descriptor becomes source text."""
+        """Return the schema text to store; a Protobuf descriptor is converted to source text."""
 
     def differences(self, reader: Any, writer: Any) -> list[str]:
         """List why the reader's schema cannot read all records of the writer's schema."""

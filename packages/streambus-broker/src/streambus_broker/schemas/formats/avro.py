@@ -31,7 +31,10 @@ PRIMITIVE = frozenset({"null", "boolean", "int", "long", "float", "double", "byt
 _NAMED = frozenset({"record", "error", "enum", "fixed"})
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _VALUES_MAX = 1_000_000
-"""The most values in one record: an array of nulls takes no bytes, however long it is."""
+"""The most values to decode from one record.
+
+A size limit is not enough, because the nulls in an array take no bytes.
+"""
 
 warnings.simplefilter("ignore", avro.errors.IgnoredLogicalType)  # the base type applies instead
 
@@ -45,7 +48,7 @@ class AvroSchema(NamedTuple):
 
 
 class _Names(avro.name.Names):  # type: ignore[misc]  # the library has no types
-    """Looks a name up in the enclosing namespace, and then without one, as Java does."""
+    """Resolves a type name in the enclosing namespace, then in the null namespace, as Java does."""
 
     def has_name(self, name_attr: str, space_attr: str | None = None) -> bool:
         """Whether a type has this name."""
@@ -58,7 +61,7 @@ class _Names(avro.name.Names):  # type: ignore[misc]  # the library has no types
 
 
 def parse(source: Source) -> AvroSchema:
-    """See `Format`."""
+    """Parse and validate a schema; see `Format`."""
     names = _Names(validate_names=False)
     for _, text in source.others:
         _read(text, names)
@@ -85,9 +88,9 @@ def _read(text: str, names: _Names) -> AvroSchema:
 
 
 def _normalized_spelling(schema: Any) -> Any:
-    """Rewrite two forms that Java accepts and the library does not.
+    """Rewrite two schema forms that Java's Avro library accepts and Python's does not.
 
-    ``{"type": "a.Name"}`` is that name. An ``error`` is a record.
+    ``{"type": "a.Name"}`` becomes ``"a.Name"``, and the type ``error`` becomes ``record``.
     """
     if isinstance(schema, list):
         return [_normalized_spelling(each) for each in schema]
@@ -111,7 +114,7 @@ def _write_aliases_in_full(schema: avro.schema.NamedSchema) -> None:
 
 
 def objection(parsed: AvroSchema) -> str:
-    """See `Format`: the first name, default or union that the specification forbids."""
+    """Describe the first name, default or union that the Avro specification forbids, if any."""
     types = [parsed.schema]
     for schema in parsed.defined:
         if not all(map(_NAME.fullmatch, schema.fullname.split("."))):
@@ -125,11 +128,14 @@ def objection(parsed: AvroSchema) -> str:
                     f" is not a valid {_named(field.type)}"
                 )
             types.append(field.type)
-    return "a union names one type twice" if any(map(_repeats, types)) else ""
+    return "a union must not contain the same type twice" if any(map(_repeats, types)) else ""
 
 
 def _repeats(schema: avro.schema.Schema) -> bool:
-    """Whether a union in this type has two equal branches; the library misses named ones."""
+    """Whether a union in this type has duplicate branches.
+
+    The Avro library does not detect duplicates of named types.
+    """
     if isinstance(schema, avro.schema.UnionSchema):
         branches = schema.schemas
         return len(set(map(id, branches))) < len(branches) or any(map(_repeats, branches))
@@ -171,7 +177,7 @@ def _named(schema: avro.schema.Schema) -> str:
 
 
 def normal(parsed: AvroSchema) -> bytes:
-    """See `Format`: names in full, keys in order; every meaningful attribute stays."""
+    """Return the canonical form: full names, ordered keys, and every meaningful attribute."""
     plain = _normal(parsed.written, "")
     return json.dumps(plain, sort_keys=True, separators=(",", ":")).encode()
 
@@ -205,13 +211,13 @@ def _full(name: str, space: str) -> str:
 
 
 def shown(parsed: AvroSchema, text: str) -> str:
-    """See `Format`."""
+    """Return the schema text to store; see `Format`."""
     del parsed
     return text
 
 
 def differences(reader: AvroSchema, writer: AvroSchema) -> list[str]:
-    """See `Format`."""
+    """List why the reader's schema cannot read the writer's data; see `Format`."""
     checker = avro.compatibility.ReaderWriterCompatibilityChecker()
     found = checker.get_compatibility(reader.schema, writer.schema)
     if found.compatibility is avro.compatibility.SchemaCompatibilityType.compatible:
@@ -242,7 +248,7 @@ class _Reader(avro.io.DatumReader):  # type: ignore[misc]  # the library has no 
 
 
 def decode(parsed: AvroSchema, data: bytes) -> str:
-    """See `Format`."""
+    """Decode a record's payload to JSON text; see `Format`."""
     schema, stream = parsed.schema, io.BytesIO(data)
     try:
         value = _Reader(schema, schema).read(avro.io.BinaryDecoder(stream))

@@ -59,11 +59,14 @@ class _Comparison:
         self._conditions = Conditions(self._fits, self._is_same)
 
     def check(self, reader: Node, writer: tuple[Node, ...], path: str) -> _Found:
-        """Compare a reader's schema with the parts that all constrain the writer's data."""
+        """List the incompatibilities between a reader's schema and a writer's subschemas.
+
+        The writer's data satisfies all subschemas in ``writer`` at once.
+        """
         if reader.is_open or any(each.contents is False for each in writer):
             return []
         if reader.contents is False:
-            return [(path, "nothing is allowed here any more")]
+            return [(path, "the reader's schema no longer allows any value here")]
         # With empty parts removed, a schema that contains itself leads to the same pair again.
         declared = {id(each.contents): each for each in writer if not each.is_open}
         writer = tuple(declared.values())
@@ -92,7 +95,7 @@ class _Comparison:
         ]
 
     def _ways(self, writer: tuple[Node, ...]) -> Iterator[Alternative]:
-        """The alternatives of a writer: each ``anyOf`` and ``oneOf`` is a choice."""
+        """Expand a writer's schema into every combination of ``anyOf`` and ``oneOf`` branches."""
         parts = tuple(part for each in writer for part in each.conjuncts() if part.contents)
         for place, part in enumerate(parts):
             for key in ("anyOf", "oneOf"):
@@ -137,7 +140,11 @@ class _Comparison:
         return []
 
     def _try(self, reader: Node, writer: tuple[Node, ...], path: str) -> _Found:
-        """Check a branch. If it fails, forget the pairs met in it: they prove nothing."""
+        """Check whether one branch of the reader's schema accepts the writer's data.
+
+        On failure, the subschema pairs visited in the branch are discarded, so that they are not
+        assumed compatible later.
+        """
         before = set(self._seen)
         found = self.check(reader, writer, path)
         if found:
@@ -182,7 +189,7 @@ class _Comparison:
         if EVALUATED in wanted:
             lost = sorted({*chain(*way.all(EVALUATED))} - {*wanted[EVALUATED]})
             if lost:
-                yield f"{_text(lost)} is gone, and counts as unevaluated now"
+                yield f"{_text(lost)} is no longer declared, so it now counts as unevaluated"
 
     def _objects(self, reader: Node, way: Alternative, path: str) -> _Found:
         wanted = reader.contents

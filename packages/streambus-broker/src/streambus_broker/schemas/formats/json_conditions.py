@@ -22,8 +22,9 @@ class Conditions:
     """Compares the conditions of two schemas.
 
     Args:
-        fits: Whether a reader's schema admits all that a writer's parts admit together.
-        is_same: Whether two parts are equal.
+        fits: Returns whether a reader's schema accepts every value that satisfies all the given
+            subschemas of a writer.
+        is_same: Returns whether two subschemas are equal.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""Parts of JSON Schemas, as the comparison of two schemas needs them. Pure."""
+"""Subschemas of a JSON Schema, and the operations that compatibility checks need. Pure."""
 
 from __future__ import annotations
 
@@ -23,9 +23,15 @@ BOUNDS = {
     "maxItems": ("array", -1), "minItems": ("array", 1), "maxProperties": ("object", -1),
     "minProperties": ("object", 1),
 }  # fmt: skip
-"""Each bound's type, and whether a larger (1) or smaller (-1) value is stricter."""
+"""For each limit keyword, the JSON type that it constrains and its direction.
+
+The direction is 1 if a larger limit is stricter, and -1 if a smaller limit is stricter.
+"""
 UNEVALUATED = {"unevaluatedProperties": "additionalProperties", "unevaluatedItems": "items"}
-"""The equivalent of each keyword in a schema without `_COMPOSING` keywords."""
+"""Maps each ``unevaluated*`` keyword to its equivalent in a schema without composition.
+
+`_COMPOSING` lists the composition keywords.
+"""
 EVALUATED = "$evaluated"
 """A synthetic keyword that lists the properties and items exempt from `UNEVALUATED` keywords."""
 _COMPOSING = frozenset({
@@ -33,13 +39,13 @@ _COMPOSING = frozenset({
     "contains",
 })  # fmt: skip
 _TYPES = frozenset({"null", "boolean", "integer", "number", "string", "array", "object"})
-"""``number`` stands for numbers that are not integers."""
+"""The JSON types. Here ``number`` means only numbers that are not integers."""
 _SILENT = frozenset({
     "$schema", "$id", "id", "$anchor", "$comment", "$defs", "definitions", "title", "description",
     "default", "examples", "deprecated", "readOnly", "writeOnly", "format", "contentEncoding",
     "contentMediaType",
 })  # fmt: skip
-"""Keywords that exclude nothing."""
+"""Keywords that have no effect on validation."""
 _WITH_SCHEMAS = frozenset({
     "allOf", "anyOf", "oneOf", "not", "if", "then", "else", "items", "prefixItems", "contains",
     "additionalItems", "unevaluatedItems", "additionalProperties", "unevaluatedProperties",
@@ -47,17 +53,17 @@ _WITH_SCHEMAS = frozenset({
 })  # fmt: skip
 """Keywords whose value is a schema, or a list of schemas."""
 _WITH_NAMES = frozenset({"properties", "patternProperties", "dependentSchemas", "dependencies"})
-"""Keywords whose value has a schema for each name."""
+"""Keywords whose value maps names to subschemas."""
 _DASH_BESIDE_CLASS = re.compile(r"(?<=\\[dswDSW])-|(?<!\\)-(?=\\[dswDSW])")
 
 _Pair = tuple[int, int]
 
 
 class Node(NamedTuple):
-    """A part of a schema.
+    """A subschema of a JSON Schema.
 
     Attributes:
-        contents: An object, or true for anything, or false for nothing.
+        contents: The schema object, or a boolean: true accepts every value, and false accepts none.
         resolver: Resolves its references.
     """
 
@@ -66,7 +72,7 @@ class Node(NamedTuple):
 
     @property
     def is_open(self) -> bool:
-        """Whether it admits anything."""
+        """Whether this subschema accepts every value."""
         return self.contents is True or self.contents == {}
 
     def part(self, contents: Any) -> Node:
@@ -74,7 +80,7 @@ class Node(NamedTuple):
         return Node(contents, self.resolver)
 
     def target(self) -> Node | None:
-        """The target of this part's reference."""
+        """The subschema that this subschema's reference points to."""
         ref = self.contents.get("$ref") if isinstance(self.contents, dict) else None
         if not isinstance(ref, str):
             return None
@@ -100,7 +106,7 @@ class Node(NamedTuple):
             yield each.part(modern)
 
     def evaluated(self) -> set[str]:
-        """Name the properties and items that this part, or one applied with it, describes."""
+        """List the properties and items evaluated by this subschema or those combined with it."""
         found: set[str] = set()
         waiting, seen = [self], set()
         while waiting:
@@ -121,7 +127,7 @@ class Node(NamedTuple):
         return found
 
     def property(self, name: str) -> list[Node]:
-        """This part's constraints on a property: its own, and those of each matching pattern."""
+        """The subschemas that constrain a property, by its name or by a matching pattern."""
         contents = self.contents
         patterns = contents.get("patternProperties", {})
         found = [inner for pattern, inner in patterns.items() if matches(pattern, name)]
@@ -130,7 +136,7 @@ class Node(NamedTuple):
         return [*map(self.part, found or [contents.get("additionalProperties", True)])]
 
     def item(self, number: int) -> Node:
-        """This part's constraints on an array item."""
+        """This subschema's constraints on the array item at an index."""
         first = self.contents.get("prefixItems", ())
         return self.part(first[number] if number < len(first) else self.contents.get("items", True))
 
@@ -165,7 +171,7 @@ class Equality:
         self._kept: list[object] = []  # so that no other object gets the same id
 
     def is_same(self, one: Node, other: Node) -> bool:
-        """Whether two parts are equal, following references; descriptions do not count."""
+        """Whether two subschemas are equal, following references and ignoring descriptions."""
         parents: dict[_Pair, _Pair | None] = {}
         waiting: list[tuple[Node, Node, _Pair | None]] = [(one, other, None)]
         while waiting:
@@ -188,7 +194,7 @@ class Equality:
 
 
 def _inner_pairs(one: Node, other: Node) -> list[tuple[Node, Node]] | None:
-    """Pair the schemas within two parts; None if the parts differ in anything else."""
+    """Pair up the children of two subschemas; None if the two differ in any other keyword."""
     mine, theirs = one.contents, other.contents
     if isinstance(mine, list) and isinstance(theirs, list) and len(mine) == len(theirs):
         return list(zip(map(one.part, mine), map(other.part, theirs), strict=True))
@@ -217,13 +223,13 @@ class Alternative(NamedTuple):
     """One alternative of a writer's schema: a conjunction of subschemas.
 
     Attributes:
-        parts: Without references, ``allOf`` and alternatives.
+        parts: The subschemas, with references, ``allOf``, ``anyOf`` and ``oneOf`` already expanded.
     """
 
     parts: tuple[Node, ...]
 
     def all(self, key: str) -> list[Any]:
-        """The values of a keyword in all parts."""
+        """The values that a keyword has in this alternative's subschemas."""
         return [each.contents[key] for each in self.parts if key in each.contents]
 
     def values(self) -> list[Any] | None:
@@ -272,7 +278,7 @@ def type_of(value: Any) -> str:
 
 
 def types_of(named: Any) -> frozenset[str]:
-    """The types that ``type`` names."""
+    """The JSON types that a value of the ``type`` keyword allows."""
     found = frozenset({named} if isinstance(named, str) else named)
     return found | {"integer"} if "number" in found else found
 

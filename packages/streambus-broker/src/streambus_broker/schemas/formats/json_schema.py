@@ -1,4 +1,4 @@
-"""JSON Schema, drafts 4 to 2020-12: nothing that a schema refers to is ever fetched."""
+"""The JSON Schema format, drafts 4 to 2020-12. Remote references are never fetched."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ _DIALECTS = (
 _BY_ADDRESS = {each.partition("://")[2]: each for each in _DIALECTS} | {
     "json-schema.org/schema": _DRAFT_7
 }
-"""The dialects by their address without ``http://`` or ``https://``: people write both."""
+"""The dialects by their ``$schema`` URI without the scheme, since both http and https occur."""
 
 
 class JsonSchema(NamedTuple):
@@ -47,7 +47,7 @@ class JsonSchema(NamedTuple):
 
 
 def parse(source: Source) -> JsonSchema:
-    """See `Format`."""
+    """Parse and validate a schema; see `Format`."""
     try:
         return _parse(source)
     except RecursionError:
@@ -74,11 +74,11 @@ def _resource(text: str) -> SchemaResource:
     except ValueError as error:
         raise InvalidSchemaError(f"not valid JSON: {error}") from error
     if not isinstance(written, (dict, bool)):
-        raise InvalidSchemaError("a JSON Schema is an object, true or false")
+        raise InvalidSchemaError("a JSON Schema must be an object, true or false")
     named = written.get("$schema") if isinstance(written, dict) else None
     dialect = _BY_ADDRESS.get(str(named or _DRAFT_7).rstrip("#").partition("://")[2])
     if dialect is None:
-        known = "drafts 4, 6, 7, 2019-09 and 2020-12 are known"
+        known = "only drafts 4, 6, 7, 2019-09 and 2020-12 are supported"
         raise InvalidSchemaError(f"$schema is {named!r:.200}; {known}")
     try:
         _meta_schema(dialect).validate(written)
@@ -126,7 +126,7 @@ def _is_address(_text: str) -> bool:
 
 
 def _is_pattern(text: str) -> bool:
-    """Whether the comparison of schemas can use a regular expression."""
+    """Whether a regular expression can be compiled for compatibility checks."""
     return searcher(text) is not None
 
 
@@ -158,7 +158,7 @@ def objection(parsed: JsonSchema) -> str:
 
 
 def normal(parsed: JsonSchema) -> bytes:
-    """See `Format`."""
+    """Return the canonical form of a schema; see `Format`."""
     plain = _normal(parsed.written, is_schema=True)
     return json.dumps(plain, sort_keys=True, separators=(",", ":")).encode()
 
@@ -182,13 +182,13 @@ def _normal(value: Any, *, is_schema: bool) -> Any:
 
 
 def shown(parsed: JsonSchema, text: str) -> str:
-    """See `Format`."""
+    """Return the schema text to store; see `Format`."""
     del parsed
     return text
 
 
 def differences(reader: JsonSchema, writer: JsonSchema) -> list[str]:
-    """See `Format`."""
+    """List why the reader's schema cannot read the writer's data; see `Format`."""
     return unread(reader.node, writer.node)
 
 

@@ -34,9 +34,9 @@ if TYPE_CHECKING:
 _BASE64 = re.compile(r"[A-Za-z0-9+/\s]+={0,2}\s*")
 _NAME = re.compile(r"[A-Za-z0-9_.-]+(?:/[A-Za-z0-9_.-]+)*\.proto")
 _OWN_NAME = FileDescriptorProto(name=MAIN).SerializeToString()
-"""The first field of each compiled descriptor."""
+"""The serialized file name field with which every compiled descriptor begins."""
 _NO_CODE = r"""("(?:\\.|[^"\\])*+"?|'(?:\\.|[^'\\])*+'?|//[^\n]*|/\*.*?(?:\*/|\Z))"""
-"""Strings and comments match as group 1, so that a replacement can leave them unchanged."""
+"""A pattern that captures string literals and comments, so that substitutions can skip them."""
 _ENTRY_OPTION = re.compile(rf"{_NO_CODE}|\boption\s+map_entry\s*=\s*true\s*;", re.DOTALL)
 _CONFLUENT_NAME = re.compile(
     rf"{_NO_CODE}|(?<![\w.])(?=confluent\.(?:\w+_meta|type\.(?:Decimal|Variant))\b)", re.DOTALL
@@ -114,7 +114,7 @@ class ProtobufSchema:
 
 
 def parse(source: Source) -> ProtobufSchema:
-    """See `Format`."""
+    """Parse and validate a schema; see `Format`."""
     sent = _descriptor(source.text)
     if sent is None:
         return _compile(source.text, source.others)
@@ -125,7 +125,10 @@ def parse(source: Source) -> ProtobufSchema:
 def _with_options(
     sent: FileDescriptorProto, others: Sequence[tuple[str, str]]
 ) -> FileDescriptorProto:
-    """Read the options that other files define; without these they are only numbers."""
+    """Decode a descriptor's custom options, using the imported files that define them.
+
+    Without those definitions, the options are unknown fields that have only a number.
+    """
     known = FileDescriptorProto()
     known.CopyFrom(sent)
     known.DiscardUnknownFields()
@@ -146,7 +149,7 @@ def _with_options(
 
 
 def _descriptor(text: str) -> FileDescriptorProto | None:
-    """Read a descriptor in base64; None for anything else."""
+    """Decode a base64-encoded file descriptor; None if the text is not one."""
     if not _BASE64.fullmatch(text):
         return None
     try:
@@ -172,7 +175,7 @@ def _compile(text: str, others: Iterable[tuple[str, str]]) -> ProtobufSchema:
 
 
 def _compile_entries(text: str, imports: Mapping[str, str]) -> ProtobufSchema:
-    """Compile files that spell out the entries of maps, as Java's serializer does.
+    """Compile files that declare map entry messages explicitly, as Java's serializer does.
 
     The compiler refuses ``option map_entry``. So an empty message stands in for the option, which
     is then set in the descriptor.
@@ -197,10 +200,10 @@ def _compile_entries(text: str, imports: Mapping[str, str]) -> ProtobufSchema:
 
 
 def _rooted(text: str) -> str:
-    """Put a dot before the names that Confluent's own files define.
+    """Fully qualify the names from Confluent's built-in files with a leading dot.
 
-    Java's serializer writes them without it. In a package such as ``io.confluent.examples``, the
-    compiler would look for them below ``io``.
+    Java's serializer omits the dot. In a package such as ``io.confluent.examples``, the compiler
+    would then resolve the names relative to ``io``.
     """
     if ".confluent" not in text or "confluent/" not in text:
         return text
@@ -218,13 +221,13 @@ def objection(parsed: ProtobufSchema) -> str:
 
 
 def normal(parsed: ProtobufSchema) -> bytes:
-    """See `Format`: the descriptor, without differences between text and generated code."""
+    """Return the canonical descriptor, which is equal for source text and for generated code."""
     encoded: bytes = parsed.file.SerializeToString(deterministic=True)
     return encoded.removeprefix(_OWN_NAME)
 
 
 def shown(parsed: ProtobufSchema, text: str) -> str:
-    """See `Format`."""
+    """Return the schema text to store; see `Format`."""
     del text
     return parsed.text
 
@@ -235,7 +238,7 @@ def serialized(parsed: ProtobufSchema) -> str:
 
 
 def differences(reader: ProtobufSchema, writer: ProtobufSchema) -> list[str]:
-    """See `Format`."""
+    """List why the reader's schema cannot read the writer's data; see `Format`."""
     return unread((reader.file, *reader.others), (writer.file, *writer.others))
 
 
@@ -267,7 +270,7 @@ def decode(parsed: ProtobufSchema, data: bytes) -> str:
 
 @lru_cache(maxsize=_POOLS_MAX)
 def _kept_pool(parsed: ProtobufSchema) -> DescriptorPool:
-    """Keep the descriptors for the next record: building them costs far more than decoding."""
+    """Return the schema's cached descriptor pool; building it costs far more than decoding."""
     return parsed.pool()
 
 

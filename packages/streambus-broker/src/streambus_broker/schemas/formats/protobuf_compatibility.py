@@ -34,7 +34,7 @@ _FORMS = {
     _F.TYPE_STRING: "text", _F.TYPE_BYTES: "text",
     _F.TYPE_MESSAGE: "message", _F.TYPE_GROUP: "group",
 }  # fmt: skip
-"""Types with the same wire encoding are interchangeable."""
+"""The wire encoding of each field type. Types with the same encoding are interchangeable."""
 _LAST_COUNTS = frozenset({"text", "message"})
 """Encodings that may switch between repeated and singular; the last value wins."""
 
@@ -46,11 +46,11 @@ def unread(
 
     Args:
         reader: The reader's file, followed by its imports.
-        writer: As ``reader``.
+        writer: The writer's file, followed by its imports.
     """
     if reader[0].package != writer[0].package:
         was, now = (each[0].package or "none" for each in (writer, reader))
-        return [f"the package was {was}, and is {now}"]
+        return [f"the package changed from {was} to {now}"]
     mine, theirs = _messages(reader), _messages(writer)
     waiting = [(name, name) for name in _messages(writer[:1])]
     seen, found = set(waiting), []
@@ -127,19 +127,19 @@ class _Oneofs:
 
 
 def _field(reader: FieldDescriptorProto, writer: FieldDescriptorProto, place: str) -> Iterator[str]:
-    """Compare a field."""
+    """Yield the incompatibilities between the reader's and the writer's version of a field."""
     form = _FORMS[writer.type]
     if form != _FORMS[reader.type]:
-        yield f"{place}: the type was {_type(writer)}, and is {_type(reader)}"
+        yield f"{place}: the type changed from {_type(writer)} to {_type(reader)}"
         return
     if form == "message" and _type(reader) != _type(writer):
-        yield f"{place}: the message was {_type(writer)}, and is {_type(reader)}"
+        yield f"{place}: the message type changed from {_type(writer)} to {_type(reader)}"
     was, now = (each.label == _F.LABEL_REPEATED for each in (writer, reader))
     if was != now and form not in _LAST_COUNTS:
-        yield f"{place}: the field {'was' if was else 'is'} repeated"
+        yield f"{place}: the field is {'no longer' if was else 'now'} repeated"
     was, now = (each.label == _F.LABEL_REQUIRED for each in (writer, reader))
     if was != now:
-        yield f"{place}: the field {'was' if was else 'is'} required"
+        yield f"{place}: the field is {'no longer' if was else 'now'} required"
 
 
 def _type(field: FieldDescriptorProto) -> str:

@@ -1,4 +1,4 @@
-"""A Protobuf descriptor as the text that compiles to it."""
+"""Converts a Protobuf file descriptor back to ``.proto`` source text."""
 
 from __future__ import annotations
 

@@ -26,7 +26,10 @@ MAIN = "__schema__.proto"
 """The schema's file name while it is compiled; no other file may import it."""
 _GOOGLE = os.fsencode(os.path.join(os.path.dirname(grpc_tools.__file__), "_proto"))
 _GOOGLE_TYPES = os.fsencode(os.path.dirname(date_pb2.__file__))
-"""Money, dates and the like: Confluent's serializers never register these files."""
+"""The location of Google's common types, such as money and dates.
+
+Confluent's serializers import these files without registering them.
+"""
 _NOISE = re.compile(r"WARNING: All log|W\d{4} |.*: warning: ")
 """Compiler output that is not an error."""
 _PROBLEMS_MAX = 5
@@ -71,12 +74,15 @@ class _File:
 
 @cache
 def _kept() -> tuple[_File, _File]:
-    """The schema's file and the output file; making them costs half the compiler's time."""
+    """Return the reusable input and output files of the compiler.
+
+    Creating them for every schema would cost half as much time as compiling.
+    """
     return _File(), _File()
 
 
 def compile_schema(text: str, imports: Mapping[str, str]) -> bytes:
-    """Compile a schema; return a ``FileDescriptorSet`` that has it last, after its imports.
+    """Compile a schema to a ``FileDescriptorSet`` with its imports first and the schema last.
 
     Args:
         text: The schema.
