@@ -131,12 +131,16 @@ class Site(SimulatedCluster):
 
     def cut_values(self, topic: LinkTopic) -> list[bytes]:
         """The records in the files of a reversal."""
+        values = self.saved_values(topic.cut_files)
+        assert len(values) == topic.cut_records
+        return values
+
+    def saved_values(self, files: tuple[str, ...]) -> list[bytes]:
         lines: list[bytes] = []
-        for place in topic.cut_files:
+        for place in files:
             broker, _, path = place.removeprefix("broker ").partition(": ")
             with contextlib.closing(self.machines[int(broker)].disk.open_read(path)) as file:
                 lines += file.read(0, file.size()).splitlines()
-        assert len(lines) == topic.cut_records
         return [json.loads(line)["value"].encode() for line in lines]
 
     async def disconnect(self, other: Site) -> None:

@@ -80,11 +80,14 @@ class Restore(Recovery):
 
 
 class ForcedPromotion(Recovery):
+    atomic = False
     brokers = 1
     loses_records = is_new_cluster = True
 
     async def checkpoint(self):
-        await self.spare.admin.create_link(LINK, self.site.address, topics=[TOPIC, CREDITS])
+        await self.spare.admin.create_link(
+            LINK, self.site.address, topics=[TOPIC, CREDITS], atomic=self.atomic
+        )
         await self.spare.caught_up()
         await asyncio.sleep(3)
         await self.spare.disconnect(self.site)
@@ -93,6 +96,10 @@ class ForcedPromotion(Recovery):
         self.site.kill(1)
         await self.spare.admin.promote_link(LINK, now=True)
         return self.spare
+
+
+class AtomicPromotion(ForcedPromotion):
+    atomic = True
 
 
 class UncleanElection(Recovery):
@@ -201,6 +208,7 @@ class LoneRepairOfMetadataManifest(LoneRepairOfManifest):
 RECOVERIES = [
     Restore,
     ForcedPromotion,
+    AtomicPromotion,
     UncleanElection,
     UncleanCoordinator,
     Repair,

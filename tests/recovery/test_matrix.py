@@ -18,6 +18,7 @@ from tests.recovery.recoveries import (
     AT_RISK,
     CREDITS,
     RECOVERIES,
+    AtomicPromotion,
     ForcedPromotion,
     Restore,
     node_of,
@@ -177,9 +178,11 @@ def test_schemas(seen):
 
 
 def test_grants(seen):
-    expected = {ForcedPromotion: [], Restore: ["read orders", "write orders"]}.get(
-        type(seen.recovery), ["read orders"]
-    )
+    expected = {
+        ForcedPromotion: [],
+        AtomicPromotion: [],
+        Restore: ["read orders", "write orders"],
+    }.get(type(seen.recovery), ["read orders"])
     assert [str(each) for each in seen.state.grants.get("ann", ())] == expected
 
 

@@ -10,12 +10,12 @@ from tests.links.test_schemas import listed, register
 from tests.support.waiting import wait_until
 
 
-@two_sites(east_brokers=3)
-async def test_a_reversal_saves_the_missing_part_of_a_transaction(east, west):
+async def promote_without_the_credit(east, west, *, atomic):
+    """Return the records that the promotion keeps, and those that the reversal saves."""
     await east.admin.create_topic(TOPIC, partitions=2, replication_factor=1)
     await east.admin.reassign({TopicPartition(TOPIC, n): [n + 1] for n in range(2)})
     await asyncio.sleep(3)
-    await west.admin.create_link(LINK, east.address)
+    await west.admin.create_link(LINK, east.address, atomic=atomic)
     await west.caught_up()
     east.simulation.network.partition(east.machines[2].name, west.machines[1].name)
     async with east.producer.transaction() as transaction:
@@ -26,7 +26,17 @@ async def test_a_reversal_saves_the_missing_part_of_a_transaction(east, west):
     east.heal()
     await east.admin.reverse_link(LINK, west.address)
     [topic] = (await east.caught_up()).topics
-    assert (await west.values(), east.cut_values(topic)) == ([b"debit"], [b"credit"])
+    return await west.values(), east.cut_values(topic)
+
+
+@two_sites(east_brokers=3)
+async def test_a_reversal_saves_the_missing_part_of_a_transaction(east, west):
+    assert await promote_without_the_credit(east, west, atomic=False) == ([b"debit"], [b"credit"])
+
+
+@two_sites(east_brokers=3)
+async def test_an_atomic_link_keeps_no_debit_without_its_credit(east, west):
+    assert await promote_without_the_credit(east, west, atomic=True) == ([], [b"debit", b"credit"])
 
 
 @two_sites(west_brokers=3)
@@ -69,10 +79,12 @@ def test_schemas_keep_their_ids_and_the_command_names_what_is_not_copied():
         done = streambus("link", "create", LINK, "--from", one.address, address=two.address)
         assert done.returncode == 0
         assert b"grants" in done.stderr
+        assert b"--atomic" in done.stderr
         wait_until(lambda: listed(west))
         done = streambus("link", "promote", LINK, "--now", "--yes", address=two.address)
         assert done.returncode == 0
         assert b"grants" in done.stderr
         assert b"transaction" in done.stderr
+        assert b"--atomic" in done.stderr
         assert [each["id"] for each in listed(west)] == [copied]
         assert register(east, "a-value", "Stranded") != register(west, "a-value", "New")

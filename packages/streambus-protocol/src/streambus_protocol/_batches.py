@@ -148,18 +148,20 @@ def set_producer(data: bytes, producer_id: int, producer_epoch: int, base_sequen
     return _with_header(changed, data[BATCH_HEADER_BYTES:])
 
 
-def detach_batch(data: bytes | memoryview) -> bytes:
+def detach_batch(data: bytes | memoryview, *, was_transactional: bool = False) -> bytes:
     """Convert a batch for import into another cluster, with a new checksum.
 
     Offsets, timestamps and records stay. The producer id is removed, because it names another
     producer in the other cluster. So is the flag *transactional*: only committed records are
     imported. The leader epoch is kept as ``BatchHeader.source_epoch``.
+    ``was_transactional`` sets the header property of that name.
 
     Cost: a copy of the batch and its checksum; the columns are not decoded.
     """
     fields = list(HEADER.unpack_from(data))  # `_replace` would take longer than the checksum
     fields[6] &= ~TRANSACTIONAL
-    fields[12:15] = NO_PRODUCER_ID, fields[1], -1  # producer id, base sequence, producer epoch
+    # producer id, base sequence, producer epoch
+    fields[12:15] = NO_PRODUCER_ID, fields[1], 0 if was_transactional else -1
     changed: BatchHeader = _new_tuple(BatchHeader, fields)
     return _with_header(changed, data[BATCH_HEADER_BYTES:])
 

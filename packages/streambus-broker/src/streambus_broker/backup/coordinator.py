@@ -261,6 +261,9 @@ class BackupCoordinator:
             return False
         self._tokens[broker_id] = response.token
         ledger.observe(response.ends)
+        for topic in self._node.state.topics.values():
+            for drop in (*topic.copy.former_drops, *topic.copy.drops) if topic.copy else ():
+                ledger.note_drop(topic.partitions[drop.partition].partition_id, drop.first_epoch)
         return True
 
     async def _ask(

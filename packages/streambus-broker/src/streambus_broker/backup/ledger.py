@@ -9,6 +9,7 @@ Rules:
        disagrees with the backup is saved again.
     4. A partition is also saved again if compaction has removed unsaved tombstones. Otherwise a
        restore would resurrect their keys.
+    5. The same applies if the forced promotion of a link has dropped records that may be saved.
 """
 
 from __future__ import annotations
@@ -75,6 +76,7 @@ class Ledger:
         self._noted = RestorePoint(-1, {}, b"")  # the next restore point is a delta against this
         self._pending: deque[RestorePoint] = deque()
         self._restarted: set[int] = set()
+        self._drop_epochs: dict[int, int] = {}  # the last drop that was handled, by partition
 
     # --- what is in the bucket -----------------------------------------------------------------
 
@@ -148,6 +150,14 @@ class Ledger:
             epochs = self._epochs[partition_id]
             inherited = epochs.end_of(reported.leader_epoch - 1, reported.next_offset).end_offset
             self._inherited[partition_id] = inherited
+
+    def note_drop(self, partition_id: int, first_epoch: int) -> None:
+        """Save a partition again if records of epochs before ``first_epoch`` were dropped since."""
+        leader_epoch = self.ends.get(partition_id, _EMPTY).leader_epoch
+        if self._drop_epochs.get(partition_id, 0) < first_epoch <= leader_epoch:
+            self._drop_epochs[partition_id] = first_epoch
+            if self.saved.get(partition_id, _UNSAVED).last_epoch < first_epoch:
+                self._restart_partition(partition_id)
 
     def knows_commits(self, leaders: Mapping[int, Leader]) -> bool:
         """Whether the end offsets reported by these leaders include every committed record.
@@ -262,6 +272,8 @@ class Ledger:
         A piece does not fit if the log was truncated while the piece was in flight. Nor does it fit
         after a deletion by retention that the leader has not reported yet.
         """
+        if piece.partition_id in self._restarted and piece.partition_id in self._drop_epochs:
+            return False  # it may have been read before the drop
         end = self.ends.get(piece.partition_id)
         return (
             end is not None

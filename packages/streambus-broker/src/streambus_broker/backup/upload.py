@@ -270,6 +270,8 @@ class Uploader:
 def _holds(replica: Replica, piece: SavedPiece) -> bool:
     """Whether a log still has a piece's records; unclean elections and reversals truncate."""
     stored, end = replica.stored, piece.next_offset
+    if piece.last_epoch < stored.erased_epoch:  # a forced promotion may have dropped some
+        return False
     return end <= stored.log.high_watermark and stored.epochs.epoch_before(end) == piece.last_epoch
 
 

@@ -182,6 +182,7 @@ def restore(state: ClusterState, command: c.Restore) -> Changes:
     saved.stamps = state.stamps
     saved.backup_writers = state.backup_writers
     saved.links = {}  # a link would write into logs that the restore still fills
+    saved.checkpoints = {}
     saved.next_producer_id = max(saved.next_producer_id + PRODUCERS_AHEAD, state.next_producer_id)
     saved.schemas.next_id += SCHEMAS_AHEAD
     saved.settings = {**saved.settings, **state.settings}

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
 FORMAT_VERSION = 1
-LEVEL_MIN, LEVEL_MAX = 1, 3
+LEVEL_MIN, LEVEL_MAX = 1, 4
 """The range of metadata levels that this release supports. The first new command or field after a
 release raises the maximum. The minimum rises when a release drops support for an old format.
 """
@@ -597,11 +597,14 @@ class SetLink:
         link: The link's name.
         revision: Its current revision; 0 if it does not exist.
         record: Its new form, as `LinkRecord`; None deletes it.
+        atomic: True makes it an atomic link without a checkpoint, False an ordinary link. None
+            keeps the mode and the checkpoint.
     """
 
     link: str
     revision: int
     record: tuple[Any, ...] | None
+    atomic: bool | None = field(default=None, metadata={"level": 4})
 
 
 @_kind(91, level=2)
@@ -683,7 +686,50 @@ class CutCopy:
     cut: tuple[Any, ...]
 
 
-LinkCommand = SetLink | CopyTopic | ChangeCopy | CutCopy
+_Ranges = tuple[tuple[int, int], ...]
+
+
+@_kind(94, level=4)
+class SetCheckpoint:
+    """Replace the checkpoint of an atomic link; the last four fields are those of `Checkpoint`.
+
+    Attributes:
+        link: The link's name.
+        revision: The link's revision.
+        number: The number of the stored checkpoint plus one.
+        time_ms: When it was requested; -1 removes the checkpoint.
+        topics: A `TopicCheckpoint` for each topic name.
+        offsets: Each as `LinkOffset`.
+    """
+
+    link: str
+    revision: int
+    number: int
+    time_ms: int
+    topics: Mapping[str, tuple[bytes, tuple[int, ...], tuple[_Ranges, ...]]]
+    offsets: tuple[tuple[str, str, bytes, int, int, _Ranges, str, int], ...]
+
+
+@_kind(95, level=4)
+class DropRecords:
+    """Delete ranges from every replica of a sealed copy; the leader has saved their records.
+
+    Attributes:
+        link: The link's name.
+        revision: The link's revision.
+        topic: The topic's name.
+        topic_id: Its id in this cluster.
+        drop: As `Drop`.
+    """
+
+    link: str
+    revision: int
+    topic: str
+    topic_id: bytes
+    drop: tuple[int, int, _Ranges, tuple[int, int], tuple[int, int], int, str]
+
+
+LinkCommand = SetLink | CopyTopic | ChangeCopy | CutCopy | SetCheckpoint | DropRecords
 
 Command = (
     FormCluster

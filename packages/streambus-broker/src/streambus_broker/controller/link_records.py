@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from streambus_protocol import LogEnd, NamedTuple
+from streambus_protocol import LinkOffset, LogEnd, NamedTuple, OffsetRange
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -27,6 +27,9 @@ REWINDING = "rewinding"
 """A former source saves and truncates the records that its promoted copy lacks."""
 STOPPED = "stopped"
 """The source's log does not continue the copy. Only an operator ends this state."""
+
+ATOMIC_LEVEL = 4
+"""The level that both clusters of an atomic link need."""
 
 OWN_SETTINGS = frozenset({"min_insync_replicas", "schema_validation"})
 """Settings that a copy does not take from its source: they depend on its own cluster."""
@@ -91,14 +94,44 @@ class Cut(NamedTuple):
     common_file: str
 
 
+class Drop(NamedTuple):
+    """The records that a forced promotion has dropped from one partition.
+
+    Attributes:
+        partition: The partition's number.
+        first_epoch: The leader epoch that began with the drop; only earlier epochs are affected.
+        ranges: The dropped offsets, ascending.
+        fork: The end of the last batch before them.
+        kept_end: The end of the last copied record that was retained.
+        record_count: How many records were dropped.
+        file: The broker and the file that keep these records.
+    """
+
+    partition: int
+    first_epoch: int
+    ranges: tuple[OffsetRange, ...]
+    fork: LogEnd
+    kept_end: LogEnd
+    record_count: int
+    file: str
+
+    @classmethod
+    def from_row(cls, row: Sequence[Any]) -> Drop:
+        """Read the stored form."""
+        raw = cls._make(row)
+        return raw._replace(
+            ranges=_ranges(raw.ranges), fork=LogEnd(*raw.fork), kept_end=LogEnd(*raw.kept_end)
+        )
+
+
 class CopyRecord(NamedTuple):
     """The record that marks a topic as a copy of another cluster's topic. It outlives its link.
 
     Attributes:
         link: The link's name.
         source_id: The topic's id in the source.
-        generation: The source's generation plus one. A reversal never truncates the topic with the
-            higher generation.
+        generation: The source's generation plus one; plus two after a promotion that dropped
+            records. A reversal never truncates the higher one.
         state: The copy's state; the module's docstring lists the states.
         problem: Why the copy has stopped, or what it lacked at its promotion.
         forks: Where each partition ended at a promotion: the source's while this copy rewinds, its
@@ -107,6 +140,8 @@ class CopyRecord(NamedTuple):
         cleaned: The offset up to which the source had compacted partitions when their copying
             began. A partition that was empty then has 0: its copy must not miss the first records.
             An empty partition that waits for an import has no entry.
+        drops: The records that its promotion has dropped.
+        former_drops: The drops of earlier promotions, for replicas that have been offline since.
     """
 
     link: str
@@ -117,10 +152,99 @@ class CopyRecord(NamedTuple):
     forks: tuple[LogEnd, ...]
     cuts: Mapping[int, Cut]
     cleaned: Mapping[int, int]
+    drops: tuple[Drop, ...] = ()
+    former_drops: tuple[Drop, ...] = ()
+
+    def row(self) -> tuple[Any, ...]:
+        """The stored form; without drops, releases before level 4 can read it."""
+        return self if self.drops or self.former_drops else self[:-2]
 
     @classmethod
     def from_row(cls, row: Sequence[Any]) -> CopyRecord:
         """Read the stored form."""
-        raw = cls._make(row)
+        raw = cls(*row)
         cuts = {number: Cut._make(cut) for number, cut in raw.cuts.items()}
-        return raw._replace(forks=tuple(map(LogEnd._make, raw.forks)), cuts=cuts)
+        return raw._replace(
+            forks=tuple(map(LogEnd._make, raw.forks)),
+            cuts=cuts,
+            drops=tuple(map(Drop.from_row, raw.drops)),
+            former_drops=tuple(map(Drop.from_row, raw.former_drops)),
+        )
+
+
+class TopicCheckpoint(NamedTuple):
+    """One topic at a checkpoint.
+
+    Attributes:
+        topic_id: The id of the copy in this cluster.
+        ends: The end offset of each partition; empty if the checkpoint excludes the topic.
+        undecided: For each partition, the ranges before its end that belong to open transactions.
+    """
+
+    topic_id: bytes
+    ends: tuple[int, ...]
+    undecided: tuple[tuple[OffsetRange, ...], ...]
+
+    def of(self, partition: int) -> tuple[int, tuple[OffsetRange, ...]]:
+        """A partition's end and undecided ranges; a partition that was added later was empty."""
+        if partition >= len(self.ends):
+            return 0, ()
+        return self.ends[partition], self.undecided[partition]
+
+    def stable(self, partition: int) -> int:
+        """The offset below which a promotion drops nothing from a partition."""
+        end, undecided = self.of(partition)
+        return undecided[0][0] if undecided else end
+
+
+class Checkpoint(NamedTuple):
+    """A fully copied state of an atomic link's source, in which no transaction is partly committed.
+
+    Attributes:
+        number: Counts the link's checkpoints, so that a late one cannot replace a newer one.
+        time_ms: When it was requested from the source; -1 while the link has no checkpoint.
+        topics: The link's topics at that time, by name.
+        offsets: The offsets of the transactional groups.
+    """
+
+    number: int
+    time_ms: int
+    topics: Mapping[str, TopicCheckpoint]
+    offsets: tuple[LinkOffset, ...]
+
+    def covering(self, name: str, topic_id: bytes, copy: CopyRecord) -> TopicCheckpoint | None:
+        """The state to which a forced promotion rolls a copy back; None if there is none."""
+        if (known := self.topics.get(name)) is not None:
+            return known if known.ends and known.topic_id == topic_id else None
+        # A later topic was empty, unless it has a history from a reversal or from compaction.
+        if self.time_ms < 0 or copy.state == REWINDING or copy.cuts or any(copy.cleaned.values()):
+            return None
+        return TopicCheckpoint(topic_id, (), ())
+
+    def compaction_limit(self, name: str, topic_id: bytes, partition: int) -> int | None:
+        """The offset up to which a copy may be compacted; None for an excluded topic."""
+        known = self.topics.get(name)
+        if known is None or known.topic_id != topic_id:
+            return 0
+        return known.stable(partition) if known.ends else None
+
+    @classmethod
+    def from_row(cls, row: Sequence[Any]) -> Checkpoint:
+        """Read the stored form."""
+        number, time_ms, stored, offsets = row
+        topics = {
+            name: TopicCheckpoint(topic_id, tuple(ends), tuple(map(_ranges, undecided)))
+            for name, (topic_id, ends, undecided) in stored.items()
+        }
+        commits = (
+            each._replace(finished=_ranges(each.finished))
+            for each in map(LinkOffset._make, offsets)
+        )
+        return cls(number, time_ms, topics, tuple(commits))
+
+
+NO_CHECKPOINT = Checkpoint(0, -1, {}, ())
+
+
+def _ranges(rows: Sequence[Any]) -> tuple[OffsetRange, ...]:
+    return tuple(map(OffsetRange._make, rows))

@@ -10,11 +10,15 @@ from streambus_broker.controller import election, topics
 from streambus_broker.controller.commands import AlterTopic, CreateTopic
 from streambus_broker.controller.link_records import (
     FOLLOWING,
+    NO_CHECKPOINT,
     OWN_SETTINGS,
     PROMOTED,
     REWINDING,
+    SEALED,
+    Checkpoint,
     CopyRecord,
     Cut,
+    Drop,
     LinkRecord,
 )
 from streambus_broker.controller.state import Changes, with_partitions
@@ -41,7 +45,26 @@ def set_link(state: ClusterState, command: c.SetLink) -> Changes:
     if command.record is not None:
         revision = max(command.revision + 1, state.index)
         links[command.link] = LinkRecord.from_row(command.record)._replace(revision=revision)
-    return Changes(links=links)
+    checkpoints = dict(state.checkpoints)
+    if command.record is None or command.atomic is False:
+        checkpoints.pop(command.link, None)
+    elif command.atomic:
+        checkpoints[command.link] = NO_CHECKPOINT
+    return Changes(links=links, checkpoints=checkpoints)
+
+
+def set_checkpoint(state: ClusterState, command: c.SetCheckpoint) -> Changes:
+    """Replace the checkpoint of an atomic link.
+
+    Raises:
+        RefusedError: The link or its checkpoint has changed since the command was decided.
+    """
+    _check_revision(state, command)
+    stored = state.checkpoints.get(command.link)
+    if stored is None or command.number != stored.number + 1:
+        raise _outdated(command)
+    row = command.number, command.time_ms, command.topics, command.offsets
+    return Changes(checkpoints={**state.checkpoints, command.link: Checkpoint.from_row(row)})
 
 
 def copy_topic(state: ClusterState, command: c.CopyTopic) -> Changes:
@@ -70,7 +93,8 @@ def copy_topic(state: ClusterState, command: c.CopyTopic) -> Changes:
         if present is not None and present.source_id == command.source_id:
             copy = present._replace(link=command.link)
         elif present is None and forks and known.topic_id == command.topic_id:
-            copy = copy._replace(state=REWINDING, forks=forks)
+            former = (*known.copy.former_drops, *known.copy.drops) if known.copy else ()
+            copy = copy._replace(state=REWINDING, forks=forks, former_drops=former)
         else:
             raise _outdated(command)
         changes = topics.alter(state, AlterTopic(name, count, settings, ("imported_from",), limit))
@@ -106,6 +130,28 @@ def cut_copy(state: ClusterState, command: c.CutCopy) -> Changes:
         raise _outdated(command)
     copy = copy._replace(cuts={**copy.cuts, number: cut})
     return Changes((replace(with_partitions(topic, {number: record}), copy=copy),))
+
+
+def drop_records(state: ClusterState, command: c.DropRecords) -> Changes:
+    """Discard ranges of a sealed copy. A new leader epoch fences replicas that still have them.
+
+    Raises:
+        RefusedError: The ranges are invalid, or the link or the partition's leader has changed.
+    """
+    _check_revision(state, command)
+    topic, drop = state.topic(command.topic), Drop.from_row(command.drop)
+    bounds = [0, *(offset for each in drop.ranges for offset in each)]
+    if bounds != sorted(bounds) or any(start == stop for start, stop in drop.ranges):
+        raise RefusedError(ErrorCode.INVALID_REQUEST, "the ranges to drop do not ascend")
+    record = state.partition(command.topic, drop.partition)
+    record = election.with_leader(record, record.leader)
+    copy, link = topic.read_only_copy, state.links.get(command.link)
+    if copy is None or link is None or link.state != SEALED:
+        raise _outdated(command)
+    if topic.topic_id != command.topic_id or drop.first_epoch != record.leader_epoch:
+        raise _outdated(command)
+    copy = copy._replace(drops=(*copy.drops, drop))
+    return Changes((replace(with_partitions(topic, {drop.partition: record}), copy=copy),))
 
 
 def alter_topic(state: ClusterState, command: AlterTopic) -> Changes:
@@ -168,6 +214,10 @@ def _promoted(topic: TopicRecord, copy: CopyRecord, forks: tuple[LogEnd, ...]) -
     )
     if copy.state == REWINDING:  # nothing was copied, so a reversal must not rewind to it
         copy, forks = copy._replace(generation=0), ()
+    if copy.drops:
+        before = {each.partition: each.fork for each in copy.drops}
+        forks = tuple(before.get(number, end) for number, end in enumerate(forks))
+        copy = copy._replace(generation=copy.generation + 1)
     overrides = {key: each for key, each in topic.overrides.items() if key != "importing"}
     copy = copy._replace(state=PROMOTED, problem=problem, forks=forks)
     return replace(topic, overrides=overrides, copy=copy)

@@ -87,7 +87,8 @@ class TopicRecord:
     def encode(self) -> bytes:
         """Encode the record."""
         partitions = [each if each.unproven else each[:8] for each in self.partitions]
-        row = [self.name, self.topic_id, partitions, self.overrides, self.copy, self.grows]
+        copy = None if self.copy is None else self.copy.row()
+        row = [self.name, self.topic_id, partitions, self.overrides, copy, self.grows]
         packed: bytes = msgpack.packb(row[: 6 if self.grows else 5 if self.copy else 4])
         return packed
 

@@ -11,7 +11,7 @@ from streambus_broker.controller import election, placement
 from streambus_broker.controller.acls import Acl, Acls
 from streambus_broker.controller.brokers import BrokerRecord
 from streambus_broker.controller.grants import Grant
-from streambus_broker.controller.link_records import LinkRecord
+from streambus_broker.controller.link_records import Checkpoint, LinkRecord
 from streambus_broker.controller.records import (
     BackupRecord,
     ClusterRecord,
@@ -70,6 +70,7 @@ class Changes(NamedTuple):
         backup: The backup of the cluster, or nothing if it has none; None if unchanged.
         backup_writers: The writer ids of each backup repository; None if unchanged.
         links: The links to other clusters, by name; None if unchanged.
+        checkpoints: The checkpoints of the atomic links; None if unchanged.
         truncations: The possible losses of all partitions; None if unchanged.
         result: The result for the proposer; any value that msgpack can encode.
         warnings: Warnings for the operator.
@@ -95,6 +96,7 @@ class Changes(NamedTuple):
     backup: tuple[BackupRecord, ...] | None = None
     backup_writers: dict[str, tuple[bytes, ...]] | None = None
     links: dict[str, LinkRecord] | None = None
+    checkpoints: dict[str, Checkpoint] | None = None
     truncations: Truncations | None = None
     restored: ClusterState | None = None
     result: Any = None
@@ -134,6 +136,7 @@ class ClusterState:
         backup: The backup configuration; None if there is no backup.
         backup_writers: For each backup repository, the recent ids under which this cluster wrote.
         links: The links by which this cluster copies topics of others, by name.
+        checkpoints: The checkpoint of each atomic link, by name; other links have no entry.
         truncations: Where partitions may have lost committed records, by partition id.
         index: Position in the log of the last command.
         changed_index: As ``index``, but stamps and refused commands do not count.
@@ -157,6 +160,7 @@ class ClusterState:
     backup: BackupRecord | None = None
     backup_writers: dict[str, tuple[bytes, ...]] = field(default_factory=dict)
     links: dict[str, LinkRecord] = field(default_factory=dict)
+    checkpoints: dict[str, Checkpoint] = field(default_factory=dict)
     truncations: Truncations = field(default_factory=dict)
     acls: Acls = field(default_factory=Acls)
     index: int = 0
@@ -328,6 +332,8 @@ class ClusterState:
             self.backup_writers = changes.backup_writers
         if changes.links is not None:
             self.links = changes.links
+        if changes.checkpoints is not None:
+            self.checkpoints = changes.checkpoints
         if changes.next_producer_id is not None:
             self.next_producer_id = changes.next_producer_id
 
@@ -395,6 +401,7 @@ class ClusterState:
                 self.topic_defaults,
                 list(self.acls),
                 self.truncations,
+                *([self.checkpoints] if self.checkpoints else []),
             ]
         )
         return packed
@@ -443,6 +450,8 @@ class ClusterState:
             self.acls = Acls(map(Acl._make, row[20] if len(row) > 20 else ()))
             lost = row[21] if len(row) > 21 else {}
             self.truncations = {key: tuple(map(Truncation._make, lost[key])) for key in lost}
+            atomic = row[22] if len(row) > 22 else {}
+            self.checkpoints = {name: Checkpoint.from_row(atomic[name]) for name in atomic}
         except (TypeError, ValueError, IndexError, msgpack.UnpackException) as exc:
             raise ValueError(f"not a snapshot of the metadata: {exc}") from exc
         self.index, self.changed_index, self.next_producer_id = index, index, next_producer_id

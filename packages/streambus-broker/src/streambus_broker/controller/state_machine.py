@@ -236,4 +236,6 @@ _HANDLERS: dict[type, Callable[..., Changes]] = {
     c.CopyTopic: links.copy_topic,
     c.ChangeCopy: links.change_copy,
     c.CutCopy: links.cut_copy,
+    c.SetCheckpoint: links.set_checkpoint,
+    c.DropRecords: links.drop_records,
 }

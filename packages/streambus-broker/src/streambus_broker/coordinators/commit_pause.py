@@ -1,4 +1,4 @@
-"""Briefly pauses transaction commits while a backup records the log end offsets.
+"""Briefly pauses transaction commits while a backup or a link records the log end offsets.
 
 Leaders record their end offsets a few milliseconds apart. A transaction that committed in between
 would be restored in some partitions only. So coordinators defer new commits, and first deliver the
@@ -20,6 +20,8 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
 
 _TURN_S = 0.001
+_BACKUP = -1
+"""The id of a backup's pause. Pauses with different ids may overlap."""
 
 
 class Commits:
@@ -35,28 +37,31 @@ class Commits:
         self._serving = serving
         self._allowed = asyncio.Event()
         self._allowed.set()
-        self._timer: asyncio.TimerHandle | None = None
+        self._timers: dict[int, asyncio.TimerHandle] = {}
 
     async def allowed(self) -> None:
         """Wait until commits are allowed. The caller must commit before its next ``await``."""
         while not self._allowed.is_set():
             await self._allowed.wait()
 
-    def resume(self) -> None:
-        """End the pause."""
-        if self._timer is not None:
-            self._timer.cancel()
-        self._allowed.set()
+    def resume(self, pause_id: int = _BACKUP) -> bool:
+        """End a pause; return whether it was still in effect."""
+        timer = self._timers.pop(pause_id, None)
+        if timer is not None:
+            timer.cancel()
+        if not self._timers:
+            self._allowed.set()
+        return timer is not None
 
-    async def pause(self, duration_s: float) -> bool:
+    async def pause(self, duration_s: float, pause_id: int = _BACKUP) -> bool:
         """Pause commits; return whether earlier commits completed within half of the pause.
 
         A commit older than ``duration_s`` may be waiting for an unreachable partition. In that case
         the pause fails immediately; otherwise every pause would run into its timeout.
         """
-        self.resume()
+        self.resume(pause_id)
         self._allowed.clear()
-        self._timer = self._node.loop.call_later(duration_s, self.resume)
+        self._timers[pause_id] = self._node.loop.call_later(duration_s, self.resume, pause_id)
         since_ms = self._node.own_time_ms() - int(duration_s * 1000)
         try:
             async with asyncio.timeout(duration_s / 2):

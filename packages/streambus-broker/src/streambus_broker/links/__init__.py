@@ -1,6 +1,6 @@
 """Links between clusters: read-only copies of topics, at the offsets that they have in the source.
 
-    source                                 copying cluster
+    source                                 target
     any broker    ◄── LINK_TOPICS ───  every broker: which topics, which leaders     `link`
                                        the controller: create, stop, promote         `reconciler`
     leaders       ◄── LINK_FETCH ────  leaders: append as an import does             `fetcher`
@@ -8,12 +8,15 @@
     `source_handlers`
 
 Rules:
-    1. The metadata log holds the state of a link, and each copy's log is its own checkpoint. So a
+    1. The metadata log holds the state of a link, and each copy's log shows its progress. So a
        new leader or controller needs nothing from its predecessor.
     2. The source serves only records that are committed, synced, and not part of an open or aborted
        transaction. A copy holds no transactions, so a promotion never waits for one.
     3. A copy stops permanently if the source's log does not continue it (`continuity`).
     4. A reversal syncs the records that it removes to a file before it truncates (`truncation`).
+    5. An atomic link stores the last fully copied state of the source in which no transaction was
+       partly committed (`source_checkpoint`, `checkpoints`). Neither compaction nor the offsets of
+       transactional groups pass it, and a forced promotion returns to it (`rollback`).
 
 Start here: `planner` decides what the controller does. ``controller/link_records.py`` has the
 states. A broker imports this package only once it has a link, or receives a request from one.

@@ -10,6 +10,7 @@ from streambus_broker.controller.commands import SetLink
 from streambus_broker.controller.link_records import (
     DRAINING,
     FOLLOWING,
+    NO_CHECKPOINT,
     PROMOTED,
     REWINDING,
     SEALED,
@@ -17,14 +18,17 @@ from streambus_broker.controller.link_records import (
 )
 from streambus_broker.errors import RefusedError, UncertainError
 from streambus_broker.links.lag import UNKNOWN
+from streambus_broker.links.local import finish_all
 from streambus_broker.links.planner import Link, check_patterns, matches
-from streambus_broker.links.reconciler import finish_all, plan_for, promotion_blocker
+from streambus_broker.links.reconciler import plan_for, promotion_blocker
 from streambus_broker.links.schemas import PROBLEM
 from streambus_broker.links.source import Listing, open_source
 from streambus_client import ClientError
 from streambus_protocol import (
     CopyDescription,
     ErrorCode,
+    LinkCheckpointRequest,
+    LinkCheckpointResponse,
     LinkDescription,
     LinkTopicsRequest,
     LinkTopicsResponse,
@@ -33,7 +37,7 @@ from streambus_protocol import (
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from streambus_broker.controller.link_records import CopyRecord
+    from streambus_broker.controller.link_records import CopyRecord, TopicCheckpoint
     from streambus_broker.controller.records import TopicRecord
     from streambus_broker.controller.state import ClusterState
     from streambus_broker.links.local import Survey
@@ -49,7 +53,7 @@ _SOURCE_S = 2.5
 the controller's."""
 _SCHEMAS = "(schemas)"
 """Stands for the schemas in a list of topics; no topic can have this name."""
-_AT_ONCE = "`--now` promotes the copies as they are"
+_AT_ONCE = "`--now` promotes the copies without the missing data"
 
 
 async def alter_link(node: Node, request: AlterLinkRequest, schema_problem: str | None) -> None:
@@ -73,7 +77,7 @@ async def alter_link(node: Node, request: AlterLinkRequest, schema_problem: str 
     elif known is None:
         raise RefusedError(ErrorCode.UNKNOWN_LINK, ErrorCode.UNKNOWN_LINK.advice)
     elif action == "delete":
-        _check_not_rewinding(node.state, Link(name, known))
+        _check_deletable(node.state, Link(name, known))
         record = None
     elif action in ("promote", "promote_now") and known.state == PROMOTED:
         _check_still_open(node.state, name)
@@ -90,16 +94,36 @@ async def alter_link(node: Node, request: AlterLinkRequest, schema_problem: str 
         raise _invalid("the link is promoted: run `streambus link reverse` on the other cluster")
     elif action == "cancel":
         record = known._replace(state=FOLLOWING)
+    elif request.atomic is False and _with(known, request) == known:
+        record, action = known, "disable atomic"  # works without the source
     else:
         record = await _verified(node, name, _with(known, request))
-    if record != known:
-        await node.propose(SetLink(name, 0 if known is None else known.revision, record))
+    atomic = await _atomic_change(node, request, known, record)
+    if record != known or atomic is not None:
+        await node.propose(SetLink(name, 0 if known is None else known.revision, record, atomic))
         node.cluster_logger.info("link", "link changed", link=name, action=action)
     if action in ("create", "reverse", "alter"):
-        with contextlib.suppress(
-            RefusedError, UncertainError
-        ):  # the next round retries, and reports the error
+        with contextlib.suppress(RefusedError, UncertainError):  # the next round retries
             await _create_copies(node, name)
+
+
+async def _atomic_change(
+    node: Node, request: AlterLinkRequest, known: LinkRecord | None, record: LinkRecord | None
+) -> bool | None:
+    """Decide `SetLink.atomic`, and check that the source provides checkpoints."""
+    if record is None or request.action not in ("create", "reverse", "alter"):
+        return None
+    was_atomic = request.name in node.state.checkpoints
+    if not (was_atomic if request.atomic is None else request.atomic):
+        return False if was_atomic else None
+    if was_atomic and known is not None and known.copies and known.topics == record.topics:
+        return None  # the checkpoint is still valid
+    try:
+        async with open_source(node, record) as client:
+            await client.ask(LinkCheckpointRequest((), ()), LinkCheckpointResponse, _SOURCE_S)
+    except ClientError as error:
+        raise _invalid(f"the source cannot be used for an atomic link: {error}") from error
+    return True
 
 
 async def _create_copies(node: Node, name: str) -> None:
@@ -126,20 +150,21 @@ def _check_still_open(state: ClusterState, name: str) -> None:
     for topic in state.topics.values():
         if topic.copy is not None and topic.copy.link == name and topic.overrides.get("importing"):
             raise _invalid(
-                f"the link was promoted before, and topic {topic.name!r} was closed"
-                " since: reverse the"
-                f" link, or open it with `streambus topic alter {topic.name} --unset importing`"
+                f"the link is already promoted, and topic {topic.name!r} was closed since: reverse"
+                f" the link, or open it with `streambus topic alter {topic.name} --unset importing`"
             )
 
 
-def _check_not_rewinding(state: ClusterState, link: Link) -> None:
-    """Refuse to delete a link that has truncated a topic but not yet rewound its groups."""
+def _check_deletable(state: ClusterState, link: Link) -> None:
+    """Refuse to delete a link in the middle of a rollback, or before it has rewound its groups."""
+    if link.record.state == SEALED and link.name in state.checkpoints:
+        raise _invalid("the link is being promoted: wait, or delete the topics that block it")
     for topic, copy in link.copies(state):
         if copy.state == REWINDING and any(cut.shortens for cut in copy.cuts.values()):
             raise _invalid(
-                f"the link has just truncated topic {topic.name!r}, whose groups"
-                " would skip new records: let"
-                f" the reversal finish, or end it with `streambus link promote {link.name} --now`"
+                f"the link has just truncated topic {topic.name!r}, whose groups would skip new"
+                " records: let the reversal finish, or end it with"
+                f" `streambus link promote {link.name} --now`"
             )
 
 
@@ -152,7 +177,11 @@ def _with(record: LinkRecord, request: AlterLinkRequest) -> LinkRecord:
 async def _created(node: Node, request: AlterLinkRequest, known: LinkRecord | None) -> LinkRecord:
     reverses = request.action == "reverse"
     if known is not None and not (reverses and known.state == PROMOTED):
-        if known.copies and known.reverses == reverses and _with(known, request) == known:
+        same_mode = known.reverses == reverses and request.atomic in (
+            None,
+            request.name in node.state.checkpoints,
+        )
+        if known.copies and same_mode and _with(known, request) == known:
             return known
         raise _invalid("the link exists: change it with `streambus link alter`, or delete it first")
     if known is None and len(node.state.links) >= LINKS_MAX:
@@ -174,7 +203,7 @@ async def _verified(node: Node, name: str, record: LinkRecord) -> LinkRecord:
     link, listing = Link(name, record), Listing(response)
     commands, problems = plan_for(node, link, listing)
     if record.reverses and any(each.forks for each in commands):
-        problems = {}  # a topic that both sites created meanwhile must not keep the others back
+        problems = {}  # a topic that both sites created meanwhile must not block the others
     for topic, copy in link.copies(node.state):
         source = listing.topics.get(topic.name)
         if not record.cluster_id and source is not None and source.topic_id != copy.source_id:
@@ -216,12 +245,12 @@ def _invalid(detail: str) -> RefusedError:
 
 
 def describe_link(
-    state: ClusterState, link: Link, survey: Survey, conflicts: Mapping[str, str]
+    state: ClusterState, link: Link, survey: Survey, conflicts: Mapping[str, str], now_ms: int
 ) -> LinkDescription:
     """Summarise a link from the metadata and the brokers' reports."""
     name, record = link
     copies = {
-        topic.name: _describe_copy(topic, topic.copy, survey)
+        topic.name: _describe_copy(topic, topic.copy, survey, link.checkpoint_of(state, topic))
         for topic in state.topics.values()
         if topic.copy is not None
         and topic.copy.link == name
@@ -239,10 +268,12 @@ def describe_link(
             copies[_SCHEMAS] = _not_copied(_SCHEMAS, "conflict", problem.removeprefix(PROBLEM))
         else:
             problems.append(problem)
+    checkpoint_ms = state.checkpoints.get(name, NO_CHECKPOINT).time_ms
     return LinkDescription(
         name, record.state, record.source, record.topics, record.groups, record.profile,
         next(iter(problems), None), survey.group_count,
         tuple(copies[each] for each in sorted(copies)),
+        name in state.checkpoints, UNKNOWN if checkpoint_ms < 0 else max(0, now_ms - checkpoint_ms),
     )  # fmt: skip
 
 
@@ -250,7 +281,9 @@ def _not_copied(topic: str, state: str, problem: str | None) -> CopyDescription:
     return CopyDescription(topic, state, 0, UNKNOWN, UNKNOWN, UNKNOWN, False, problem, 0, ())
 
 
-def _describe_copy(topic: TopicRecord, copy: CopyRecord, survey: Survey) -> CopyDescription:
+def _describe_copy(
+    topic: TopicRecord, copy: CopyRecord, survey: Survey, checkpoint: TopicCheckpoint | None
+) -> CopyDescription:
     found = [survey.partitions.get(each.partition_id) for each in topic.partitions]
     problems = (
         f"partition {number}: {'its local leader is unreachable' if each is None else each.problem}"
@@ -274,4 +307,7 @@ def _describe_copy(topic: TopicRecord, copy: CopyRecord, survey: Survey) -> Copy
         copy.problem or next(problems, None),
         sum(each.record_count for each in cuts),
         tuple(each.file for each in cuts if each.file),
+        checkpoint is not None,
+        sum(each.record_count for each in copy.drops),
+        tuple(each.file for each in sorted(copy.drops)),
     )

@@ -17,6 +17,7 @@ from streambus_protocol import ErrorCode, check_batch, detach_batch, read_batch_
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from streambus_broker.log.compaction import Mark
     from streambus_broker.partitions.epochs import LeaderEpochs
     from streambus_protocol import BatchHeader, LinkData, LogEnd
 
@@ -49,15 +50,23 @@ def why_broken(offset: int, cleaned_to: int | None, data: LinkData) -> str | Non
     return None
 
 
-def detached(batches: bytes) -> Iterator[tuple[BatchHeader, bytes]]:
+def detached(
+    data: LinkData, *, atomic: bool, compaction_limit: int | None
+) -> Iterator[tuple[BatchHeader, bytes]]:
     """Return the source's batches as the copy stores them: without producers and markers.
 
     Compaction marks are kept, so the copy removes the same records as its source.
 
+    Args:
+        data: The source's response.
+        atomic: Whether to tag the batches of transactions, so that a promotion can find them.
+        compaction_limit: Marks are limited to this offset, so that a record which a promotion may
+            drop supersedes no other; None for no limit.
+
     Raises:
         BatchError: A batch is corrupt; the batches before it were yielded.
     """
-    view, position = memoryview(batches), 0
+    view, position = memoryview(data.batches), 0
     while position < len(view):
         header = check_batch(view, position)
         batch: bytes | memoryview = view[position : position + header.length]
@@ -67,10 +76,24 @@ def detached(batches: bytes) -> Iterator[tuple[BatchHeader, bytes]]:
             if found is None:
                 continue
             no_producers = ProducerStates().encode(header.base_offset)
-            mark = encode_mark(found[0], no_producers, header.max_timestamp_ms)
+            mark = encode_mark(
+                _limited(found[0], compaction_limit), no_producers, header.max_timestamp_ms
+            )
             batch = stamp_batch(mark, header.base_offset, header.leader_epoch)
-        kept = detach_batch(batch)
+        settled = data.settled and header.producer_id >= 0 and header.base_offset < data.cleaning_to
+        tagged = atomic and (settled or bool(header.flags & TRANSACTIONAL))
+        kept = detach_batch(batch, was_transactional=tagged)
         yield read_batch_header(kept), kept
+
+
+def _limited(mark: Mark, limit: int | None) -> Mark:
+    if limit is None:
+        return mark
+    return mark._replace(
+        clean_to=min(mark.clean_to, limit),
+        forget_to=min(mark.forget_to, limit),
+        history=tuple((time_ms, min(offset, limit)) for time_ms, offset in mark.history),
+    )
 
 
 class QuietPoint:

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
     from streambus_broker.partitions.replica import Replica
     from streambus_client import AsyncLinkClient
-    from streambus_protocol import LinkData
+    from streambus_protocol import BatchHeader, LinkData
 
 RETRY_S = 0.5
 _WAIT_MS, _SHORT_WAIT_MS = 500, 10
@@ -62,6 +62,7 @@ class LedCopy:
         retry_at_s: When to try again after a failure, by the loop's clock.
         served_s: When the copy last received records.
         must_commit: The end offset of the second to last append.
+        is_consistent: Whether the sealed copy has no transactional record beyond the checkpoint.
     """
 
     def __init__(self, node: Node, replica: Replica) -> None:
@@ -76,6 +77,8 @@ class LedCopy:
         self.problem: str | None = None
         self.retry_at_s = self.served_s = 0.0
         self.must_commit = 0
+        self.is_consistent = False
+        self._compacted_to = -1
         self._leading = replica.leading
         self._source_id = topic.copy.source_id
         cut = topic.copy.cuts.get(replica.partition)
@@ -100,11 +103,33 @@ class LedCopy:
         """
         stored = self.replica.stored
         if self._end.offset != stored.log.next_offset:
-            last, epoch = stored.store.last_header(stored.log), -1
-            if last is not None and last.leader_epoch >= self._first_epoch:  # a copied batch
-                epoch = last.source_epoch
-            self._end = LogEnd(stored.log.next_offset, epoch)
+            last = stored.store.last_header(stored.log)
+            self._end = LogEnd(stored.log.next_offset, self._source_epoch(last))
         return self._end
+
+    def end_before(self, offset: int) -> LogEnd:
+        """Return the end of the last batch before an offset; raises the same errors as `end`."""
+        log, store = self.replica.stored.log, self.replica.stored.store
+        end, _, _ = store.end_before(log, offset)
+        last = next(store.headers(log, end - 1, end), None) if end else None
+        return LogEnd(end, self._source_epoch(last))
+
+    def _source_epoch(self, batch: BatchHeader | None) -> int:
+        """A batch's epoch in the source; -1 if it predates a reversal, and so was not copied."""
+        return -1 if batch is None or batch.leader_epoch < self._first_epoch else batch.source_epoch
+
+    def check_led(self) -> None:
+        """Raise `RefusedError` unless `is_led`."""
+        if not self.is_led:
+            raise RefusedError(ErrorCode.NOT_LEADER, "the partition has another leader")
+
+    def note_compaction(self, data: LinkData) -> None:
+        """Track how far the source had compacted records before they were copied.
+
+        The first response is an upper bound for the records that earlier leaders copied.
+        """
+        if data.settled or self._compacted_to < 0:
+            self._compacted_to = max(self._compacted_to, data.cleaning_to)
 
     def reached(self, end: LogEnd) -> None:
         """Record the log's end after an append."""
@@ -118,9 +143,12 @@ class LedCopy:
     def progress(self, now_s: float) -> LinkProgress:
         """Return the copy's progress; raises the same errors as `end`."""
         lag, watermark = self.lag, self.high_watermark
+        own = self.replica.stored.log.compaction.cleaning_to
+        compacted_to = -1 if self._compacted_to < 0 else max(self._compacted_to, own)
         return LinkProgress(
             self.replica.partition_id, watermark, self.end(), lag.records(watermark),
             lag.behind_bytes, lag.time_ms(watermark, now_s), lag.measured, self.problem,
+            compacted_to, self.is_consistent,
         )  # fmt: skip
 
 
@@ -139,6 +167,7 @@ class LinkFetcher:
         self._link = link
         self._address = address
         self._copies = copies
+        self._is_atomic = link.name in node.state.checkpoints
         self._committed = asyncio.Event()
         self._bytes_max = _BYTES_MIN
 
@@ -166,7 +195,7 @@ class LinkFetcher:
         positions = tuple(each.position() for each in ready)
         wait_ms = _WAIT_MS if len(ready) == len(awake) else _SHORT_WAIT_MS
         requested_s = node.steady_s()
-        request = LinkFetchRequest(wait_ms, self._bytes_max, positions)
+        request = LinkFetchRequest(wait_ms, self._bytes_max, positions, self._is_atomic)
         response = await client.ask(request, LinkFetchResponse, _FETCH_S, self._address)
         # On a slow network a smaller response still arrives in time.
         slow = node.steady_s() - requested_s > _FETCH_S / 4
@@ -211,6 +240,7 @@ class LinkFetcher:
         log = replica.stored.log
         copy.lag.committed(copy.high_watermark)
         copy.lag.observe(data.high_watermark, data.behind_bytes, requested_s)
+        copy.note_compaction(data)
         start = min(data.log_start_offset, copy.high_watermark)
         if start > log.log_start_offset:
             node.store.cut_head(log, start)
@@ -218,13 +248,22 @@ class LinkFetcher:
         if data.end.offset > before:
             copy.served_s = now_s = node.loop.time()
             try:
-                batches = detached(data.batches)
+                limit = self._compaction_limit(replica)
+                batches = detached(data, atomic=self._is_atomic, compaction_limit=limit)
                 await append_imported(node, replica, batches, data.end, now_s + TIMEOUT_S)
                 copy.reached(data.end)
             finally:  # a single replica syncs only if there is a waiter
                 if copy.is_led and log.next_offset > max(before, copy.high_watermark):
                     call_when_committed(node, replica, log.next_offset, self._wake)
         copy.problem = None
+
+    def _compaction_limit(self, replica: Replica) -> int | None:
+        state, name = self._node.state, replica.topic
+        checkpoint = state.checkpoints.get(self._link.name)
+        if checkpoint is None:
+            return None
+        limit = checkpoint.compaction_limit(name, state.topics[name].topic_id, replica.partition)
+        return None if limit is None else max(limit, replica.stored.log.compaction.cleaning_to)
 
     def _wake(self, _: str | None) -> None:
         self._committed.set()

@@ -14,10 +14,12 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller.link_records import DRAINING, FOLLOWING, REWINDING, SEALED, STOPPED
 from streambus_broker.errors import RefusedError
+from streambus_broker.links.checkpoints import Checkpointer
 from streambus_broker.links.fetcher import RETRY_S, LedCopy, LinkFetcher
 from streambus_broker.links.offsets import OffsetBarrier
 from streambus_broker.links.planner import MISSING, Link
 from streambus_broker.links.reconciler import Reconciliation, moved_elsewhere, plan_for
+from streambus_broker.links.rollback import roll_back
 from streambus_broker.links.schemas import SchemaCopier
 from streambus_broker.links.source import FAILURES, TIMEOUT_S, Listing, open_source, profile_stamp
 from streambus_broker.links.truncation import Truncator
@@ -99,6 +101,8 @@ class RunningLink:
                 self.led[record.partition_id] = led
                 if copy.state == REWINDING and number not in copy.cuts and link.record.copies:
                     wanted[link, REWINDING] = partial(self._rewind, link)
+                elif link.record.state == SEALED:
+                    wanted[link, SEALED] = partial(self._roll_back, link)
                 elif copy.state == FOLLOWING and (address := self._leader_of(led, copy)):
                     by_leader.setdefault(address, []).append(led)
         for address, copies in by_leader.items():
@@ -168,6 +172,8 @@ class RunningLink:
         Returns when the profile is replaced: a user without grants gets empty lists, and no error.
         """
         request = LinkTopicsRequest(link.record.topics)
+        is_atomic = link.name in self._node.state.checkpoints
+        checkpointer = Checkpointer(self._node, link) if is_atomic else None
         stamp = profile_stamp(self._node, link.record)
         async with open_source(self._node, link.record) as client:
             while stamp == profile_stamp(self._node, link.record):
@@ -179,7 +185,9 @@ class RunningLink:
                 group_count = -1
                 if self._local.quorum.is_controller:
                     try:
-                        current = Reconciliation(self._local, link, self._schemas, self._barrier)
+                        current = Reconciliation(
+                            self._local, link, self._schemas, self._barrier, checkpointer
+                        )
                         group_count = await current.follow(client, listing)
                         pause_s = _QUICK_ROUND_S if link.record.state == DRAINING else ROUND_S
                     except FAILURES as error:
@@ -211,6 +219,19 @@ class RunningLink:
             await Reconciliation(self._local, link, self._schemas, self._barrier).promote()
         self._note(None)
 
+    async def _roll_back(self, link: Link) -> None:
+        """Roll the partitions that this broker leads back to the checkpoint, if there is one."""
+        node = self._node
+        for led in list(self.led.values()):
+            if not led.is_led or led.is_consistent:
+                continue
+            if checkpoint := link.checkpoint_of(node.state, node.state.topics[led.replica.topic]):
+                try:
+                    await roll_back(node, link, led, checkpoint)
+                    led.problem = None
+                except (*FAILURES, StorageError, ProtocolError, OSError) as error:
+                    led.problem = str(error)
+
     async def _rewind(self, link: Link) -> None:
         """Rewind the partitions that this broker leads, one after the other."""
         node = self._node
@@ -224,6 +245,7 @@ class RunningLink:
                     continue
                 try:
                     ends = await listing.ends(client, [(listing.topics[name], number)])
-                    await Truncator(node, led).run(link, ends[name, number])
+                    dropped = {each.partition: each for each in listing.topics[name].dropped}
+                    await Truncator(node, led).run(link, ends[name, number], dropped.get(number))
                 except (*FAILURES, StorageError, ProtocolError, OSError) as error:
                     led.problem = str(error)

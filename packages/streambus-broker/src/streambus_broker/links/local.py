@@ -1,22 +1,24 @@
-"""A link's access to the brokers of the destination cluster."""
+"""A link's access to the brokers of the local cluster."""
 
 from __future__ import annotations
 
 import asyncio
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from streambus_broker.errors import RefusedError
 from streambus_broker.links.source import FAILURES, TIMEOUT_S
 from streambus_broker.network.peers import PeerError
-from streambus_protocol import LinkProgressRequest, LinkProgressResponse, NamedTuple
+from streambus_protocol import ErrorCode, LinkProgressRequest, LinkProgressResponse, NamedTuple
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Awaitable, Callable, Iterable
 
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
     from streambus_broker.schemas.registry import Registry
     from streambus_protocol import LinkProgress
 
+_CATCH_UP_S = 2.0
 _ResponseT = TypeVar("_ResponseT", bound=tuple[Any, ...])
 
 
@@ -65,6 +67,15 @@ class Local(NamedTuple):
             raise PeerError(f"broker {broker_id} of this cluster cannot be reached")
         return await peer.request(request, response, TIMEOUT_S)
 
+    async def catch_up(self) -> None:
+        """Wait until this broker's metadata holds every acknowledged change.
+
+        Raises:
+            RefusedError: The broker cannot reach the controller.
+        """
+        if not await self.quorum.catch_up(_CATCH_UP_S):
+            raise RefusedError(ErrorCode.NO_QUORUM, "this broker cannot reach the controller")
+
     async def survey(self, name: str) -> Survey:
         """Ask every live broker about a link."""
         state = self.node.state
@@ -83,3 +94,10 @@ class Local(NamedTuple):
             [response.problem for response in responses if response.problem],
             max((response.group_count for response in responses), default=-1),
         )
+
+
+async def finish_all(tasks: Iterable[Awaitable[object]]) -> None:
+    """Await all tasks, then raise the first error, so that one failure blocks no other task."""
+    for outcome in await asyncio.gather(*tasks, return_exceptions=True):
+        if isinstance(outcome, BaseException):
+            raise outcome

@@ -2,10 +2,11 @@
 
 Rules:
     1. An offset never points beyond the committed end of the copy.
-    2. A group with members in the copying cluster keeps its own offsets.
+    2. A group with members in the target cluster keeps its own offsets.
     3. The source sets an offset back only by a commit that is newer than the one here.
     4. Offsets of a transactional group wait until the copy has every record that the source had
        when they were read. Otherwise a failover would skip input whose output was never copied.
+       An atomic link takes them from its checkpoint instead.
 """
 
 from __future__ import annotations
@@ -22,13 +23,12 @@ from streambus_broker.coordinators.entries import (
     group_key,
 )
 from streambus_broker.coordinators.group.offsets import USE_NOTED_MS
-from streambus_protocol import OffsetRange
+from streambus_protocol import LinkOffset, OffsetRange
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
 
     from streambus_broker.coordinators.shard import Group
-    from streambus_protocol import LinkOffset
 
 
 class OffsetBarrier:
@@ -58,6 +58,16 @@ class OffsetBarrier:
             return ()
         released, self._offsets = self._offsets, ()
         return released
+
+
+def committed_offsets(group: Group, topic_ids: Mapping[int, bytes]) -> Iterator[LinkOffset]:
+    """A source group's offsets in some partitions; ``topic_ids`` is keyed by partition id."""
+    for partition_id, claim in group.claims.items():
+        if claim.offset >= 0 and partition_id in topic_ids:
+            yield LinkOffset(
+                group.name, claim.topic, topic_ids[partition_id], claim.partition, claim.offset,
+                tuple(map(OffsetRange._make, claim.finished)), claim.metadata, claim.committed_ms,
+            )  # fmt: skip
 
 
 def within(offset: LinkOffset, end: int) -> LinkOffset:

@@ -15,7 +15,7 @@ from streambus_protocol import ErrorCode, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from streambus_broker.controller.link_records import CopyRecord, LinkRecord
+    from streambus_broker.controller.link_records import CopyRecord, LinkRecord, TopicCheckpoint
     from streambus_broker.controller.records import TopicRecord
     from streambus_broker.controller.state import ClusterState
     from streambus_protocol import LogEnd, SourceTopic
@@ -40,6 +40,13 @@ class Link(NamedTuple):
             copy = topic.read_only_copy
             if copy is not None and copy.link == self.name:
                 yield topic, copy
+
+    def checkpoint_of(self, state: ClusterState, topic: TopicRecord) -> TopicCheckpoint | None:
+        """The state to which a forced promotion rolls a copy back; None if there is none."""
+        checkpoint = state.checkpoints.get(self.name)
+        if checkpoint is None or topic.copy is None:
+            return None
+        return checkpoint.covering(topic.name, topic.topic_id, topic.copy)
 
     def change(
         self,
@@ -126,9 +133,8 @@ def plan(
             continue  # a link in the other direction copies it from here
         if here is None:
             planned.commands.append(_copy(state, link, source, factor, partitions_max))
-        elif copy is not None and copy.link == link.name and copy.source_id != source.topic_id:
+        elif copy is not None and copy.link == link.name and (why := _why_obsolete(copy, source)):
             if copy.state != STOPPED:
-                why = "the source has deleted this topic, and created another with the same name"
                 planned.commands.append(link.stop(here, why))
         elif conflict := _conflict(state, link, here, source):
             planned.conflicts[source.name] = conflict
@@ -140,6 +146,15 @@ def plan(
         ):
             planned.commands.append(_copy(state, link, source, 0, partitions_max))
     return planned
+
+
+def _why_obsolete(copy: CopyRecord, source: SourceTopic) -> str:
+    """Explain why the source's topic no longer continues a copy; empty if it does."""
+    if copy.source_id != source.topic_id:
+        return "the source has deleted this topic, and created another with the same name"
+    if source.dropped and copy.generation <= source.generation:
+        return "a forced promotion of the source has dropped records that the copy may have"
+    return ""
 
 
 def _conflict(state: ClusterState, link: Link, here: TopicRecord, source: SourceTopic) -> str:

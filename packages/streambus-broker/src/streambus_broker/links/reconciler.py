@@ -6,13 +6,14 @@ A promotion without loss takes these steps, and any controller can continue with
 2. Close the source's topics to producers.
 3. Wait until each copy has committed all that its closed source has.
 4. Copy the schemas and the groups' offsets once more, and seal the link.
-5. Note where each log ends, and open the topics. A forced promotion (``--now``) runs only this
-   step.
+5. Record where each log ends, and open the topics.
+
+A forced promotion (``--now``) runs only the last step. With a checkpoint, each topic first waits
+for its leaders to roll it back, and its groups get the checkpoint's offsets.
 """
 
 from __future__ import annotations
 
-import asyncio
 from typing import TYPE_CHECKING
 
 from streambus_broker.config.topics import MOVED_TO
@@ -20,6 +21,7 @@ from streambus_broker.controller.commands import SetLink
 from streambus_broker.controller.link_records import (
     DRAINING,
     FOLLOWING,
+    NO_CHECKPOINT,
     PROMOTED,
     REWINDING,
     SEALED,
@@ -27,6 +29,7 @@ from streambus_broker.controller.link_records import (
 )
 from streambus_broker.coordinators.topic import creation
 from streambus_broker.errors import RefusedError
+from streambus_broker.links.local import finish_all
 from streambus_broker.links.offsets import within
 from streambus_broker.links.planner import MISSING, plan
 from streambus_broker.links.source import FAILURES, TIMEOUT_S, address_text
@@ -44,10 +47,11 @@ from streambus_protocol import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Iterable, Sequence
+    from collections.abc import Iterable, Sequence
 
     from streambus_broker.controller.link_records import LinkRecord
     from streambus_broker.controller.records import TopicRecord
+    from streambus_broker.links.checkpoints import Checkpointer
     from streambus_broker.links.local import Local, Survey
     from streambus_broker.links.offsets import OffsetBarrier
     from streambus_broker.links.planner import Link, Plan
@@ -108,11 +112,18 @@ class Reconciliation:
         link: The link.
         schemas: Copies the link's schemas.
         barrier: Holds the offsets of transactional groups between rounds.
+        checkpointer: Advances the checkpoint of an atomic link, which replaces the barrier.
     """
 
     def __init__(
-        self, local: Local, link: Link, schemas: SchemaCopier, barrier: OffsetBarrier
+        self,
+        local: Local,
+        link: Link,
+        schemas: SchemaCopier,
+        barrier: OffsetBarrier,
+        checkpointer: Checkpointer | None = None,
     ) -> None:
+        self._checkpointer = checkpointer
         self._barrier = barrier
         self._schemas = schemas
         self._local = local
@@ -150,13 +161,17 @@ class Reconciliation:
         for topic, _ in link.copies(node.state):
             found = [survey.partitions.get(each.partition_id) for each in topic.partitions]
             ends = tuple(each.end for each in found if each and each.high_watermark >= each.end[0])
-            if len(ends) == len(found):
-                opening.append(self._open(topic, ends))
+            pending = [each for each in found if each and not each.consistent]
+            if len(ends) < len(found):
+                waiting.append(f"topic {topic.name!r} lacks a leader or in-sync replicas here")
+            elif pending and link.checkpoint_of(node.state, topic):
+                why = next((f": {each.problem}" for each in pending if each.problem), "")
+                waiting.append(f"topic {topic.name!r} is being rolled back{why}")
             else:
-                waiting.append(topic.name)
+                opening.append(self._open(topic, ends))
         await finish_all(opening)
         if waiting:
-            raise _waits(f"topic {waiting[0]!r} lacks a leader or in-sync replicas here")
+            raise _waits(waiting[0])
         if problem := self._schemas.problem:
             node.cluster_logger.error("link", problem, category="cluster", link=link.name)
         await self._set(link.record._replace(state=PROMOTED))
@@ -164,6 +179,13 @@ class Reconciliation:
     async def _open(self, topic: TopicRecord, ends: tuple[LogEnd, ...]) -> None:
         if topic.copy is not None and topic.copy.state == REWINDING and topic.copy.cuts:
             await self._notify_coordinators((), (topic.name,))
+        checkpoint = self._node.state.checkpoints.get(self._link.name, NO_CHECKPOINT)
+        offsets = [
+            within(each, ends[each.partition].offset)
+            for each in checkpoint.offsets
+            if each.topic == topic.name and each.partition < len(ends)
+        ]
+        await self._notify_coordinators(offsets, ())
         await self._node.propose(self._link.change(topic, PROMOTED, forks=ends))
 
     async def _set(self, record: LinkRecord) -> None:
@@ -243,13 +265,30 @@ class Reconciliation:
             drains = settled and record.state == DRAINING
             drained = drains and await self._is_drained(client, listing, survey)
         except FAILURES:
-            await self._copy_offsets(client, listing, survey)
+            await self._advance(client, listing, survey, drained=False)
             raise
-        await self._copy_offsets(client, listing, survey, drained=drained)
+        await self._advance(client, listing, survey, drained=drained)
         if drained and self._unstable:
             raise _waits("transactions of the source still hold offsets; stop its consumers")
         if drained:
             await self._set(record._replace(state=SEALED))
+
+    async def _advance(
+        self, client: AsyncLinkClient, listing: Listing, survey: Survey, *, drained: bool
+    ) -> None:
+        """Advance the checkpoint of an atomic link, and then the groups' offsets."""
+        checkpointer = self._checkpointer
+        if checkpointer and drained:
+            await checkpointer.clear()  # before the final offsets pass it
+        try:
+            if checkpointer and not drained:
+                active = {topic.topic_id for topic, _ in self._copied_partitions(listing)}
+                await checkpointer.store_if_copied(client, listing, survey, active)
+                await checkpointer.request_if_due(client, survey)
+        except FAILURES:
+            await self._copy_offsets(client, listing, survey)
+            raise
+        await self._copy_offsets(client, listing, survey, drained=drained)
 
     async def _copy_offsets(
         self, client: AsyncLinkClient, listing: Listing, survey: Survey, *, drained: bool = False
@@ -285,9 +324,10 @@ class Reconciliation:
             return
         outputs = self._copied_partitions(listing)
         copied = {(each.topic_id, n): ends.get((each.topic_id, n), 0) for each, n in outputs}
-        await store(self._barrier.release(copied))
+        checkpointer = self._checkpointer
+        await store(checkpointer.stored.offsets if checkpointer else self._barrier.release(copied))
         await finish_all(copy_from(*each) for each in _by_leader(listing.coordinators).items())
-        if waiting and self._barrier.is_empty:
+        if waiting and self._barrier.is_empty and not checkpointer:
             found = await listing.ends(client, outputs)
             source_ends = {
                 (each.topic_id, n): found[each.name, n].high_watermark for each, n in outputs
@@ -334,13 +374,6 @@ def _by_leader(leaders: Sequence[int]) -> dict[int, tuple[int, ...]]:
         leader: tuple(number for number, each in enumerate(leaders) if each == leader)
         for leader in dict.fromkeys(leaders)
     }
-
-
-async def finish_all(works: Iterable[Awaitable[object]]) -> None:
-    """Await all tasks, then raise the first error, so one failing topic blocks no other."""
-    for outcome in await asyncio.gather(*works, return_exceptions=True):
-        if isinstance(outcome, BaseException):
-            raise outcome
 
 
 def _waits(why: str) -> RefusedError:

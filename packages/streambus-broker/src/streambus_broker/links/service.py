@@ -12,14 +12,16 @@ from streambus_broker.links.link import RunningLink
 from streambus_broker.links.local import Local
 from streambus_broker.links.offsets import follow, set_back
 from streambus_broker.links.planner import Link
-from streambus_broker.links.source_handlers import SourceHandlers, catch_up
+from streambus_broker.links.source_handlers import SourceHandlers
 from streambus_protocol import (
     AlterLinkRequest,
     DescribeLinksRequest,
     DescribeLinksResponse,
     ErrorCode,
+    LinkCheckpointRequest,
     LinkFetchRequest,
     LinkGroupsRequest,
+    LinkPauseRequest,
     LinkProgressRequest,
     LinkProgressResponse,
     LinkResponse,
@@ -69,7 +71,7 @@ class LinkService:
         self._coordinators = coordinators
         self._jobs = jobs
         self._local = Local(node, quorum, registry, self._serve_broker)
-        self._serving = SourceHandlers(node, quorum, coordinators)
+        self._serving = SourceHandlers(self._local, coordinators)
 
     def arrange(self) -> None:
         """Run the links that the metadata names, once it is no longer being replayed."""
@@ -91,6 +93,8 @@ class LinkService:
                 return await self._serving.topics(call, request)
             case LinkGroupsRequest():
                 return await self._serving.groups(call, request)
+            case LinkCheckpointRequest():
+                return await self._serving.checkpoint(call, request)
             case DescribeLinksRequest():
                 return await self._describe()
             case AlterLinkRequest():
@@ -99,7 +103,7 @@ class LinkService:
 
     async def _alter(self, request: AlterLinkRequest) -> LinkResponse:
         try:
-            await catch_up(self._local.quorum)
+            await self._local.catch_up()
             running = self.running.get(request.name)
             await alter_link(self._node, request, running.schema_problem if running else None)
         except RefusedError as error:
@@ -112,14 +116,19 @@ class LinkService:
             survey = await self._local.survey(name)
             if name in state.links:
                 conflicts = self.running[name].conflicts if name in self.running else {}
-                found.append(describe_link(state, Link(name, state.links[name]), survey, conflicts))
+                link, now_ms = Link(name, state.links[name]), self._node.own_time_ms()
+                found.append(describe_link(state, link, survey, conflicts, now_ms))
         return DescribeLinksResponse(tuple(found))
 
     # --- between brokers -----------------------------------------------------------------------
 
-    async def _serve_broker(self, request: LinkProgressRequest | LinkOffsetsRequest) -> Any:
+    async def _serve_broker(
+        self, request: LinkProgressRequest | LinkOffsetsRequest | LinkPauseRequest
+    ) -> Any:
         if self._node.state.index < request.metadata_index:
-            await catch_up(self._local.quorum)
+            await self._local.catch_up()
+        if isinstance(request, LinkPauseRequest):
+            return await self._serving.checkpoints.step(request)
         if isinstance(request, LinkProgressRequest):
             return self._progress(request.link)
         for number in request.coordinators:
@@ -163,24 +172,26 @@ class LinkService:
 
     def _set_back(self, coordinator: Coordinator, names: Sequence[str]) -> None:
         sealed = {name for name, link in self._node.state.links.items() if not link.copies}
-        common = {
-            # After a promotion, truncated common records are not copied again.
-            topic.partitions[number].partition_id: cut.offset
-            if topic.copy.link in sealed
-            else cut.common_offset
-            for topic in (self._topic(name, REWINDING) for name in names)
-            if topic and topic.copy
-            for number, cut in topic.copy.cuts.items()
-            if cut.shortens
-        }
+        common, shortened = dict[int, int](), dict[int, int]()
+        for name in names:
+            if (topic := self._topic(name, REWINDING)) and topic.copy:
+                for number, cut in topic.copy.cuts.items():
+                    key = topic.partitions[number].partition_id
+                    # After a promotion, truncated common records are not copied again.
+                    common[key] = cut.offset if topic.copy.link in sealed else cut.common_offset
+                    if cut.shortens:
+                        shortened[key] = common[key]
         for group in list(coordinator.shard.groups.values()):
-            if common.keys() & group.claims and _has_members(coordinator, group):
+            has_members = _has_members(coordinator, group)
+            if has_members and shortened.keys() & group.claims:
                 detail = (
                     "a reversal has truncated records: stop the consumers of group"
                     f" {group.name!r} here"
                 )
                 raise RefusedError(ErrorCode.GROUP_NOT_EMPTY, detail)
-            coordinator.store(set_back(group, common))
+            # A transactional group may have lost output, even if its input is intact.
+            resets_all = group.value and group.value.transactional and not has_members
+            coordinator.store(set_back(group, common if resets_all else shortened))
 
 
 def _has_members(coordinator: Coordinator, group: Group) -> bool:

@@ -98,19 +98,28 @@ class Listing:
         Raises:
             ClientError, RefusedError: A leader is unreachable, or returns an error.
         """
+        positions = (LinkPosition(one.name, one.topic_id, n, 0, -1) for one, n in partitions)
+        return await self._probe(client, positions)
+
+    async def has_lost(self, client: AsyncLinkClient, positions: Iterable[LinkPosition]) -> bool:
+        """Whether the source has lost records before one of these positions; raises as `ends`."""
+        found = await self._probe(client, positions, ErrorCode.IMPORT_CONFLICT)
+        return any(each.error for each in found.values())
+
+    async def _probe(
+        self, client: AsyncLinkClient, positions: Iterable[LinkPosition], expected_error: int = 0
+    ) -> dict[tuple[str, int], LinkData]:
         by_leader: dict[str, list[LinkPosition]] = {}
-        for topic, number in partitions:
-            position = LinkPosition(topic.name, topic.topic_id, number, 0, -1)
-            by_leader.setdefault(self.address(topic.leaders[number]), []).append(position)
+        for each in positions:
+            leader = self.topics[each.topic].leaders[each.partition]
+            by_leader.setdefault(self.address(leader), []).append(each)
         found = {}
-        for address, positions in by_leader.items():
-            request = LinkFetchRequest(0, 0, tuple(positions))
+        for address, own in by_leader.items():
+            request = LinkFetchRequest(0, 0, tuple(own))
             response = await client.ask(request, LinkFetchResponse, TIMEOUT_S, address)
-            for requested, data in zip(positions, response.partitions, strict=True):
-                if data.error:
-                    detail = (
-                        f"{requested.topic}[{requested.partition}] of the source: {data.detail}"
-                    )
+            for each, data in zip(own, response.partitions, strict=True):
+                if data.error not in (0, expected_error):
+                    detail = f"{each.topic}[{each.partition}] of the source: {data.detail}"
                     raise RefusedError(ErrorCode.LEADER_NOT_AVAILABLE, detail)
-                found[requested.topic, requested.partition] = data
+                found[each.topic, each.partition] = data
         return found

@@ -1,4 +1,4 @@
-"""The source's side of a link. Stateless: a link is just a client with read permission."""
+"""The source's side of a link. A link is an ordinary client with read permission."""
 
 from __future__ import annotations
 
@@ -13,7 +13,10 @@ from streambus_broker.controller.link_records import PROMOTED
 from streambus_broker.errors import RefusedError
 from streambus_broker.jobs import set_or_later
 from streambus_broker.links.continuity import common_offset
+from streambus_broker.links.header_scan import MarkerSearch
+from streambus_broker.links.offsets import committed_offsets
 from streambus_broker.links.planner import check_patterns, matches
+from streambus_broker.links.source_checkpoint import SourceCheckpoints
 from streambus_broker.log.delayed_fetch import Wait
 from streambus_broker.log.transactions import committed_only
 from streambus_broker.network.duplicate_entries import refuse_repeated_partitions
@@ -22,6 +25,7 @@ from streambus_broker.partitions.node import committed
 from streambus_protocol import (
     COORDINATION_TOPIC,
     BrokerInfo,
+    DroppedRanges,
     ErrorCode,
     LinkData,
     LinkFetchResponse,
@@ -29,7 +33,6 @@ from streambus_protocol import (
     LinkOffset,
     LinkTopicsResponse,
     LogEnd,
-    OffsetRange,
     SourceTopic,
     iterate_batches,
 )
@@ -38,53 +41,51 @@ from streambus_storage import StorageError
 if TYPE_CHECKING:
     from streambus_broker.controller.records import TopicRecord
     from streambus_broker.coordinators.service import Coordinators
+    from streambus_broker.links.local import Local
     from streambus_broker.network.calls import Call
-    from streambus_broker.partitions.node import Node
     from streambus_broker.partitions.replica import Replica
     from streambus_broker.partitions.replica_log import ReplicaLog
-    from streambus_broker.quorum.metadata import MetadataQuorum
     from streambus_protocol import (
+        LinkCheckpointRequest,
+        LinkCheckpointResponse,
         LinkFetchRequest,
         LinkGroupsRequest,
         LinkPosition,
         LinkTopicsRequest,
     )
 
-_FRESH_S = 2.0
 _BYTES_MAX = 8 * MIB
-
-
-async def catch_up(quorum: MetadataQuorum) -> None:
-    """Wait until this broker's metadata holds every acknowledged change.
-
-    Raises:
-        RefusedError: The broker cannot reach the controller.
-    """
-    if not await quorum.catch_up(_FRESH_S):
-        raise RefusedError(ErrorCode.NO_QUORUM, "this broker cannot reach the controller")
 
 
 class SourceHandlers:
     """Handles the requests that a link sends to its source.
 
     Args:
-        node: This broker.
-        quorum: The metadata quorum.
+        local: This cluster.
         coordinators: This broker's coordinators.
+
+    Attributes:
+        checkpoints: Takes the checkpoints of atomic links.
     """
 
-    def __init__(self, node: Node, quorum: MetadataQuorum, coordinators: Coordinators) -> None:
-        self._node = node
-        self._quorum = quorum
+    def __init__(self, local: Local, coordinators: Coordinators) -> None:
+        self.checkpoints = SourceCheckpoints(local, coordinators)
+        self._local = local
+        self._node = local.node
+        self._searches: dict[int, MarkerSearch] = {}  # by partition id
         self._coordinators = coordinators
 
     def _may(self, call: Call, operation: str, kind: str, name: str) -> bool:
         return is_allowed(self._node.state, call.connection.principal, operation, kind, name)
 
+    def _is_linked(self, call: Call, topic: str, patterns: tuple[str, ...]) -> bool:
+        is_readable = not topic.startswith("__") and self._may(call, "read", "topic", topic)
+        return is_readable and matches(topic, patterns)
+
     async def topics(self, call: Call, request: LinkTopicsRequest) -> LinkTopicsResponse:
         """Handle LINK_TOPICS: list the matching topics and their leaders."""
         check_patterns(*request.patterns)
-        await catch_up(self._quorum)
+        await self._local.catch_up()
         state, patterns = self._node.state, request.patterns
         groups: tuple[str, ...] = ()
         if request.promoted_link:
@@ -93,8 +94,7 @@ class SourceHandlers:
                 raise RefusedError(
                     ErrorCode.UNKNOWN_LINK,
                     f"the cluster has no promoted link {request.promoted_link!r:.120}:"
-                    " promote the link"
-                    " there first, or pass --topics if it was deleted",
+                    " promote the link there first, or pass --topics if it was deleted",
                 )
             patterns, groups = link.topics, link.groups
         coordination = state.topics.get(COORDINATION_TOPIC)
@@ -107,9 +107,7 @@ class SourceHandlers:
             tuple(
                 self._listed(topic)
                 for name, topic in state.topics.items()
-                if not name.startswith("__")
-                and self._may(call, "read", "topic", name)
-                and matches(name, patterns)
+                if self._is_linked(call, name, patterns)
             ),
         )
 
@@ -122,7 +120,8 @@ class SourceHandlers:
             return listed
         listed = listed._replace(origin_id=copy.source_id, generation=copy.generation)
         if copy.state == PROMOTED:
-            return listed._replace(forks=copy.forks)
+            dropped = (DroppedRanges(one.partition, one.ranges, one.kept_end) for one in copy.drops)
+            return listed._replace(forks=copy.forks, dropped=tuple(dropped))
         link = self._node.state.links.get(copy.link)
         return listed._replace(origin_cluster_id="" if link is None else link.cluster_id)
 
@@ -139,17 +138,9 @@ class SourceHandlers:
         unstable, transactional = False, set[str]()
         for number in dict.fromkeys(request.coordinators):
             coordinator = await self._coordinators.loaded(number)
-            offsets += (
-                LinkOffset(
-                    name, claim.topic, readable[partition_id], claim.partition, claim.offset,
-                    tuple(map(OffsetRange._make, claim.finished)), claim.metadata,
-                    claim.committed_ms,
-                )
-                for name, group in coordinator.shard.groups.items()
-                if self._may(call, "describe", "group", name) and matches(name, request.groups)
-                for partition_id, claim in group.claims.items()
-                if claim.offset >= 0 and partition_id in readable
-            )  # fmt: skip
+            for name, group in coordinator.shard.groups.items():
+                if self._may(call, "describe", "group", name) and matches(name, request.groups):
+                    offsets += committed_offsets(group, readable)
             groups = coordinator.shard.groups.values()
             transactional |= {
                 each.name for each in groups if each.value and each.value.transactional
@@ -159,6 +150,22 @@ class SourceHandlers:
             await coordinator.committed()
         visible = transactional.intersection(each.group for each in offsets)
         return LinkGroupsResponse(tuple(offsets), unstable, tuple(sorted(visible)))
+
+    async def checkpoint(
+        self, call: Call, request: LinkCheckpointRequest
+    ) -> LinkCheckpointResponse:
+        """Handle LINK_CHECKPOINT for the matching topics and groups."""
+        check_patterns(*request.topics, *request.groups)
+        taken = await self.checkpoints.take(
+            lambda name: self._is_linked(call, name, request.topics)
+        )
+        offsets = (
+            each
+            for each in taken.offsets
+            if self._may(call, "describe", "group", each.group)
+            and matches(each.group, request.groups)
+        )
+        return taken._replace(offsets=tuple(offsets))
 
     # --- records -------------------------------------------------------------------------------
 
@@ -190,6 +197,8 @@ class SourceHandlers:
         """Read after the sync, not before: a thousand waiting fetches would hold gigabytes."""
         node, found = self._node, list[LinkData]()
         wants_records = request.bytes_max and not call.withholds_records
+        if wants_records and request.atomic:
+            await self._search_markers(request)
         problems = await self._sync(request) if wants_records else {}
         requested_bytes = 0 if call.withholds_records else request.bytes_max
         room_bytes = bytes_max = min(requested_bytes, node.config.fetch_bytes_max, _BYTES_MAX)
@@ -199,6 +208,8 @@ class SourceHandlers:
                     raise RefusedError(ErrorCode.NOT_LEADER, problem)
                 replica = self._replica(requested)
                 data = self._read(replica, requested, room_bytes, first=room_bytes == bytes_max)
+                if request.atomic and requested.offset < data.cleaning_to:
+                    data = self._with_settled(replica, requested, data)
             except RefusedError as error:
                 data = LinkData(error.code, error.detail)
             except StorageError as error:
@@ -206,6 +217,25 @@ class SourceHandlers:
             room_bytes -= len(data.batches)
             found.append(data)
         return found
+
+    async def _search_markers(self, request: LinkFetchRequest) -> None:
+        """Find out which partitions have transactions, if compacted batches are requested."""
+        for requested in request.partitions:
+            with suppress(RefusedError):  # reading reports it
+                replica = self._replica(requested)
+                if requested.offset < replica.stored.log.compaction.cleaning_to:
+                    search = self._searches.setdefault(replica.partition_id, MarkerSearch())
+                    try:
+                        await search.advance(replica.stored)
+                    except StorageError as error:
+                        self._node.storage.failed("read", error)
+
+    def _with_settled(self, replica: Replica, requested: LinkPosition, data: LinkData) -> LinkData:
+        """Set `LinkData.settled`; withhold the batches if compaction has overtaken the search."""
+        search, log = self._searches.get(replica.partition_id, MarkerSearch()), replica.stored.log
+        if search.found or search.searched_to > log.compaction.mark(log.high_watermark).offset:
+            return data._replace(settled=search.found)
+        return data._replace(end=LogEnd(requested.offset, requested.source_epoch), batches=b"")
 
     async def _sync(self, request: LinkFetchRequest) -> dict[LinkPosition, str | None]:
         """Wait until the readable records are synced; return the problem of each wait, if any.
@@ -261,6 +291,7 @@ class SourceHandlers:
             0, None, log.log_start_offset, log.high_watermark, log.compaction.cleaned_to,
             log.compaction.forgetting_to, log.settings.importing and stable == log.next_offset, end,
             store.bytes_from(log, end.offset) if end.offset < log.high_watermark else 0, batches,
+            log.compaction.cleaning_to,
         )  # fmt: skip
 
 

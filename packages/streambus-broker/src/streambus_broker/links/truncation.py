@@ -17,6 +17,7 @@ from streambus_broker.controller.commands import CutCopy
 from streambus_broker.controller.link_records import Cut
 from streambus_broker.errors import RefusedError
 from streambus_broker.links.continuity import QuietPoint, common_offset, why_broken
+from streambus_broker.links.header_scan import in_ranges
 from streambus_broker.log.transactions import is_marker
 from streambus_broker.partitions.truncated_records import CutRecords
 from streambus_protocol import ErrorCode, iterate_batches
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
     from streambus_broker.links.fetcher import LedCopy
     from streambus_broker.links.planner import Link
     from streambus_broker.partitions.node import Node
-    from streambus_protocol import LinkData
+    from streambus_protocol import DroppedRanges, LinkData
 
 
 class Truncator:
@@ -40,34 +41,42 @@ class Truncator:
         self._node = node
         self._copy = copy
         self._log = copy.replica.stored.log
-        self._records = CutRecords(node, self._log, self._check_led)
+        self._records = CutRecords(node, self._log, copy.check_led)
 
-    async def run(self, link: Link, source: LinkData) -> None:
+    async def run(self, link: Link, source: LinkData, dropped: DroppedRanges | None) -> None:
         """Save the tail, and propose the truncation. A failure leaves no partial truncation.
 
         Args:
             link: The link.
             source: Where the partition begins and ends in the new source.
+            dropped: The records that the new source dropped at its promotion, if any.
 
         Raises:
             RefusedError, UncertainError: The caller must retry.
             StorageError, ProtocolError, OSError: The log cannot be read, or the file written.
         """
         node, log, epoch = self._node, self._log, self._log.leader_epoch
-        self._check_led()
+        self._copy.check_led()
         if log.stable_offset < log.next_offset:
             detail = "waiting for the last records to commit and open transactions to end"
             raise RefusedError(ErrorCode.OFFSET_NOT_AVAILABLE, detail)
         topic = node.state.topics[log.topic]
         assert topic.copy is not None
-        common = 0  # the partition was added after the promotion
+        epochs = self._copy.replica.stored.epochs
+        fork = 0  # the partition was added after the promotion
         if log.partition < len(topic.copy.forks):
-            epochs = self._copy.replica.stored.epochs
-            common = common_offset(epochs, log.next_offset, topic.copy.forks[log.partition])
-        offset = await self._cut_offset(common, source)
-        count, file = await self._records.save(common, log.next_offset, "jsonl")
+            fork = common_offset(epochs, log.next_offset, topic.copy.forks[log.partition])
+        common, gaps = fork, dropped.ranges if dropped else ()
+        if dropped:  # the records between the dropped ranges are common, too
+            common = max(fork, common_offset(epochs, log.next_offset, dropped.kept_end))
+
+        def is_lost(base_offset: int) -> bool:
+            return base_offset >= common or in_ranges(gaps, base_offset)
+
+        offset = await self._cut_offset(fork, source)
+        count, file = await self._records.save(fork, log.next_offset, "jsonl", is_lost)
         _, common_file = await self._records.save(
-            max(offset, source.log_start_offset), common, "common"
+            max(offset, source.log_start_offset), common, "common", lambda each: not is_lost(each)
         )
         cut = Cut(offset, epoch + 1, common, offset < log.next_offset, count, file, common_file)
         await node.propose(
@@ -95,7 +104,3 @@ class Truncator:
         async for batches in self._records.slices(start, self._log.next_offset):
             found = found or any(is_marker(header) for header, _ in iterate_batches(batches))
         return found
-
-    def _check_led(self) -> None:
-        if not self._copy.is_led:
-            raise RefusedError(ErrorCode.NOT_LEADER, "the partition has another leader")

@@ -84,6 +84,11 @@ class Compaction(NamedTuple):
     clean_position: int = 0
     clean_bytes: int = 0
 
+    @property
+    def cleaning_to(self) -> int:
+        """The offset below which compaction has changed batches, or may change them soon."""
+        return max(self.cleaned_to, self.marks[-1].clean_to if self.marks else 0)
+
     def mark(self, high_watermark: int) -> Mark:
         """The mark to apply: the newest committed mark, or NO_MARK."""
         return next(

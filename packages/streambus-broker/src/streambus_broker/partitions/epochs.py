@@ -109,6 +109,13 @@ class LeaderEpochs:
             self.starts.pop()
             self.epochs.pop()
 
+    def with_gap(self, start: int, stop: int) -> LeaderEpochs:
+        """The epochs of this log without a range's batches, as a new follower would learn them."""
+        made = LeaderEpochs()
+        for epoch, offset in zip(self.epochs, self.starts, strict=True):
+            made.begin(epoch, start if start < offset <= stop else offset)
+        return made
+
     def delete_before(self, offset: int) -> None:
         """Drop the epochs before ``offset``. The epoch that spans it now starts there."""
         index = bisect_right(self.starts, offset) - 1

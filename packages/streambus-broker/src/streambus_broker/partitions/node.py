@@ -472,10 +472,14 @@ class Node:
         watermark_moved(self, replica)
 
     def _rewind(self, replica: Replica, topic: TopicRecord) -> bool:
-        """Truncate the records discarded by a link reversal; return False if they remain."""
-        cut = None if topic.copy is None else topic.copy.cuts.get(replica.partition)
+        """Remove the records that a link has discarded; return False if they remain."""
+        if (copy := topic.copy) is None:
+            return True
         try:
-            if cut is not None:
+            for drop in (*copy.former_drops, *copy.drops):
+                if drop.partition == replica.partition:
+                    replica.stored.erase(drop.ranges, drop.first_epoch)
+            if (cut := copy.cuts.get(replica.partition)) is not None:
                 replica.stored.rewind(cut.offset, cut.first_epoch)
         except StorageError as error:
             self.storage.failed("rewind", error)

@@ -24,6 +24,7 @@ from streambus_broker.log.keys import (
     start_mark_key,
     state_key,
 )
+from streambus_broker.log.marker_index import MarkerIndex
 from streambus_broker.log.producer_snapshots import (
     learn,
     learn_producers,
@@ -37,6 +38,8 @@ from streambus_protocol.errors import CorruptBatchError
 from streambus_storage import StorageError, WriteBatch
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from streambus_broker.log.partition import PartitionLog
     from streambus_broker.log.store import LogStore
     from streambus_protocol import BatchHeader
@@ -62,6 +65,7 @@ class ReplicaLog:
             after a truncation. Appends must then be refused, because a retry would look like a new
             batch.
         durable: The offset up to which it is synced.
+        erased_epoch: The ``first_epoch`` of the last `erase` since the log was opened; -1 for none.
     """
 
     __slots__ = (
@@ -69,6 +73,7 @@ class ReplicaLog:
         "_unsaved",
         "durable",
         "epochs",
+        "erased_epoch",
         "knows_producers",
         "log",
         "producers",
@@ -82,6 +87,7 @@ class ReplicaLog:
         self.producers = log.producers
         self.knows_producers = True
         self.durable = 0
+        self.erased_epoch = -1
         self._cuts = 0
         self._unsaved = 0
 
@@ -281,6 +287,37 @@ class ReplicaLog:
         end, _, _ = self.store.end_before(log, offset)
         store_earlier_mark(self.store.tree, log, end)  # without a mark the whole log would be read
         self.truncate(offset)
+
+    def erase(self, ranges: Sequence[tuple[int, int]], first_epoch: int) -> None:
+        """Delete the batches that leaders before ``first_epoch`` wrote in ranges; idempotent.
+
+        The batches must have no producer. A lagging replica that ends in a range is truncated.
+
+        Raises:
+            StorageError: The call must be repeated.
+        """
+        if first_epoch <= self.erased_epoch:
+            return
+        log, store = self.log, self.store
+        limit = self.epochs.end_of(first_epoch - 1, log.next_offset).end_offset
+        present = [
+            (start, min(stop, limit))
+            for start, stop in ranges
+            if start < limit and any(store.headers(log, start, min(stop, limit)))
+        ]
+        if present:
+            if present[-1][1] == log.next_offset:
+                self.truncate(present[-1][0])
+            batch, key, epochs = WriteBatch(), log.partition_id, self.epochs
+            for start, stop in present:
+                batch.delete_range(batch_key(key, start), batch_key(key, stop))
+                epochs = epochs.with_gap(store.end_before(log, start)[0], stop)
+            batch.put(epochs_key(key), epochs.encode())
+            store.tree.write(batch)
+            self.epochs = epochs
+            store.tail.forget(key)
+            log.markers = MarkerIndex(log.next_offset)
+        self.erased_epoch = first_epoch
 
     def start_over(self, offset: int) -> None:
         """Drop everything and begin at ``offset``: the leader keeps nothing older.

@@ -1,7 +1,7 @@
 """Saves acknowledged records to a file before a replica truncates them.
 
-That happens in a link's reversal, and after an unclean election. `streambus produce -i jsonl`
-reads the files.
+That happens in a link's reversal or forced promotion, and after an unclean election.
+`streambus produce -i jsonl` reads the files.
 """
 
 from __future__ import annotations
@@ -55,8 +55,13 @@ class CutRecords:
             await asyncio.sleep(0)
             self._check()
 
-    async def save(self, start: int, stop: int, suffix: str) -> tuple[int, str]:
-        """Durably save a range of records, except aborted ones; return the count and location."""
+    async def save(
+        self, start: int, stop: int, suffix: str, selects: Callable[[int], bool] = lambda _: True
+    ) -> tuple[int, str]:
+        """Durably save a range of records, except aborted ones; return the count and location.
+
+        ``selects`` filters the batches by their base offsets.
+        """
         if start >= stop:
             return 0, ""
         node, log, files = self._node, self._log, self._files
@@ -69,7 +74,7 @@ class CutRecords:
         with contextlib.closing(files.create(draft)) as file:
             async for batches in self.slices(start, stop):
                 kept = committed_only(log.transactions, batches, log.next_offset).batches
-                count += await node.aside(self._write, file, kept)
+                count += await node.aside(self._write, file, kept, selects)
             await node.aside(file.sync)
         if not count:
             files.unlink(draft)
@@ -79,11 +84,11 @@ class CutRecords:
             await node.aside(files.sync_directory, folder)
         return count, f"broker {node.config.node_id}: {path}"
 
-    def _write(self, file: AppendFile, batches: bytes) -> int:
+    def _write(self, file: AppendFile, batches: bytes, selects: Callable[[int], bool]) -> int:
         """Append records as `streambus consume -o jsonl` prints them; return their count."""
         log, count = self._log, 0
         for header, batch in iterate_batches(batches):
-            if not header.flags & CONTROL:
+            if not header.flags & CONTROL and selects(header.base_offset):
                 columns = decode_columns(batch)
                 keys = columns.keys or [None] * header.record_count
                 rows = zip(

@@ -21,6 +21,7 @@ from streambus_broker.controller.commands import (
     RegisterBroker,
     RemoveBroker,
     RevokeCertificates,
+    SetCheckpoint,
     SetClusterSettings,
     SetLevel,
     SetVote,
@@ -142,7 +143,7 @@ class MetadataMachine:
         state.adopt(changes)
         for warning in changes.warnings if index > self.history_end else ():
             self._logger.error("metadata", warning, category="cluster", index=index)
-        if not isinstance(command, NoteStamp):
+        if not isinstance(command, NoteStamp | SetCheckpoint):
             state.changed_index = index
             self.changed(changes, deleted)
         return [0, None, changes.result, list(changes.warnings)]

@@ -144,7 +144,8 @@ def _restore_changed(request: Any, state: ClusterState) -> dict[str, Any] | None
 def _link_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
     """A link's settings; they hold no secret."""
     link = state.links.get(request.name)
-    return {"action": request.action, f"link {request.name:.100}": link and link._asdict()}
+    settings = link and {**link._asdict(), "atomic": request.name in state.checkpoints}
+    return {"action": request.action, f"link {request.name:.100}": settings}
 
 
 def _topics(names: Iterable[str], state: ClusterState) -> dict[str, Any]:

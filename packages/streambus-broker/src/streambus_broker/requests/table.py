@@ -220,6 +220,8 @@ def link_rows(links: LinksApi, node: Node) -> Iterable[Row]:
         Row(key.LINK_TOPICS, links.handle, client, describe, _nothing),
         Row(key.LINK_GROUPS, links.handle, client, describe, _nothing),
         Row(key.LINK_FETCH, links.handle, client, read, _partitions),
+        Row(key.LINK_CHECKPOINT, links.handle, client, operate, _cluster),
+        Row(key.LINK_PAUSE, links.handle, broker, operate, _broker),
         Row(key.LINK_PROGRESS, links.handle, broker, operate, _broker),
         Row(key.LINK_OFFSETS, links.handle, broker, operate, _broker),
     )

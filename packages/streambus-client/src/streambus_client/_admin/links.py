@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from streambus_client._addresses import parse_addresses
+from streambus_client._admin.cluster import describe_cluster
 from streambus_client._admin.topics import at_controller
 from streambus_client._arguments import flag_of, text_of, texts_of, timeout_of
 from streambus_client._network.operations import Pause, request_any
@@ -19,6 +20,7 @@ if TYPE_CHECKING:
     from streambus_protocol import LinkDescription
 
 _POLL_S = 0.1
+_ATOMIC_LEVEL = 4
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +40,10 @@ class LinkTopic:
         problem: why the topic is not being copied; None while it is.
         cut_records: how many records a reversal has moved from the log into files.
         cut_files: these files, each as ``broker ID: PATH``.
+        atomic: whether the link's checkpoint covers the topic, so that a forced promotion leaves no
+            partial transaction in it.
+        dropped_records: how many records a forced promotion has moved from the log into files.
+        dropped_files: the files with the dropped records, each as ``broker ID: PATH``.
     """
 
     topic: str
@@ -50,6 +56,9 @@ class LinkTopic:
     problem: str | None
     cut_records: int
     cut_files: tuple[str, ...]
+    atomic: bool = False
+    dropped_records: int = 0
+    dropped_files: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +75,8 @@ class LinkStatus:
         problem: a problem of the whole link, or None.
         group_count: how many groups of the source have offsets to replicate; None while unknown.
         topics: sorted by name.
+        atomic: whether a forced promotion rolls transactions back to a checkpoint.
+        checkpoint_age_ms: the age of that checkpoint; None while there is none.
     """
 
     name: str
@@ -77,6 +88,8 @@ class LinkStatus:
     problem: str | None
     group_count: int | None
     topics: tuple[LinkTopic, ...]
+    atomic: bool = False
+    checkpoint_age_ms: int | None = None
 
     @property
     def problems(self) -> list[str]:
@@ -109,6 +122,7 @@ def alter_link(
     topics: str | Sequence[str] | None = None,
     groups: str | Sequence[str] | None = None,
     profile: str | None = None,
+    atomic: bool | None = None,
 ) -> Operation[None]:
     """Send a link request to the controller."""
     request = AlterLinkRequest(
@@ -118,7 +132,12 @@ def alter_link(
         _patterns("topics", topics),
         _patterns("groups", groups),
         None if profile is None else text_of("profile", profile),
+        None if atomic is None else flag_of("atomic", atomic),
     )
+    # An older broker would never see the field, and report success.
+    if atomic and (yield from describe_cluster(session, deadline)).level < _ATOMIC_LEVEL:
+        detail = f"an atomic link needs cluster level {_ATOMIC_LEVEL}: upgrade, and finalize it"
+        raise error_for(ErrorCode.INVALID_REQUEST, f"link {name!r}", detail)
     done_code = ErrorCode.UNKNOWN_LINK if action == "delete" else None
     yield from at_controller(
         session, request, f"link {name!r}", _code, deadline, done_code, repeatable=True
@@ -147,6 +166,13 @@ def wait_for_link(session: Session, name: str, timeout: float | None) -> Operati
     def settled(link: LinkStatus, waited_s: float) -> bool:
         if any(each.state in ("stopped", "conflict", "promoted") for each in link.topics):
             return True
+        age_ms = link.checkpoint_age_ms
+        if (
+            link.atomic
+            and link.state == "following"
+            and (age_ms is None or age_ms >= waited_s * 1000)
+        ):
+            return False
         return not link.problems and all(
             each.measured and (each.lag_ms or 0) < waited_s * 1000
             for each in link.topics
@@ -194,11 +220,13 @@ def _status(link: LinkDescription) -> LinkStatus:
         LinkTopic(
             each.topic, each.state, each.partition_count, _known(each.lag_records),
             _known(each.lag_bytes), _known(each.lag_ms), each.measured, each.problem,
-            each.cut_records, each.cut_files,
+            each.cut_records, each.cut_files, each.atomic, each.dropped_records, each.dropped_files,
         )
         for each in link.copies
     )  # fmt: skip
-    return LinkStatus(*link[:-2], _known(link.group_count), topics)
+    return LinkStatus(
+        *link[:7], _known(link.group_count), topics, link.atomic, _known(link.checkpoint_age_ms)
+    )
 
 
 def _known(number: int) -> int | None:

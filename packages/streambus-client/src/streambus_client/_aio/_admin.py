@@ -785,6 +785,7 @@ class AsyncAdmin(AsyncClient):
         topics: str | Sequence[str] = "*",
         groups: str | Sequence[str] = "*",
         profile: str = "",
+        atomic: bool = False,
     ) -> None:
         """Start replicating another cluster's topics, preserving offsets. Idempotent.
 
@@ -794,6 +795,7 @@ class AsyncAdmin(AsyncClient):
             topics: names, in which ``*`` stands for any text. Later topics are copied, too.
             groups: the groups whose offsets are replicated, as patterns; ``[]`` for none.
             profile: for a secured source, the name of a folder in each broker's ``link_profiles``.
+            atomic: keep transactions whole in a forced promotion, by rolling back to a checkpoint.
 
         Raises:
             BrokerError: the source cannot be used, a topic's name is taken here, or the link exists
@@ -801,7 +803,7 @@ class AsyncAdmin(AsyncClient):
             NotAllowedError: the caller is not an administrator.
             BrokerUnreachableError: no controller responded in time.
         """
-        settings = source, topics, groups, profile
+        settings = source, topics, groups, profile, atomic
         await self._run(alter_link(self._session, self._deadline(), "create", name, *settings))
 
     async def list_links(self) -> list[LinkStatus]:
@@ -846,6 +848,7 @@ class AsyncAdmin(AsyncClient):
         topics: str | Sequence[str] | None = None,
         groups: str | Sequence[str] | None = None,
         profile: str | None = None,
+        atomic: bool | None = None,
     ) -> None:
         """Change the settings of a link; None keeps a setting.
 
@@ -855,12 +858,13 @@ class AsyncAdmin(AsyncClient):
             topics: patterns that cover at least the topics copied so far.
             groups: patterns of the groups whose offsets are replicated.
             profile: the name of other credentials; empty for none.
+            atomic: keep transactions whole in a forced promotion, by rolling back to a checkpoint.
 
         Raises:
             LinkNotFoundError: there is no such link.
             BrokerError, NotAllowedError, BrokerUnreachableError: as for ``create_link``.
         """
-        settings = source, topics, groups, profile
+        settings = source, topics, groups, profile, atomic
         await self._run(alter_link(self._session, self._deadline(), "alter", name, *settings))
 
     async def promote_link(
@@ -873,6 +877,7 @@ class AsyncAdmin(AsyncClient):
         Args:
             name: the link's name.
             now: do not contact the source. Records that are not copied yet stay behind.
+                An atomic link also drops the transactions after its checkpoint.
             timeout: seconds to wait; None for no limit.
 
         Raises:
@@ -901,6 +906,7 @@ class AsyncAdmin(AsyncClient):
         topics: str | Sequence[str] | None = None,
         groups: str | Sequence[str] | None = None,
         profile: str = "",
+        atomic: bool = False,
     ) -> None:
         """Make this cluster, a former source, follow its promoted copies.
 
@@ -913,13 +919,14 @@ class AsyncAdmin(AsyncClient):
             topics: patterns of topics; None for those of the promoted link.
             groups: patterns of groups; None for those of the promoted link, or all with ``topics``.
             profile: for a secured source, the name of a folder in each broker's ``link_profiles``.
+            atomic: keep transactions whole in a forced promotion, by rolling back to a checkpoint.
 
         Raises:
             BrokerError: the other cluster has no promoted copies of the topics here, or cannot be
                 used. Nothing was changed.
             NotAllowedError, BrokerUnreachableError: as for ``create_link``.
         """
-        settings = source, topics, groups, profile
+        settings = source, topics, groups, profile, atomic
         await self._run(alter_link(self._session, self._deadline(), "reverse", name, *settings))
 
     async def delete_link(self, name: str) -> None:

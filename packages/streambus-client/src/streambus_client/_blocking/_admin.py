@@ -772,6 +772,7 @@ class Admin(Client):
         topics: str | Sequence[str] = "*",
         groups: str | Sequence[str] = "*",
         profile: str = "",
+        atomic: bool = False,
     ) -> None:
         """Start replicating another cluster's topics, preserving offsets. Idempotent.
 
@@ -781,6 +782,7 @@ class Admin(Client):
             topics: names, in which ``*`` stands for any text. Later topics are copied, too.
             groups: the groups whose offsets are replicated, as patterns; ``[]`` for none.
             profile: for a secured source, the name of a folder in each broker's ``link_profiles``.
+            atomic: keep transactions whole in a forced promotion, by rolling back to a checkpoint.
 
         Raises:
             BrokerError: the source cannot be used, a topic's name is taken here, or the link exists
@@ -788,7 +790,7 @@ class Admin(Client):
             NotAllowedError: the caller is not an administrator.
             BrokerUnreachableError: no controller responded in time.
         """
-        settings = source, topics, groups, profile
+        settings = source, topics, groups, profile, atomic
         self._run(alter_link(self._session, self._deadline(), "create", name, *settings))
 
     def list_links(self) -> list[LinkStatus]:
@@ -833,6 +835,7 @@ class Admin(Client):
         topics: str | Sequence[str] | None = None,
         groups: str | Sequence[str] | None = None,
         profile: str | None = None,
+        atomic: bool | None = None,
     ) -> None:
         """Change the settings of a link; None keeps a setting.
 
@@ -842,12 +845,13 @@ class Admin(Client):
             topics: patterns that cover at least the topics copied so far.
             groups: patterns of the groups whose offsets are replicated.
             profile: the name of other credentials; empty for none.
+            atomic: keep transactions whole in a forced promotion, by rolling back to a checkpoint.
 
         Raises:
             LinkNotFoundError: there is no such link.
             BrokerError, NotAllowedError, BrokerUnreachableError: as for ``create_link``.
         """
-        settings = source, topics, groups, profile
+        settings = source, topics, groups, profile, atomic
         self._run(alter_link(self._session, self._deadline(), "alter", name, *settings))
 
     def promote_link(
@@ -860,6 +864,7 @@ class Admin(Client):
         Args:
             name: the link's name.
             now: do not contact the source. Records that are not copied yet stay behind.
+                An atomic link also drops the transactions after its checkpoint.
             timeout: seconds to wait; None for no limit.
 
         Raises:
@@ -888,6 +893,7 @@ class Admin(Client):
         topics: str | Sequence[str] | None = None,
         groups: str | Sequence[str] | None = None,
         profile: str = "",
+        atomic: bool = False,
     ) -> None:
         """Make this cluster, a former source, follow its promoted copies.
 
@@ -900,13 +906,14 @@ class Admin(Client):
             topics: patterns of topics; None for those of the promoted link.
             groups: patterns of groups; None for those of the promoted link, or all with ``topics``.
             profile: for a secured source, the name of a folder in each broker's ``link_profiles``.
+            atomic: keep transactions whole in a forced promotion, by rolling back to a checkpoint.
 
         Raises:
             BrokerError: the other cluster has no promoted copies of the topics here, or cannot be
                 used. Nothing was changed.
             NotAllowedError, BrokerUnreachableError: as for ``create_link``.
         """
-        settings = source, topics, groups, profile
+        settings = source, topics, groups, profile, atomic
         self._run(alter_link(self._session, self._deadline(), "reverse", name, *settings))
 
     def delete_link(self, name: str) -> None:

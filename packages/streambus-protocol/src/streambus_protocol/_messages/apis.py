@@ -77,6 +77,7 @@ class ApiKey(IntEnum):
     LINK_TOPICS = 82
     LINK_FETCH = 83
     LINK_GROUPS = 84
+    LINK_CHECKPOINT = 85
     REPLICA_FETCH = 100
     REPLICA_PROGRESS = 101
     KEEPALIVE = 102
@@ -92,6 +93,7 @@ class ApiKey(IntEnum):
     BACKUP_PAUSE = 123
     LINK_PROGRESS = 130
     LINK_OFFSETS = 131
+    LINK_PAUSE = 132
 
 
 class Api(NamedTuple):
@@ -193,11 +195,12 @@ APIS: dict[int, Api] = {
         Api(ApiKey.NEW_TOKEN, 0, 0, lm.NewTokenRequest, lm.NewTokenResponse),
         Api(ApiKey.ENROL, 0, 0, lm.EnrolRequest, lm.EnrolResponse),
         Api(ApiKey.SCHEMAS, 0, 0, om.SchemasRequest, om.SchemasResponse),
-        Api(ApiKey.ALTER_LINK, 0, 0, km.AlterLinkRequest, km.LinkResponse),
-        Api(ApiKey.DESCRIBE_LINKS, 0, 0, km.DescribeLinksRequest, km.DescribeLinksResponse),
-        Api(ApiKey.LINK_TOPICS, 0, 0, km.LinkTopicsRequest, km.LinkTopicsResponse),
-        Api(ApiKey.LINK_FETCH, 0, 0, km.LinkFetchRequest, km.LinkFetchResponse),
+        Api(ApiKey.ALTER_LINK, 0, 1, km.AlterLinkRequest, km.LinkResponse),
+        Api(ApiKey.DESCRIBE_LINKS, 0, 1, km.DescribeLinksRequest, km.DescribeLinksResponse),
+        Api(ApiKey.LINK_TOPICS, 0, 1, km.LinkTopicsRequest, km.LinkTopicsResponse),
+        Api(ApiKey.LINK_FETCH, 0, 1, km.LinkFetchRequest, km.LinkFetchResponse),
         Api(ApiKey.LINK_GROUPS, 0, 1, km.LinkGroupsRequest, km.LinkGroupsResponse),
+        Api(ApiKey.LINK_CHECKPOINT, 0, 0, km.LinkCheckpointRequest, km.LinkCheckpointResponse),
         Api(ApiKey.REPLICA_FETCH, 0, 1, cm.ReplicaFetchRequest, cm.ReplicaFetchResponse),
         Api(ApiKey.REPLICA_PROGRESS, 0, 1, cm.ReplicaProgressRequest, cm.NoResponse),
         Api(ApiKey.KEEPALIVE, 0, 2, cm.KeepaliveRequest, cm.KeepaliveResponse),
@@ -216,8 +219,9 @@ APIS: dict[int, Api] = {
         Api(ApiKey.BACKUP_SAVE, 0, 0, bm.BackupSaveRequest, bm.BackupSaveResponse),
         Api(ApiKey.BACKUP_CHECK, 0, 0, bm.BackupCheckRequest, bm.BackupCheckResponse),
         Api(ApiKey.BACKUP_PAUSE, 0, 0, bm.BackupPauseRequest, bm.BackupPauseResponse),
-        Api(ApiKey.LINK_PROGRESS, 0, 0, km.LinkProgressRequest, km.LinkProgressResponse),
+        Api(ApiKey.LINK_PROGRESS, 0, 1, km.LinkProgressRequest, km.LinkProgressResponse),
         Api(ApiKey.LINK_OFFSETS, 0, 0, km.LinkOffsetsRequest, km.LinkResponse),
+        Api(ApiKey.LINK_PAUSE, 0, 0, km.LinkPauseRequest, km.LinkCheckpointResponse),
     )
 }
 

@@ -1,7 +1,8 @@
 """The messages of links between clusters.
 
-Operators send ALTER_LINK and DESCRIBE_LINKS. The copying cluster sends LINK_TOPICS, LINK_FETCH and
-LINK_GROUPS to its source. LINK_PROGRESS and LINK_OFFSETS go between its own brokers.
+Operators send ALTER_LINK and DESCRIBE_LINKS. The target cluster sends LINK_TOPICS, LINK_FETCH,
+LINK_GROUPS and LINK_CHECKPOINT to its source. LINK_PROGRESS and LINK_OFFSETS go between the
+target's brokers, and LINK_PAUSE between the source's.
 """
 
 from typing import Annotated
@@ -20,6 +21,7 @@ class AlterLinkRequest(NamedTuple):
     ``action``: ``create``, ``reverse``, ``alter``, ``promote``, ``promote_now``, ``cancel`` or
     ``delete``. ``source``: addresses, comma-separated. ``topics`` and ``groups``: names, in which
     ``*`` stands for any text. ``profile``: the name of a folder with credentials on each broker.
+    ``atomic``: whether a forced promotion rolls transactions back to a checkpoint.
     """
 
     action: str
@@ -28,6 +30,7 @@ class AlterLinkRequest(NamedTuple):
     topics: tuple[str, ...] | None = None
     groups: tuple[str, ...] | None = None
     profile: str | None = None
+    atomic: Annotated[bool | None, Since(1)] = None
 
 
 class LinkResponse(NamedTuple):
@@ -47,6 +50,8 @@ class CopyDescription(NamedTuple):
     ``state``: ``following``, ``rewinding``, ``stopped``, ``promoted``, ``conflict`` or ``local``.
     ``measured``: ``lag_ms`` is not an estimate, as each partition has caught up under its leader.
     ``cut_records``: how many records a reversal has moved out of the log, into ``cut_files``.
+    ``atomic``: the link's checkpoint covers the topic. ``dropped_records``: how many records a
+    forced promotion has moved out of the log, into ``dropped_files``.
     """
 
     topic: str
@@ -59,10 +64,16 @@ class CopyDescription(NamedTuple):
     problem: str | None
     cut_records: Int64
     cut_files: tuple[str, ...]
+    atomic: Annotated[bool, Since(1)] = False
+    dropped_records: Annotated[Int64, Since(1)] = 0
+    dropped_files: Annotated[tuple[str, ...], Since(1)] = ()
 
 
 class LinkDescription(NamedTuple):
-    """One link. ``state``: ``following``, ``draining``, ``sealed`` or ``promoted``."""
+    """One link. ``state``: ``following``, ``draining``, ``sealed`` or ``promoted``.
+
+    ``checkpoint_age_ms``: the age of an ``atomic`` link's checkpoint; -1 for none.
+    """
 
     name: str
     state: str
@@ -73,6 +84,8 @@ class LinkDescription(NamedTuple):
     problem: str | None
     group_count: Int32
     copies: tuple[CopyDescription, ...]
+    atomic: Annotated[bool, Since(1)] = False
+    checkpoint_age_ms: Annotated[Int64, Since(1)] = -1
 
 
 class DescribeLinksResponse(NamedTuple):
@@ -101,6 +114,17 @@ class LogEnd(NamedTuple):
     source_epoch: Int32
 
 
+class DroppedRanges(NamedTuple):
+    """The offsets that a forced promotion has dropped from a partition.
+
+    ``kept_end``: the end of the last copied record that it retained.
+    """
+
+    partition: Int32
+    ranges: tuple[OffsetRange, ...]
+    kept_end: LogEnd
+
+
 class SourceTopic(NamedTuple):
     """A topic of the source, with the leader of each partition and the settings in effect.
 
@@ -108,6 +132,7 @@ class SourceTopic(NamedTuple):
     topic that it copied. ``generation``: that topic's generation plus one; 0 for an original.
     ``forks``: where each partition ended at its promotion; empty before that.
     ``origin_cluster_id``: the cluster from which a link still copies it.
+    ``dropped``: the records that its promotion dropped; their partitions fork before them.
     """
 
     name: str
@@ -118,6 +143,7 @@ class SourceTopic(NamedTuple):
     generation: Int32 = 0
     forks: tuple[LogEnd, ...] = ()
     origin_cluster_id: str = ""
+    dropped: Annotated[tuple[DroppedRanges, ...], Since(1)] = ()
 
 
 class LinkTopicsResponse(NamedTuple):
@@ -146,11 +172,15 @@ class LinkPosition(NamedTuple):
 
 
 class LinkFetchRequest(NamedTuple):
-    """Read committed and synced batches from a leader. ``bytes_max`` 0 asks only for the ends."""
+    """Read committed and synced batches from a leader.
+
+    ``bytes_max`` 0 requests only the end offsets. ``atomic`` requests ``LinkData.settled``.
+    """
 
     wait_max_ms: UInt32
     bytes_max: UInt32
     partitions: tuple[LinkPosition, ...]
+    atomic: Annotated[bool, Since(1)] = False
 
 
 class LinkData(NamedTuple):
@@ -160,6 +190,8 @@ class LinkData(NamedTuple):
     ``forgetting_to``: it may have removed tombstones below this offset. ``closed``: the log accepts
     no records, and has no open transaction. ``batches``: without those of aborted transactions.
     ``end``: the copy's end once it has them. ``behind_bytes``: the size of the log after ``end``.
+    ``cleaning_to``: compaction may have changed batches below this offset. ``settled``: it may have
+    cleared the transactional flag of some of ``batches``.
     """
 
     error: UInt16
@@ -172,6 +204,8 @@ class LinkData(NamedTuple):
     end: LogEnd = LogEnd(-1, -1)
     behind_bytes: Int64 = 0
     batches: bytes = b""
+    cleaning_to: Annotated[Int64, Since(1)] = 0
+    settled: Annotated[bool, Since(1)] = False
 
 
 class LinkFetchResponse(NamedTuple):
@@ -218,6 +252,59 @@ class LinkGroupsResponse(NamedTuple):
     transactional_groups: Annotated[tuple[str, ...], Since(1)] = ()
 
 
+class LinkCheckpointRequest(NamedTuple):
+    """Ask any broker for a state in which no transaction is partly committed.
+
+    Commits pause briefly. ``topics`` and ``groups`` are patterns; only readable ones are included.
+    """
+
+    topics: tuple[str, ...]
+    groups: tuple[str, ...]
+
+
+class TransactionStart(NamedTuple):
+    """An open transaction, and the offset of its first record in a partition."""
+
+    transaction_id: Int64
+    first_offset: Int64
+
+
+class CheckpointPartition(NamedTuple):
+    """One partition at a checkpoint. ``undecided``: the records of open transactions."""
+
+    topic: str
+    topic_id: bytes
+    partition: Int32
+    end: LogEnd
+    open_transactions: tuple[TransactionStart, ...]
+    undecided: tuple[OffsetRange, ...] = ()
+
+
+class LinkCheckpointResponse(NamedTuple):
+    """A checkpoint, or one broker's part of it. ``offsets``: those of transactional groups."""
+
+    partitions: tuple[CheckpointPartition, ...]
+    offsets: tuple[LinkOffset, ...]
+
+
+# --- Between the brokers of the source -----------------------------------------------------------
+
+
+class LinkPauseRequest(NamedTuple):
+    """Run one step of a checkpoint on a leader, once its metadata has reached a position.
+
+    ``step``: ``prepare``, ``pause``, ``read`` or ``resume``. ``topics``: names. ``partitions``: the
+    result of ``read``, to which ``resume`` adds the undecided ranges.
+    """
+
+    broker_id: Int32
+    metadata_index: Int64
+    pause_id: Int64
+    step: str
+    topics: tuple[str, ...]
+    partitions: tuple[CheckpointPartition, ...]
+
+
 # --- Between the brokers of the copying cluster --------------------------------------------------
 
 
@@ -230,7 +317,11 @@ class LinkProgressRequest(NamedTuple):
 
 
 class LinkProgress(NamedTuple):
-    """One copied partition at its leader; the lags are as in ``CopyDescription``."""
+    """One copied partition at its leader; the lags are as in ``CopyDescription``.
+
+    ``compacted_to``: compaction rules out a rollback to an earlier offset; -1 for unknown.
+    ``consistent``: the sealed copy has no transactional record beyond its link's checkpoint.
+    """
 
     partition_id: Int64
     high_watermark: Int64
@@ -240,6 +331,8 @@ class LinkProgress(NamedTuple):
     lag_ms: Int64
     measured: bool
     problem: str | None
+    compacted_to: Annotated[Int64, Since(1)] = -1
+    consistent: Annotated[bool, Since(1)] = False
 
 
 class LinkProgressResponse(NamedTuple):

@@ -135,6 +135,11 @@ class BatchHeader(NamedTuple):
         """The leader epoch that an imported batch had in its source; -1 for any other."""
         return -1 if self.producer_id >= 0 else self.base_sequence
 
+    @property
+    def was_transactional(self) -> bool:
+        """Whether an atomic link has copied the batch from a transaction of its source."""
+        return self.producer_id < 0 and self.producer_epoch == 0
+
 
 def read_batch_header(data: bytes | memoryview, position: int = 0) -> BatchHeader:
     """Read a header and validate its fields and length, without verifying the checksum.

@@ -52,6 +52,8 @@ Profile = Annotated[
         help="For a secured source: a folder in link_profiles of each broker.",
     ),
 ]
+_ATOMIC_HELP = "Keep transactions whole in `promote --now`; briefly pauses the source's commits."
+Atomic = Annotated[bool, typer.Option("--atomic", help=_ATOMIC_HELP)]
 
 
 @app.command()
@@ -61,6 +63,7 @@ def create(
     topics: Topics = None,
     groups: Groups = None,
     profile: Profile = None,
+    atomic: Atomic = False,
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: TimeoutS = _REQUEST_S,
 ) -> None:
@@ -75,9 +78,12 @@ def create(
             topics=_split(topics or ["*"]),
             groups=_split(groups or ["*"]),
             profile=profile or "",
+            atomic=atomic,
         )
     say(f"link {name!r} copies from {source}; `streambus link status {name}` shows its progress")
     say(f"{_NOT_COPIED}: set them up in this cluster before a failover")
+    if not atomic:
+        _suggest_atomic(name)
 
 
 @app.command(name="list")
@@ -132,15 +138,23 @@ def alter(
     topics: Topics = None,
     groups: Groups = None,
     profile: Profile = None,
+    atomic: Annotated[bool | None, typer.Option("--atomic/--no-atomic", help=_ATOMIC_HELP)] = None,
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: TimeoutS = _REQUEST_S,
 ) -> None:
-    """Change a link's addresses, patterns or profile."""
-    if not (source or topics or groups) and profile is None:
-        raise typer.BadParameter("pass --from, --topics, --groups or --source-profile")
+    """Change a link's addresses, patterns, profile or atomicity."""
+    if not (source or topics or groups) and profile is None and atomic is None:
+        raise typer.BadParameter(
+            "pass --from, --topics, --groups, --source-profile or --[no-]atomic"
+        )
     with admin_of(brokers, timeout_s) as admin:
         admin.alter_link(
-            name, source=source, topics=_given(topics), groups=_given(groups), profile=profile
+            name,
+            source=source,
+            topics=_given(topics),
+            groups=_given(groups),
+            profile=profile,
+            atomic=atomic,
         )
     say(f"link {name!r} changed")
 
@@ -175,10 +189,7 @@ def promote(
         _show(before)
         say(f"{_NOT_COPIED}: this cluster's own apply")
         if now:
-            say(
-                "a transaction within the lag may have reached only some partitions;"
-                " `streambus link reverse` on the source saves the rest to files"
-            )
+            _announce_loss(before)
             confirm("Promote the copies, even though records may be missing?", yes=yes)
         else:
             confirm(f"Close the topics at {before.source} to producers, and promote?", yes=yes)
@@ -188,6 +199,11 @@ def promote(
             say("the promotion continues on the brokers; pass --cancel to stop it")
             raise
     say(f"link {name!r} is promoted: producers may write to its {len(after.topics)} topic(s) here")
+    if now and after.atomic:
+        _show_dropped(after)
+        if not any(each.dropped_records for each in after.topics):
+            say("no copied record was dropped")
+        _warn_of_uncovered(after)
     for problem in after.problems:
         say(problem)
 
@@ -199,6 +215,7 @@ def reverse(
     topics: Topics = None,
     groups: Groups = None,
     profile: Profile = None,
+    atomic: Atomic = False,
     yes: Yes = False,
     brokers: Brokers = DEFAULT_BROKERS,
     timeout_s: TimeoutS = _REQUEST_S,
@@ -211,12 +228,19 @@ def reverse(
     confirm(f"Truncate the topics at {brokers}, and have them follow {source}?", yes=yes)
     with admin_of(brokers, timeout_s) as admin:
         admin.reverse_link(
-            name, source, topics=_given(topics), groups=_given(groups), profile=profile or ""
+            name,
+            source,
+            topics=_given(topics),
+            groups=_given(groups),
+            profile=profile or "",
+            atomic=atomic,
         )
     say(
         f"link {name!r} copies from {source}; `streambus link status {name}` shows the truncated "
         "records"
     )
+    if not atomic:
+        _suggest_atomic(name)
 
 
 @app.command()
@@ -234,6 +258,40 @@ def delete(
     with admin_of(brokers, timeout_s) as admin:
         admin.delete_link(name)
     say(f"link {name!r} deleted")
+
+
+def _suggest_atomic(name: str) -> None:
+    say(
+        "`link promote --now` may leave transactions partial; to prevent that, run"
+        f" `streambus link alter {name} --atomic`"
+    )
+
+
+def _announce_loss(link: LinkStatus) -> None:
+    if not link.atomic:
+        say(
+            "a transaction within the lag may have reached only some partitions, because the link"
+            " is not --atomic; `streambus link reverse` on the source saves the rest to files"
+        )
+        return
+    if link.checkpoint_age_ms is not None:
+        say(
+            "transactions after the checkpoint are dropped, and saved to files; to keep their"
+            f" copied parts instead, first run `streambus link alter {link.name} --no-atomic`"
+        )
+    _warn_of_uncovered(link)
+
+
+def _warn_of_uncovered(link: LinkStatus) -> None:
+    if names := [each.topic for each in link.topics if each.partition_count and not each.atomic]:
+        say(f"no checkpoint covers {', '.join(names)}: transactions there may be partial")
+
+
+def _show_dropped(link: LinkStatus) -> None:
+    for topic in link.topics:
+        if count := topic.dropped_records:
+            files = "".join(f"\n  {file}" for file in topic.dropped_files)
+            say(f"{count} record(s) were dropped from {topic.topic!r}, and saved to:{files}")
 
 
 def _split(options: list[str]) -> list[str]:
@@ -272,6 +330,14 @@ def _show(link: LinkStatus) -> None:
     groups = "" if link.group_count is None else f", with {link.group_count} group(s)"
     say(f"link {link.name!r} from {link.source}: {link.state}{groups}")
     write_rows([_topic_row(each) for each in link.topics], Output.table)
+    if link.atomic and link.state != "promoted":
+        age_ms = link.checkpoint_age_ms
+        say(
+            "atomic: no checkpoint yet"
+            if age_ms is None
+            else f"atomic: the checkpoint is {age_ms / 1000:.1f} s old"
+        )
+    _show_dropped(link)
     if not link.topics:
         say(f"no topic that the link may read matches {', '.join(link.topic_patterns)} so far")
     for topic in link.topics:

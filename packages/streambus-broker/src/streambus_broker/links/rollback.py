@@ -1,0 +1,88 @@
+"""Rolls a partition back to its link's checkpoint during a forced promotion.
+
+The leader drops the batches of transactions that were open at the checkpoint, and all records from
+the first transactional batch after it. It saves them to a file, and proposes their ranges. Each
+replica deletes them when it applies that command (`ReplicaLog.erase`). If the leader fails earlier,
+its successor starts over.
+
+Dropped records leave gaps. No offset is reused, so the positions of consumers stay valid.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING
+
+from streambus_broker.controller.commands import DropRecords
+from streambus_broker.errors import RefusedError
+from streambus_broker.links.header_scan import Ranges, in_ranges, scan_headers
+from streambus_broker.links.source import TIMEOUT_S
+from streambus_broker.log.transactions import CONTROL
+from streambus_broker.partitions.import_path import append_imported
+from streambus_broker.partitions.node import committed
+from streambus_broker.partitions.truncated_records import CutRecords
+from streambus_protocol import ErrorCode
+
+if TYPE_CHECKING:
+    from streambus_broker.controller.link_records import TopicCheckpoint
+    from streambus_broker.links.fetcher import LedCopy
+    from streambus_broker.links.planner import Link
+    from streambus_broker.partitions.node import Node
+    from streambus_broker.partitions.replica_log import ReplicaLog
+    from streambus_protocol import OffsetRange
+
+
+async def roll_back(node: Node, link: Link, copy: LedCopy, checkpoint: TopicCheckpoint) -> None:
+    """Drop the records of a sealed copy that its checkpoint does not cover, if there are any.
+
+    Raises:
+        RefusedError, UncertainError: The caller must retry.
+        StorageError, ProtocolError, OSError: The log cannot be read, or the file written.
+    """
+    copy.check_led()
+    replica, log, end = copy.replica, copy.replica.stored.log, copy.end()
+    topic_id, first_epoch = node.state.topics[log.topic].topic_id, log.leader_epoch + 1
+    # A follower with a longer log could be elected later, and bring unchecked records back.
+    is_final = replica.leading is not None and replica.leading.all_have_truncated()
+    if not is_final or copy.high_watermark < end.offset:
+        raise RefusedError(ErrorCode.OFFSET_NOT_AVAILABLE, "waiting for the in-sync replicas")
+    ranges, kept_to = await _select(replica.stored, checkpoint)
+    copy.check_led()
+    if not ranges:
+        copy.is_consistent = True
+        return
+    start, stop = ranges[0][0], ranges[-1][1]
+    if stop == end.offset:  # a log ends with its last batch, so an empty one must follow the gap
+        padded = end._replace(offset=stop + 1)
+        await append_imported(node, replica, (), padded, node.loop.time() + TIMEOUT_S)
+        if problem := await committed(node, replica, padded.offset):
+            raise RefusedError(ErrorCode.NOT_LEADER, problem)
+    records = CutRecords(node, log, copy.check_led)
+    count, file = await records.save(start, stop, "dropped", partial(in_ranges, ranges))
+    fork, kept_end = copy.end_before(start), copy.end_before(max(start, kept_to))
+    await node.propose(
+        DropRecords(
+            link.name, link.record.revision, log.topic, topic_id,
+            (log.partition, first_epoch, ranges, fork, kept_end, count, file),
+        )
+    )  # fmt: skip
+
+
+async def _select(
+    stored: ReplicaLog, checkpoint: TopicCheckpoint
+) -> tuple[tuple[OffsetRange, ...], int]:
+    """Return the ranges to drop, and the end of the last retained record among them."""
+    log, dropped = stored.log, Ranges()
+    end, undecided = checkpoint.of(log.partition)
+    marks = {each.offset for each in log.compaction.marks}
+    is_tail, kept_to = False, 0
+    async for header in scan_headers(stored, checkpoint.stable(log.partition), log.next_offset):
+        if header.base_offset in marks:  # a rebuilt replica must compact like the others
+            dropped.add(header, selected=False)
+        elif not header.flags & CONTROL:
+            is_tail = is_tail or (header.base_offset >= end and header.was_transactional)
+            selected = is_tail or in_ranges(undecided, header.base_offset)
+            dropped.add(header, selected=selected)
+            if not selected:
+                kept_to = header.next_offset
+    return tuple(dropped.found), kept_to

@@ -1,0 +1,1 @@
+"""Links that keep transactions whole in a forced promotion."""
