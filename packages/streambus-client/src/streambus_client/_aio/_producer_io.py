@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import math
 import time
 from contextlib import nullcontext
 from functools import partial
@@ -46,7 +47,6 @@ from streambus_client.errors import (
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from streambus_client._arguments import FlatHeaders
     from streambus_client._options import ClientOptions, ProducerOptions
     from streambus_client._producer.idempotence import Sequencer
     from streambus_client._producer.outcome import Outcome
@@ -58,6 +58,7 @@ _SENDS_AT_ONCE_MAX = 64
 
 _ALONE_S_MAX = 0.005
 """How long ``submit`` may run without yielding; sending and Ctrl-C need the event loop."""
+_NO_LOCK = nullcontext()
 
 
 class AsyncSendingClient(AsyncClient):
@@ -79,6 +80,7 @@ class AsyncSendingClient(AsyncClient):
         self._sends = anyio.Semaphore(_SENDS_AT_ONCE_MAX)
         self._sequencers: list[Sequencer] = []  # idle sequencers
         self._pause_at = 0.0  # when ``submit`` next yields to the event loop
+        self._gives_way = False  # whether it then waits for a batch to complete
         self._closing = False  # once set, records are rejected: the last flush would miss them
         self._send_pool = AsyncConnectionPool(self._session, self._tasks)
         self._batch_pool = AsyncConnectionPool(self._session, self._tasks)
@@ -122,10 +124,16 @@ class AsyncSendingClient(AsyncClient):
         where = self._core.place(topic, key, partition, count)
         self._core.partitioner.batch_closed(topic, where.partition)
         if self._core.accumulator.holds(where):
-            future = await self._take_over(
-                where, value, key, flat, timestamp_ms, size_bytes, pinned=partition is not None
-            )
-            return await future
+            await self._wait_for_room(size_bytes)
+            try:
+                queued, index = self._core.append(
+                    where, key, value, flat, timestamp_ms, size_bytes, pinned=partition is not None
+                )
+            except BaseException:
+                self._wake_after_interruption()
+                raise
+            origin = queued.outcome, where, timestamp_ms, self._background.done
+            return await AsyncSendFuture._at(index, origin)
         options = self._options
 
         def encode(number: ProducerStamp) -> bytes:
@@ -188,6 +196,7 @@ class AsyncSendingClient(AsyncClient):
         timestamp_ms: int | None,
         check: Callable[[], None] | None = None,
     ) -> AsyncSendFuture:
+        """Add a record to its batch. ``check`` runs after the last wait, and refuses by raising."""
         if self._tracing is not None:
             headers = self._tracing.carrying(headers)
         may_burst = timestamp_ms is None and partition is None and self._may_burst
@@ -196,67 +205,42 @@ class AsyncSendingClient(AsyncClient):
             partition = partition_of(partition)
         size_bytes, flat = take_record(topic, value, key, headers)
         self._check_open()
-        count = self._core.known_count(topic, partition) or await self._batch_count(
-            topic, partition
-        )
-        where = self._core.place(topic, key, partition, count)
-        pinned = partition is not None
-        return await self._take_over(
-            where,
-            value,
-            key,
-            flat,
-            timestamp_ms,
-            size_bytes,
-            check,
-            pinned=pinned,
-            may_burst=may_burst,
-        )
-
-    async def _take_over(
-        self,
-        where: TopicPartition,
-        value: bytes | None,
-        key: bytes | None,
-        headers: FlatHeaders | None,
-        timestamp_ms: int,
-        size_bytes: int,
-        check: Callable[[], None] | None = None,
-        *,
-        pinned: bool,
-        may_burst: bool = False,
-    ) -> AsyncSendFuture:
-        """Append a validated record to its batch, waiting for buffer space.
-
-        With ``may_burst``, the next records may use the fast path. ``check`` is called after the
-        last wait, and refuses the record by raising.
-        """
-        background = self._background
-        if self._core.gives_way(where):
-            await background.done.wait(GIVE_WAY_S)
-        if (
-            self._closing
-            or not self._core.accumulator.has_room(size_bytes)
-            or self._session.clock() >= self._pause_at
-        ):
+        core, background = self._core, self._background
+        count = 0
+        if self._closing or self._session.clock() >= self._pause_at:
             await self._wait_for_room(size_bytes)
-        if check is not None:
-            check()
         try:
-            batch, index = self._core.append(
-                where, key, value, headers, timestamp_ms, size_bytes, pinned=pinned
-            )
-            if index == 0 or batch.closed:
+            while True:
+                if check is not None:
+                    check()
+                added = core.submit(
+                    topic, value, key, partition, flat, timestamp_ms, size_bytes, count
+                )
+                if added is not None:
+                    break
+                count = core.known_count(topic, partition)
+                count = count or await self._batch_count(topic, partition)
+                await self._wait_for_room(size_bytes)
+            batch, index = added
+            if index == 0:
                 background.start()
-        except BaseException:  # from a signal handler: accepted records are still sent
-            background.start_or_wake()
+        except BaseException:
+            self._wake_after_interruption()
             raise
-        future = AsyncSendFuture._at(index, (batch.outcome, where, timestamp_ms, background.done))
-        if index >= BURST_AFTER and may_burst:
-            self._core.open_burst(
-                batch, future, key, end_of_millisecond, time.monotonic, nullcontext()
-            )
+        future = AsyncSendFuture()
+        future._index = index
+        future._origin = batch.outcome, batch.where, timestamp_ms, background.done
+        if batch.is_behind and core.gives_way(batch.where):
+            # The next call waits: a cancellation here would hide an accepted record.
+            self._gives_way, self._pause_at = True, -math.inf
+        elif index >= BURST_AFTER and may_burst:
+            core.open_burst(batch, future, key, end_of_millisecond, time.monotonic, _NO_LOCK)
         return future
+
+    def _wake_after_interruption(self) -> None:
+        """Wake the background, so that records accepted before an exception are still sent."""
+        if not self._core.accumulator.empty and not self._closing:
+            self._background.start_or_wake()
 
     async def _submit_many(
         self,
@@ -281,8 +265,8 @@ class AsyncSendingClient(AsyncClient):
                 batch, index = self._core.extend(part, timestamp_ms)
                 if index == 0 or batch.closed:
                     self._background.start()
-            except BaseException:  # as above
-                self._background.start_or_wake()
+            except BaseException:
+                self._wake_after_interruption()
                 raise
             parts.append((batch.outcome, index, part.where, len(part.values)))
         return AsyncSendManyFuture(parts, self._background.done)
@@ -290,7 +274,11 @@ class AsyncSendingClient(AsyncClient):
     async def _wait_for_room(self, size_bytes: int) -> None:
         """Wait while the buffer is full, and periodically yield to other tasks."""
         if self._session.clock() >= self._pause_at:
-            await anyio.lowlevel.checkpoint()
+            if self._gives_way:
+                self._gives_way = False
+                await self._background.done.wait(GIVE_WAY_S)
+            else:
+                await anyio.lowlevel.checkpoint()
             self._pause_at = self._session.clock() + _ALONE_S_MAX
         while not (self._closing or self._core.accumulator.has_room(size_bytes)):
             self._background.start_or_wake()

@@ -364,7 +364,7 @@ class SendingClient(Client):
             partition = partition_of(partition)
         size_bytes, flat = take_record(topic, value, key, headers)
         return self._take_over(
-            topic, value, key, partition, flat, timestamp_ms, size_bytes, may_burst=may_burst
+            topic, value, key, partition, flat, timestamp_ms, size_bytes, may_burst
         )
 
     def _take_over(
@@ -376,29 +376,28 @@ class SendingClient(Client):
         headers: FlatHeaders | None,
         timestamp_ms: int,
         size_bytes: int,
-        *,
         may_burst: bool = False,
     ) -> SendFuture:
         """Append a validated record to its batch, waiting for buffer space.
 
         With ``may_burst``, the next records may use the fast path.
         """
-        core, background, pinned = self._core, self._background, partition is not None
+        core, background = self._core, self._background
         count = 0
         try:
             while True:
                 with self._lock:
                     if self._closed:
                         self._check_open()
-                    count = count or core.known_count(topic, partition)
-                    if count and core.accumulator.has_room(size_bytes):
-                        where = core.place(topic, key, partition, count)
-                        self._submitted = True
-                        batch, index = core.append(
-                            where, key, value, headers, timestamp_ms, size_bytes, pinned=pinned
-                        )
-                        origin = batch.outcome, where, timestamp_ms, background.ended
-                        future = SendFuture._at(index, origin)
+                    self._submitted = True
+                    added = core.submit(
+                        topic, value, key, partition, headers, timestamp_ms, size_bytes, count
+                    )
+                    if added is not None:
+                        batch, index = added
+                        future = SendFuture()
+                        future._index = index
+                        future._origin = batch.outcome, batch.where, timestamp_ms, background.ended
                         if index >= BURST_AFTER and may_burst:
                             core.open_burst(
                                 batch, future, key, end_of_millisecond, time.monotonic, self._lock
@@ -410,8 +409,8 @@ class SendingClient(Client):
                     count = self._count_for_batches(topic, partition)
             if index == 0:
                 background.start()
-            if core.gives_way(where):
-                background.give_way(where)
+            if batch.is_behind and core.gives_way(batch.where):
+                background.give_way(batch.where)
         except BaseException:
             self._wake_after_interruption()
             raise
@@ -461,7 +460,7 @@ class SendingClient(Client):
 
     def _wake_after_interruption(self) -> None:
         """Wake the background, so that records accepted before an exception are still sent."""
-        if self._submitted and not self._closed:
+        if not self._core.accumulator.empty and not self._closed:
             self._background.start_or_wake()
 
     def _flush(self, timeout: float | None) -> None:

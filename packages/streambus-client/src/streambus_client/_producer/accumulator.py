@@ -18,7 +18,6 @@ Not thread-safe: the I/O layers hold a lock around every call.
 from __future__ import annotations
 
 import math
-from collections import deque
 from typing import TYPE_CHECKING
 
 from streambus_client._producer.batch import PendingBatch
@@ -39,7 +38,7 @@ class Accumulator:
         buffer_bytes_max: the limit on the bytes of all unfinished batches (rule 4).
         delivery_timeout_s: from a record's arrival to its batch's deadline, seconds.
         on_closed: called with the topic and partition of each batch that takes no more records.
-        on_opened: called with each new batch, before it can be sent.
+        on_failed: called with each batch that fails, before its outcome shows it.
     """
 
     def __init__(
@@ -50,16 +49,16 @@ class Accumulator:
         buffer_bytes_max: int,
         delivery_timeout_s: float,
         on_closed: Callable[[str, int], None] | None = None,
-        on_opened: Callable[[PendingBatch], None] | None = None,
+        on_failed: Callable[[PendingBatch], None] | None = None,
     ) -> None:
         self._linger_s = linger_s
         self._batch_bytes_max = batch_bytes_max
         self._buffer_bytes_max = buffer_bytes_max
         self._delivery_timeout_s = delivery_timeout_s
         self._on_closed = on_closed
-        self._on_opened = on_opened
+        self._on_failed = on_failed
         # No queue is empty. Its first batch may be in flight, and its last may be open.
-        self._queues: dict[TopicPartition, deque[PendingBatch]] = {}
+        self._queues: dict[TopicPartition, list[PendingBatch]] = {}
         self._buffered_bytes = 0
         self._limits: dict[str, int] = {}  # for topics that refused a batch as too large
 
@@ -227,8 +226,7 @@ class Accumulator:
         """Replace a taken batch by other batches, which are sendable at once."""
         queue = self._queues[batch.where]
         assert queue[0] is batch
-        queue.popleft()
-        queue.extendleft(reversed(parts))
+        queue[:1] = parts
         self._buffered_bytes += sum(part.size_bytes for part in parts) - batch.size_bytes
 
     def expired(self, now: float) -> list[PendingBatch]:
@@ -281,8 +279,8 @@ class Accumulator:
         batch = PendingBatch(where, timestamp_ms, now, now + self._delivery_timeout_s)
         batch.due_at = now + self._linger_s
         batch.bytes_max = self._limits.get(batch.topic, self._batch_bytes_max)
-        if self._on_opened is not None:
-            self._on_opened(batch)
+        batch.outcome.batch = batch
+        batch.outcome.on_failure = self._on_failed
         return batch
 
     def _take_in(self, where: TopicPartition, batch: PendingBatch, before: int) -> None:
@@ -291,10 +289,11 @@ class Accumulator:
         A signal handler may have submitted meanwhile: its records are counted, too.
         """
         if not before:
-            fresh = deque((batch,))
+            fresh = [batch]
             queue = self._queues.setdefault(where, fresh)
             if queue is not fresh:
                 queue.append(batch)
+                batch.is_behind = self.is_behind(where)
         self._buffered_bytes += batch.size_bytes - before
         if batch.size_bytes >= batch.bytes_max:
             self._close(batch)
@@ -320,7 +319,7 @@ class Accumulator:
         queue = self._queues.get(where)
         if not queue or queue[0] is not batch:
             raise AssertionError("a batch leaves from the front of its partition, once")
-        queue.popleft()
+        del queue[0]
         self._buffered_bytes -= batch.size_bytes
         if not queue:
             del self._queues[where]

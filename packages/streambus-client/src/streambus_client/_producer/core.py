@@ -92,6 +92,10 @@ class Run(NamedTuple):
     pinned: bool = False
 
 
+_Route = tuple[int, float, dict[int, TopicPartition]]
+"""A topic's partition count, the expiry of its metadata, and the partitions used so far."""
+
+
 class ProducerCore:
     """Partitioner, accumulator and sender of one producer.
 
@@ -115,13 +119,13 @@ class ProducerCore:
             buffer_bytes_max=options.buffer_bytes_max,
             delivery_timeout_s=options.delivery_timeout_s,
             on_closed=self.partitioner.batch_closed,
-            on_opened=self._watch,
+            on_failed=self._note_failure,
         )
         choose = self.partitioner.partition
         self.sender = Sender(session, self.accumulator, options, choose)
         self.bursts: dict[str, Burst[Any] | Bursts[Any]] = {}
-        self._counts: dict[str, tuple[int, float]] = {}  # by topic, each with its expiry
-        session.cluster.on_change.append(self._counts.clear)
+        self._routes: dict[str, _Route] = {}
+        session.cluster.on_change.append(self._routes.clear)
         self._unseen: list[PendingBatch] = []
         self._gives_way_at = -math.inf
         self._age_s_max = session.options.metadata_age_s_max
@@ -148,14 +152,59 @@ class ProducerCore:
 
     def known_count(self, topic: str, partition: int | None) -> int:
         """A topic's partition count; 0 if its metadata has expired or lacks the named partition."""
-        known = self._counts.get(topic)
-        if known is None:
-            count = self.session.cluster.partition_count(topic) or 0
-            if not count:
-                return 0
-            known = self._counts[topic] = count, self.fresh_until(topic)
-        count, fresh_until = known
+        count, fresh_until, _ = self._routes.get(topic) or self._route(topic)
         return count if (partition or 0) < count and self.session.clock() <= fresh_until else 0
+
+    def _route(self, topic: str) -> _Route:
+        count = self.session.cluster.partition_count(topic) or 0
+        route: _Route = count, self.fresh_until(topic), {}
+        if count:
+            self._routes[topic] = route
+        return route
+
+    def submit(
+        self,
+        topic: str,
+        value: bytes | None,
+        key: bytes | None,
+        partition: int | None,
+        headers: FlatHeaders | None,
+        timestamp_ms: int,
+        size_bytes: int,
+        count: int,
+    ) -> tuple[PendingBatch, int] | None:
+        """Choose a validated record's partition, and add it there.
+
+        ``count`` is the partition count that the caller has looked up; 0 uses the cached count.
+
+        Returns:
+            Its batch and its index there. None if the caller must first look up the count and wait
+            for room in the buffer.
+
+        Raises:
+            PartitionNotFoundError: an explicit partition does not exist.
+        """
+        clock, accumulator = self.session.clock, self.accumulator
+        now = clock()
+        cached_count, fresh_until, places = self._routes.get(topic) or self._route(topic)
+        if not count:
+            count = cached_count
+            if now > fresh_until or (partition or 0) >= count:
+                return None
+        if not accumulator.has_room(size_bytes):
+            return None
+        if partition is None:
+            number = self.partitioner.partition(topic, key, count)
+            where = places.get(number) or places.setdefault(number, TopicPartition(topic, number))
+        else:
+            where = self.place(topic, key, partition, count)
+        added = accumulator.append(where, key, value, headers, timestamp_ms, size_bytes, now)
+        batch, index = added
+        if partition is not None:
+            batch.pin(index, 1)
+        if index == 0 or batch.closed:
+            self.sender.schedule(where)
+        return added
 
     def place(
         self, topic: str, key: bytes | None, partition: int | None, count: int
@@ -355,9 +404,6 @@ class ProducerCore:
                         "the record was submitted before the fork: the parent process sends it"
                     )
                 )
-
-    def _watch(self, batch: PendingBatch) -> None:
-        batch.outcome.on_failure = partial(self._note_failure, batch)
 
     def _note_failure(self, batch: PendingBatch) -> None:
         if len(self._unseen) >= _UNSEEN_MAX:

@@ -43,8 +43,9 @@ class Outcome:
         error: the error of the batch, or of its first failed part; None otherwise.
         observed: whether the result was retrieved from a future; an unobserved failure is raised by
             ``flush``.
-        on_failure: called under the I/O layer's lock, before any thread can see that the batch has
-            failed. A callback would come too late for a ``flush`` that is waiting.
+        batch: the incomplete batch, if ``on_failure`` is set.
+        on_failure: called with the batch under the I/O layer's lock, before any thread can see that
+            it has failed. A callback would come too late for a ``flush`` that is waiting.
     """
 
     __slots__ = (
@@ -53,6 +54,7 @@ class Outcome:
         "_parts",
         "_wholes",
         "base_offset",
+        "batch",
         "done",
         "error",
         "observed",
@@ -63,11 +65,12 @@ class Outcome:
     def __init__(self) -> None:
         self.done = False
         self.observed = False
-        self.on_failure: Callable[[], None] | None = None
+        self.batch: Any = None
+        self.on_failure: Callable[[Any], None] | None = None
         self.base_offset = -1
         self.partition: int | None = None
         self.error: Exception | None = None
-        self._callbacks: list[Callable[[], None]] = []
+        self._callbacks: list[Callable[[], None]] | None = None
         self._wholes: tuple[Outcome, ...] = ()
         self._parts: tuple[Part, ...] = ()
         self._firsts: tuple[int, ...] = ()  # each part's first index in this batch
@@ -76,6 +79,8 @@ class Outcome:
         """Call ``callback`` on completion; immediately if already complete."""
         if self.done:
             callback()
+        elif self._callbacks is None:
+            self._callbacks = [callback]
         else:
             self._callbacks.append(callback)
 
@@ -152,10 +157,10 @@ class Outcome:
         self.base_offset = base_offset
         self.error = error
         if error is not None and self.on_failure is not None:
-            self.on_failure()
-        self.on_failure = None  # break the reference cycle with the batch
+            self.on_failure(self.batch)
+        self.on_failure = self.batch = None  # break the reference cycle with the batch
         self.done = True
-        callbacks, self._callbacks = self._callbacks, []
+        callbacks, self._callbacks = self._callbacks or [], None
         for whole in self._wholes:
             if all(part.outcome.done for part in whole._parts):
                 errors = (part.outcome.error for part in whole._parts)
