@@ -67,7 +67,7 @@ if TYPE_CHECKING:
 GIVE_WAY_S = 0.0005
 """How long ``submit`` yields to a sender that has fallen behind: see ``gives_way``."""
 _GIVE_WAY_EVERY_S = 0.002
-BURST_AFTER = 16
+BURST_AFTER = 24
 """A burst pays for itself in a batch that gets this many records in about a millisecond."""
 _UNSEEN_MAX = 100
 _new_tuple = tuple.__new__
