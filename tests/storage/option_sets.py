@@ -20,7 +20,7 @@ def random_options(source: random.Random) -> dict[str, Any]:
     a choice is added at the end.
     """
     trigger = source.choice((1, 2, 4))
-    return {
+    options = {
         "memtable_bytes": source.choice((1024, 2048, 8192, 65536)),
         "memtables_max": source.choice((1, 2, 4)),
         "block_bytes": source.choice((64, 256, 4096)),
@@ -39,3 +39,11 @@ def random_options(source: random.Random) -> dict[str, Any]:
         "automatic_compaction": source.random() < 0.85,
         "raw_values_in_log": source.random() < 0.5,
     }
+    tiered = {
+        "compaction_style": "tiered",
+        "key_partitioner": first_byte,
+        "raw_values_in_log": False,
+        "extents_max": source.choice((1, 8, 1000)),
+        "purge_seconds": source.choice((1, 3600)),
+    }
+    return options | tiered if source.random() < 0.4 else options

@@ -39,6 +39,8 @@ KeyPartitioner = Callable[[bytes], bytes]
 
 MIB = 1 << 20
 
+TIERED = "tiered"
+
 
 _LEAST = {
     "memtable_bytes": 1024,
@@ -59,6 +61,8 @@ _LEAST = {
     "reserve_bytes": 0,
     "slice_seconds": 0,
     "stall_seconds_max": 0,
+    "extents_max": 1,
+    "purge_seconds": 1,
 }
 """The minimum of each numeric option."""
 
@@ -125,6 +129,15 @@ class Options:
         randomness: The RNG for the salts that tie WAL records to their segment. Seed it for
             reproducible runs.
         scheduler: Provides threads and the clock. If None, each tree gets a `ThreadScheduler`.
+        compaction_style: ``"leveled"``, or ``"tiered"`` for many logs whose keys ascend within
+            each partition. Tiered compaction rewrites appended entries rarely, and removes deleted
+            ones within `purge_seconds`. It needs a `key_partitioner`, which also receives the start
+            of each deleted range. It excludes `raw_values_in_log`, uses no helper process, and
+            works best with a `table_bytes` of four memtables.
+        extents_max: Tiered only: small extents that a tier may have before its oldest tables are
+            merged, ≥ 1. An extent is one partition's part of a table, and takes about 60 bytes.
+        purge_seconds: Tiered only: the longest time before the files that hold a deleted or
+            overwritten entry are rewritten, ≥ 1.
     """
 
     memtable_bytes: int = 64 * MIB
@@ -156,6 +169,9 @@ class Options:
     randomness: random.Random = field(default_factory=random.SystemRandom)
     scheduler: Scheduler | None = None
     reserve_for_all_writes: bool = False
+    compaction_style: str = "leveled"
+    extents_max: int = 100_000
+    purge_seconds: float = 6 * 3600.0
 
     def __post_init__(self) -> None:
         """Refuse values of a wrong type or out of range.
@@ -188,6 +204,17 @@ class Options:
         if self.compression not in (None, "lz4", "zstd"):
             raise InvalidArgumentError(
                 f"compression must be None, 'lz4' or 'zstd', not {self.compression!r}"
+            )
+        self._check_compaction()
+
+    def _check_compaction(self) -> None:
+        if self.compaction_style not in ("leveled", TIERED):
+            raise InvalidArgumentError(
+                f"compaction_style must be 'leveled' or 'tiered', not {self.compaction_style!r}"
+            )
+        if self.compaction_style == TIERED and (self.raw_values_in_log or not self.key_partitioner):
+            raise InvalidArgumentError(
+                "tiered compaction needs a key_partitioner, and excludes raw_values_in_log"
             )
         rate: object = self.compaction_bytes_per_second
         if rate is not None and (not isinstance(rate, int) or isinstance(rate, bool)):

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from streambus_storage._memtable.range_tombstones import Range
     from streambus_storage._merge import Slice
     from streambus_storage._options import CompactionFilter, Options
-    from streambus_storage._sstable.builder import TableBuilder
+    from streambus_storage._sstable.builder import Builder, TableBuilder
     from streambus_storage._value_log import LogPart
 
 SLICE_KEYS = 1024
@@ -51,7 +51,7 @@ class CompactionFilterError(StorageError):
 def write_memtable(
     memtable: MemTable,
     moment: OrderSnapshot,
-    builder: TableBuilder,
+    builder: Builder,
     tick: Callable[[int], None],
     deleted: tuple[Range, ...] = (),
     part: LogPart | None = None,
@@ -115,7 +115,7 @@ class Merging:
         self._tables = tables
         self._decide = decide
 
-    def write(self, builder: TableBuilder, tick: Callable[[int], None]) -> None:
+    def write(self, builder: Builder, tick: Callable[[int], None]) -> None:
         """Hand the merged entries to a builder.
 
         Raises:
@@ -153,7 +153,9 @@ class Merging:
         if Pending in kinds:
             values = [resolve(value) for value in values]
         if self._decide is not None:
-            values = self._filter(self._decide, keys, values)
+            deletes = values.count(None)
+            values = apply_filter(self._decide, keys, values)
+            self.filtered += values.count(None) - deletes
             kinds.add(type(None))
         if type(None) not in kinds:
             return keys, values
@@ -163,27 +165,27 @@ class Merging:
         alive = [pair for pair in zip(keys, values, strict=True) if pair[1] is not None]
         return [pair[0] for pair in alive], [pair[1] for pair in alive]
 
-    def _filter(self, decide: CompactionFilter, keys: list[bytes], values: list[Any]) -> list[Any]:
-        """Turn filtered entries into tombstones, so that no older version reappears."""
-        kept: list[Any] = []
-        for key, value in zip(keys, values, strict=True):
-            if value is None:
-                kept.append(None)
-                continue
-            try:
-                verdict = decide(key, value)
-            except Exception as exc:
-                raise CompactionFilterError(
-                    f"the compaction filter raised at key {key!r}: {exc!r}"
-                ) from exc
-            if verdict is FilterVerdict.KEEP:
-                kept.append(value)
-            elif verdict is FilterVerdict.REMOVE:
-                kept.append(None)
-                self.filtered += 1
-            else:
-                raise CompactionFilterError(f"the compaction filter returned {verdict!r}")
-        return kept
+
+def apply_filter(decide: CompactionFilter, keys: list[bytes], values: list[Any]) -> list[Any]:
+    """Turn filtered entries into tombstones, so that no older version reappears."""
+    kept: list[Any] = []
+    for key, value in zip(keys, values, strict=True):
+        if value is None:
+            kept.append(None)
+            continue
+        try:
+            verdict = decide(key, value)
+        except Exception as exc:
+            raise CompactionFilterError(
+                f"the compaction filter raised at key {key!r}: {exc!r}"
+            ) from exc
+        if verdict is FilterVerdict.KEEP:
+            kept.append(value)
+        elif verdict is FilterVerdict.REMOVE:
+            kept.append(None)
+        else:
+            raise CompactionFilterError(f"the compaction filter returned {verdict!r}")
+    return kept
 
 
 @dataclass(frozen=True, slots=True)
@@ -280,7 +282,8 @@ class MergeJob:
         if any(table.tombstones for _, table in plan.inputs):  # tombstones depend on lower levels
             for level in range(plan.level + 1, LEVELS):
                 levels[level] = version.overlapping(level, plan.lower, plan.upper)
-        return cls(directory, options, plan, replace(version, levels=tuple(map(tuple, levels))))
+        needed = replace(version, levels=tuple(map(tuple, levels)), sublevels=None)
+        return cls(directory, options, plan, needed)
 
     def write(self, builder: TableBuilder, tick: Callable[[int], None]) -> None:
         """Open the inputs and hand the merged entries to a builder; raises as `Merging.write`."""

@@ -16,8 +16,11 @@ from enum import IntEnum
 from typing import TYPE_CHECKING, NamedTuple
 
 from streambus_storage._compaction.picker import depth
+from streambus_storage._options import TIERED
+from streambus_storage._tiered.picker import backlog
 
 if TYPE_CHECKING:
+    from streambus_storage._manifest.version import Version
     from streambus_storage._options import Options
     from streambus_storage._read.view import TreeState
 
@@ -80,8 +83,8 @@ def measure(state: TreeState | None, options: Options, *, prepared: bool) -> Pac
         return STOPPED
     if not prepared and is_overfull(state, options):
         return STOPPED
-    if options.automatic_compaction and len(state.tables.level0) >= options.level0_slow:
-        deepest, _ = depth(state.tables.version.levels[0])
+    if options.automatic_compaction:
+        deepest = _backlog(state.tables.version, options)
         if deepest >= options.level0_stop:
             return STOPPED
         if deepest >= options.level0_slow:
@@ -90,6 +93,13 @@ def measure(state: TreeState | None, options: Options, *, prepared: bool) -> Pac
             share = min(1.0, above / (options.level0_stop - options.level0_slow))
             return Pace(Pressure.SLOW, BYTES_PER_SECOND_MAX / 2 ** (HALVINGS * share))
     return FREE
+
+
+def _backlog(version: Version, options: Options) -> int:
+    """Return the overlap depth of level 0 or its tiered equivalent; exact from `level0_slow` on."""
+    if options.compaction_style == TIERED:
+        return backlog(version, options)
+    return depth(version.levels[0])[0] if len(version.levels[0]) >= options.level0_slow else 0
 
 
 class WriteThrottle:

@@ -1,4 +1,4 @@
-"""The worker that executes the plans chosen by `_compaction.picker`."""
+"""The worker that executes the plans chosen by `_compaction.picker` or `_tiered.picker`."""
 
 from __future__ import annotations
 
@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_storage._compaction.jobs import MergeJob, Merging
 from streambus_storage._compaction.picker import WASTED, Drop, Merge, Move, choose, whole_range
-from streambus_storage._engine.new_tables import new_tables
+from streambus_storage._engine.new_tables import leveled_builder, new_tables
 from streambus_storage._engine.store import Compacting
+from streambus_storage._engine.tiered_compaction import TieredCompactor
 from streambus_storage._engine.worker_process import Helper, portable
 from streambus_storage._env.os_errors import again, frameless
 from streambus_storage._env.pacer import Cancelled, Pacer
@@ -17,6 +18,8 @@ from streambus_storage._manifest.version import VersionEdit
 from streambus_storage.errors import BackgroundError, DiskFullError, StorageError
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from streambus_storage._compaction.picker import Plan
     from streambus_storage._engine.store import Store
     from streambus_storage._manifest.version import Version
@@ -45,6 +48,7 @@ class Compactor:
         self._requested: list[tuple[bytes, bytes, list[StorageError | None]]] = []
         self._helper = Helper(store)
         self.worker = store.scheduler.worker("streambus-storage-compaction", self._step)
+        self._tiered = TieredCompactor(store, self.worker, self._pacer) if store.is_tiered else None
 
     def stop(self) -> None:
         """Stop the worker and wait for it to finish."""
@@ -84,10 +88,14 @@ class Compactor:
         worked = False
         plan: Plan | None = None
         try:
-            plan, tables = self._plan(requested)
-            if plan is not None:
-                self._guarded(plan, tables)
-                worked = True
+            with _guarded():
+                if self._tiered is not None:
+                    worked = self._tiered.step(requested[:2] if requested else None)
+                else:
+                    plan, tables = self._plan(requested)
+                    if plan is not None:
+                        self._execute(plan, tables)
+                        worked = True
         except Cancelled:  # `compact` detects a close or failure itself
             return False
         except StorageError as exc:
@@ -101,7 +109,8 @@ class Compactor:
                 self._retry_seconds = min(2 * self._retry_seconds, RETRY_SECONDS_MAX)
         else:
             self._retry_seconds = RETRY_SECONDS
-            store.recovered(self._error)
+            if self._tiered is None or not self._tiered.damaged:
+                store.recovered(self._error)
         if requested is not None:
             requested[2].append(error)
             worked = True
@@ -116,15 +125,6 @@ class Compactor:
             if idle_seconds is not None:
                 self.worker.wake(idle_seconds)
         return worked and error is None
-
-    def _guarded(self, plan: Plan, tables: Tables | None) -> None:
-        """Execute a plan, wrapping unexpected exceptions so that the worker survives them."""
-        try:
-            self._execute(plan, tables)
-        except (StorageError, Cancelled):
-            raise
-        except Exception as exc:
-            raise BackgroundError(f"compaction failed: {exc!r}") from exc
 
     def _plan(
         self, requested: tuple[bytes, bytes, Any] | None
@@ -185,11 +185,12 @@ class Compactor:
         job: MergeJob | None = None
         if options.compaction_filter is None and self._helper.takes(entries):
             job = MergeJob.of(store.directory, portable(options), plan, tables.version)
+        pacer = self._pacer()
         with new_tables(
             store,
             "compaction",
-            pacer=self._pacer(),
-            clean=tables.version.sequence,
+            pacer=pacer,
+            builder=leveled_builder(store, pacer, tables.version.sequence),
             write=merging.write,
             helper=self._helper,
             job=job,
@@ -204,6 +205,17 @@ class Compactor:
         counters.filtered_entries += merging.filtered
         counters.compaction_bytes += sum(table.size for table in outputs)
         counters.compaction_read_bytes += sum(table.weight for _, table in plan.inputs)
+
+
+@contextlib.contextmanager
+def _guarded() -> Iterator[None]:
+    """Wrap unexpected exceptions, so that the worker survives them."""
+    try:
+        yield
+    except (StorageError, Cancelled):
+        raise
+    except Exception as exc:
+        raise BackgroundError(f"compaction failed: {exc!r}") from exc
 
 
 def _drop(plan: Drop, version: Version) -> VersionEdit:

@@ -51,7 +51,7 @@ class Engine:
         self._closes = False  # a thread is closing the tree; guarded by the rotation lock
         self.compactor = Compactor(store)
         self.flusher = Flusher(store, self.compactor.worker.wake)
-        self._housekeeper = Housekeeper(store, self.compactor.worker.wake)
+        self._housekeeper = Housekeeper(store, self.compactor.worker.wake, self._rotate)
         self.writer = Writer(store, self.flusher, self.compactor.worker, self._housekeeper)
         finalizers.watch(self)
 
@@ -63,6 +63,9 @@ class Engine:
             self._housekeeper.wake()
             self.flusher.wake()
             self.compactor.worker.wake()
+
+    def _rotate(self) -> None:
+        self.writer.rotate(force=True)
 
     def flush(self) -> None:
         """See `LSMTree.flush`."""

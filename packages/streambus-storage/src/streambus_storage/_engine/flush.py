@@ -12,12 +12,13 @@ from typing import TYPE_CHECKING
 
 from streambus_storage._compaction.jobs import FlushJob, write_memtable
 from streambus_storage._compaction.picker import place
-from streambus_storage._engine.new_tables import new_tables
+from streambus_storage._engine.new_tables import leveled_builder, new_tables
 from streambus_storage._engine.worker_process import Helper, portable
 from streambus_storage._env.os_errors import again, frameless
 from streambus_storage._env.pacer import Cancelled, Pacer
 from streambus_storage._manifest.version import VersionEdit
 from streambus_storage._memtable.range_tombstones import flatten, union
+from streambus_storage._tiered.builder import Layout, TieredBuilder, memtable_sizes
 from streambus_storage._value_log import LogPart
 from streambus_storage.errors import BackgroundError, StorageError
 
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
     from streambus_storage._manifest.version import TableMeta, Version
     from streambus_storage._memtable.memtable import MemTable
     from streambus_storage._memtable.range_tombstones import Range
-    from streambus_storage._sstable.builder import TableBuilder
+    from streambus_storage._sstable.builder import Builder
 
 logger = logging.getLogger("streambus_storage")
 
@@ -168,25 +169,38 @@ class Flusher:
         deleted = self._deleted_since(memtable)
         part = self._value_log_part(memtable)
 
-        def write(builder: TableBuilder, tick: Callable[[int], None]) -> None:
+        def write(builder: Builder, tick: Callable[[int], None]) -> None:
             self._free_deferred()
             with store.write_lock:
                 moment = memtable.order.moment(is_last=True)
             write_memtable(memtable, moment, builder, tick, deleted, part)
 
-        with new_tables(
-            store,
-            "flush",
-            pacer=pacer,
-            clean=memtable.last_sequence,
-            write=write,
-            helper=self._helper,
-            job=self._job(memtable, deleted) if part is None else None,
-        ) as tables:
+        with (
+            store.order_lock,
+            new_tables(
+                store,
+                "flush",
+                pacer=pacer,
+                builder=self._builder(memtable, pacer),
+                write=write,
+                helper=self._helper,
+                job=self._job(memtable, deleted) if part is None else None,
+            ) as tables,
+        ):
             self._begin_next()
             store.install(lambda version: self._edit(version, memtable, tables), flushed=memtable)
         store.counters.flushes += 1
         store.counters.flush_bytes += sum(table.size for table in tables)
+
+    def _builder(self, memtable: MemTable, pacer: Pacer) -> Builder:
+        store = self._store
+        if not store.is_tiered:
+            return leveled_builder(store, pacer, memtable.last_sequence)
+        with store.write_lock:
+            moment = memtable.order.moment(is_last=True)
+        sizes = memtable_sizes(memtable, moment, store.options, pacer.tick)
+        layout = Layout(store.present().tables.version.indexed(), sizes, memtable.last_sequence)
+        return TieredBuilder(store.options, layout, store.new_table_path, pacer.tick)
 
     def _begin_next(self) -> None:
         """Let the helper read the next frozen memtable while the oldest one is installed.
@@ -269,7 +283,7 @@ class Flusher:
         compacting = self._store.compacting
         busy = (compacting.lower, compacting.upper) if compacting is not None else None
         edit = VersionEdit(
-            added=[(place(version, table, busy), table) for table in tables],
+            added=[(0 if t.extents else place(version, t, busy), t) for t in tables],
             deleted=flatten(memtable.intervals),
             sequence=memtable.last_sequence,
         )

@@ -5,6 +5,7 @@
 - Prefetch the tables at open if the whole tree fits in the block cache.
 - Sweep: drop tables fully covered by range tombstones, without a flush. This needs only a WAL sync
   and a manifest edit, so it reclaims space even in an idle tree or on a full disk.
+- In a tiered tree, flush a memtable before it is full, so that its deletes reach the files in time.
 """
 
 from __future__ import annotations
@@ -13,9 +14,10 @@ import contextlib
 from typing import TYPE_CHECKING
 
 from streambus_storage._env.os_errors import frameless
-from streambus_storage._manifest.version import VersionEdit
+from streambus_storage._manifest.version import VersionEdit, is_covered
 from streambus_storage._memtable.range_tombstones import RangeTombstones, covers, flatten, union
 from streambus_storage._options import LEVELS
+from streambus_storage._tiered.garbage import frees_space
 from streambus_storage.errors import DiskFullError, StorageError
 
 if TYPE_CHECKING:
@@ -35,8 +37,11 @@ SWEEP_SECONDS = 1.0
 class Housekeeper:
     """The housekeeping worker of a tree."""
 
-    def __init__(self, store: Store, after: Callable[[], None]) -> None:
-        """``after`` is called when a sweep has dropped tables."""
+    def __init__(self, store: Store, after: Callable[[], None], rotate: Callable[[], None]) -> None:
+        """``after`` is called when a sweep has dropped tables; ``rotate`` freezes the memtable."""
+        self._rotate = rotate
+        self._purges = store.is_tiered and store.options.automatic_compaction
+        self._deadline = -1, 0.0  # the active memtable's segment, and when it must be flushed
         self._store = store
         self._after = after
         self._error: StorageError | None = None  # from the last step
@@ -68,6 +73,9 @@ class Housekeeper:
             self._sweep()
             store.take_reserve()
             self._prepare()
+            if self._purges:
+                self._flush_within(store.options.purge_seconds / 2)
+                self._flush_if_due()
         except StorageError as exc:
             store.background_error = self._error = frameless(exc)
             store.scheduler.notify()
@@ -89,6 +97,23 @@ class Housekeeper:
         with store.rotate_lock:
             if store.prepared is None and not store.closing:
                 store.prepared = store.create_segment()
+
+    def _flush_within(self, seconds: float) -> None:
+        """Set the active memtable's deadline, unless it has an earlier one."""
+        segment, due = self._store.present().active.segment, self._store.scheduler.now() + seconds
+        if segment != self._deadline[0] or due < self._deadline[1]:
+            self._deadline = segment, due
+
+    def _flush_if_due(self) -> None:
+        seconds = self._deadline[1] - self._store.scheduler.now()
+        if seconds <= 0:
+            self._rotate()
+            self._deadline = -1, 0.0
+        self.worker.wake(max(seconds, RETRY_SECONDS))
+
+    def _is_flush_worthwhile(self) -> bool:
+        state = self._store.present()
+        return frees_space(state.active, state.tables.version, self._store.options)
 
     def _read_ahead(self) -> None:
         """Read a small tree into memory in long runs, instead of block by block on demand.
@@ -132,6 +157,8 @@ class Housekeeper:
             store.remove_unwanted()
             self._after()
         self._swept = newest
+        if self._purges and self._is_flush_worthwhile():
+            self._flush_within(SWEEP_SECONDS)
 
     def _newest_range_delete(self) -> int:
         """Return the sequence number of the newest range delete in a memtable, or 0."""
@@ -150,6 +177,9 @@ class Housekeeper:
         for memtable in self._store.present().memtables:
             rows = [row for row in memtable.intervals if row[2] <= newest]
             deleted = union(deleted, flatten(RangeTombstones(rows)))
+        if version.sublevels is not None:
+            holes = version.holes.overlay(deleted, version.sequence + 1)
+            return [table for _, table in version.tables() if is_covered(table, holes)]
         found = [
             table
             for start, stop in deleted

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from streambus_storage._env.filenames import table_path
 from streambus_storage._env.os_errors import translated
-from streambus_storage._sstable.builder import TableBuilder
+from streambus_storage._sstable.builder import Builder, TableBuilder
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -25,10 +25,10 @@ def new_tables(
     operation: str,
     *,
     pacer: Pacer,
-    clean: int,
-    write: Callable[[TableBuilder, Callable[[int], None]], None],
-    helper: Helper,
-    job: Job | None,
+    builder: Builder,
+    write: Callable[[Builder, Callable[[int], None]], None],
+    helper: Helper | None = None,
+    job: Job | None = None,
 ) -> Iterator[list[TableMeta]]:
     """Build tables and yield them; the caller installs them within the block.
 
@@ -36,7 +36,7 @@ def new_tables(
         store: The tree's shared state.
         operation: "flush" or "compaction", for error messages.
         pacer: Throttles the work, and may cancel it.
-        clean: The value of `TableMeta.clean` for the new tables.
+        builder: Writes the tables in this process.
         write: Feeds the entries to a builder in this process.
         helper: The helper process, tried first if ``job`` is given.
         job: The same work for the helper, or None to build in this process.
@@ -48,8 +48,8 @@ def new_tables(
     tables: list[TableMeta] = []
     try:
         try:
-            found = helper.run(job, pacer.cancelled) if job is not None else None
-            tables = _make_here(store, pacer, clean, write) if found is None else found
+            found = helper.run(job, pacer.cancelled) if helper and job else None
+            tables = _make_here(builder, pacer, write) if found is None else found
             if tables:
                 store.file_system.sync_directory(store.directory)
         except OSError as exc:
@@ -64,15 +64,14 @@ def new_tables(
         raise
 
 
+def leveled_builder(store: Store, pacer: Pacer, clean: int) -> TableBuilder:
+    """Return a builder for a leveled tree; ``clean`` is the new tables' `TableMeta.clean`."""
+    return TableBuilder(store.file_system, store.options, store.new_table_path, clean, pacer.tick)
+
+
 def _make_here(
-    store: Store,
-    pacer: Pacer,
-    clean: int,
-    write: Callable[[TableBuilder, Callable[[int], None]], None],
+    builder: Builder, pacer: Pacer, write: Callable[[Builder, Callable[[int], None]], None]
 ) -> list[TableMeta]:
-    builder = TableBuilder(
-        store.file_system, store.options, store.new_table_path, clean, pacer.tick
-    )
     try:
         write(builder, pacer.tick)
         return builder.finish()

@@ -161,9 +161,7 @@ def _open_locked(
     _check_unknown_segments(fs, path, listing, state)
     report = RecoveryReport()
     replayed = _replay(fs, path, state, report)
-    missing = [
-        table.number for _, table in state.version.tables() if table.number not in listing.tables
-    ]
+    missing = sorted({table.number for _, table in state.version.tables()} - set(listing.tables))
     if missing:
         raise CorruptionError(table_path(path, missing[0]), 0, "a table is missing")
     kept = state.version.value_log_segments()

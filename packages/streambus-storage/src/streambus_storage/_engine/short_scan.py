@@ -4,7 +4,7 @@ Creating a view costs more than such a read, and none is needed: memtables are r
 lock, and tables are immutable. Each source supplies its nearest ``count`` entries, which together
 include the nearest ``count`` overall.
 
-Range tombstones, many deleted keys and large values fall back to the general scan.
+Range tombstones, many deleted keys, large values and tiered trees fall back to the general scan.
 tests/storage/engine/test_short_scan.py checks that both paths return the same result.
 """
 
@@ -68,7 +68,7 @@ def _nearest(store: Store, low: bytes, high: bytes, count: int, reverse: bool) -
     """
     state = store.present()
     active = state.active
-    if active.intervals.starts:  # avoid useless table reads
+    if active.intervals.starts or state.tables.sublevels is not None:
         raise NeedsFullScan
     parts = _of_tables(state.tables, low, high, count, reverse)
     if len(parts) == 1 and not (active.entries or active.intervals.starts or state.frozen):
@@ -191,9 +191,11 @@ def edges_of_tables(tables: Tables, low: bytes, high: bytes, *, last: bool) -> I
     """Yield the first (or last) entry in [low, high) of each sorted sequence, newest first.
 
     Raises:
-        NeedsFullScan: There are range deletes in a table that must be read.
+        NeedsFullScan: There are range deletes in a table that must be read, or the tree is tiered.
         CorruptionError, StorageIOError: A table cannot be read.
     """
+    if tables.sublevels is not None:
+        raise NeedsFullScan
     for table in tables.level0:
         if table.lower < high and low < table.upper:
             yield from _edge_of_table(tables, table, low, high, last=last)

@@ -2,7 +2,8 @@
 
 Locks, in the order in which they may be taken:
 
-0. ``hold_lock``: one ingest at a time.
+0. ``hold_lock``: one ingest at a time. Then ``order_lock``: held by a flush or an ingest from
+   numbering its tables to installing them, so that a tiered merge can reserve numbers in between.
 1. ``rotate_lock``: one rotation of memtable and log at a time.
 2. ``manifest_lock``: the manifest, `compacting`, and the allocation of file numbers.
 3. the group commit's sync lock.
@@ -39,10 +40,11 @@ from streambus_storage._env.os_errors import translated
 from streambus_storage._env.scheduler import ThreadScheduler
 from streambus_storage._manifest.format import ManifestEdit, Segment
 from streambus_storage._memtable.memtable import MemTable
+from streambus_storage._options import TIERED
 from streambus_storage._read.scan import Release
 from streambus_storage._read.view import Tables, TreeState, View
 from streambus_storage._sstable.cache import BlockCache
-from streambus_storage._sstable.reader import Table
+from streambus_storage._sstable.reader import LogTable, Table
 from streambus_storage._value_log import ValueLogSegment
 from streambus_storage._wal.format import encode_mark
 from streambus_storage._wal.group_commit import GroupCommit
@@ -134,6 +136,8 @@ class Store:
         """Start from the recovered state. ``manifest`` and ``segment`` are None if read-only."""
         self.directory = directory
         self.options = options
+        self.is_tiered = options.compaction_style == TIERED
+        self.order_lock = threading.Lock()
         self.file_system = options.file_system
         self.scheduler = options.scheduler or ThreadScheduler()
         self.deferred_free = DeferredFree()
@@ -183,9 +187,8 @@ class Store:
         """Return a table of this tree; its file is opened when it is first read."""
         kept = self._value_log_segment(meta.log) if meta.log is not None else None
         path = table_path(self.directory, meta.number)
-        return Table(
-            self.file_system, path, meta, self.cache, self._unwanted, self.open_files, kept
-        )
+        kind = LogTable if self.is_tiered else Table
+        return kind(self.file_system, path, meta, self.cache, self._unwanted, self.open_files, kept)
 
     def _value_log_segment(self, part: LogPart) -> ValueLogSegment:
         """Return a table's value log segment, shared by all tables that refer to the segment."""
@@ -222,6 +225,7 @@ class Store:
 
     def _renew_locks(self) -> None:  # pragma: no cover - in a forked child: not measured
         self.hold_lock = threading.Lock()
+        self.order_lock = threading.Lock()
         self.rotate_lock = threading.Lock()
         self.manifest_lock = threading.Lock()
         self.write_lock = threading.Lock()

@@ -100,6 +100,7 @@ class Helper:
         self._process: subprocess.Popen[bytes] | None = None
         self._unable = not (
             store.options.helper_processes
+            and not store.is_tiered
             and type(store.file_system) is RealFileSystem
             and type(store.scheduler) is ThreadScheduler
             and sys.executable

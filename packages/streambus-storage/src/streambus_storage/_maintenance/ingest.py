@@ -121,16 +121,17 @@ def _install(
         sequence = store.last_sequence + 1
         may_be_named = False  # by the manifest
         try:
-            with translate(store.directory, "ingest"):
-                renamed: list[TableMeta] = []
-                for meta in built:
-                    number, path = store.new_table_path()
-                    fs.rename(paths[meta.number], path)
-                    final.append(path)
-                    renamed.append(replace(meta, number=number))
-                fs.sync_directory(store.directory)
-            may_be_named = True
-            _publish(store, renamed, sequence)
+            with store.order_lock:
+                with translate(store.directory, "ingest"):
+                    renamed: list[TableMeta] = []
+                    for meta in built:
+                        number, path = store.new_table_path()
+                        fs.rename(paths[meta.number], path)
+                        final.append(path)
+                        renamed.append(replace(meta, number=number))
+                    fs.sync_directory(store.directory)
+                may_be_named = True
+                _publish(store, renamed, sequence)
         except BaseException as exc:
             if may_be_named and not isinstance(exc, DiskFullError):
                 # Memory may be behind the manifest: a write would reuse the load's sequence number.

@@ -6,7 +6,8 @@ write one batch that deletes the range and puts the values from another copy. Re
 skip the corrupt block, and the next merge removes it.
 
 One bad sector often hits several blocks or values. They are reported as one `Damage`, so that the
-table's entries before and after a damaged range are readable.
+table's entries before and after a damaged range are readable. In a tiered tree, there is one
+`Damage` for each extent that is hit.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from itertools import groupby
 from typing import TYPE_CHECKING, NamedTuple
 
 from streambus_storage._keys import successor
-from streambus_storage._memtable.range_tombstones import covers, flatten, inside, union
+from streambus_storage._memtable.range_tombstones import covers, inside, union
 from streambus_storage._sstable.data_block import RawValue
 from streambus_storage.errors import CorruptionError
 
@@ -68,7 +69,8 @@ def scrub_store(store: Store) -> Iterator[Scrubbed]:
             if is_sound:
                 yield from steps
             else:
-                yield Scrubbed(0, _joined(_damages(steps)))
+                for damage in _by_extent(store, table, _damages(steps)):
+                    yield Scrubbed(0, damage)
 
 
 def locate_damage(store: Store, error: CorruptionError) -> Damage | None:
@@ -78,10 +80,10 @@ def locate_damage(store: Store, error: CorruptionError) -> Damage | None:
         if table.path != error.path and not (table.kept and table.kept.path == error.path):
             continue
         for _, steps in groupby(_steps(store, table), _is_sound):
-            if adjacent := _damages(steps):
+            if (adjacent := _damages(steps)) and (parts := _by_extent(store, table, adjacent)):
                 if any((each.path, each.offset) == (error.path, error.offset) for each in adjacent):
-                    return _joined(adjacent)
-                first = first or _joined(adjacent)
+                    return parts[0]
+                first = first or parts[0]
     return first
 
 
@@ -93,8 +95,15 @@ def _damages(steps: Iterable[Scrubbed]) -> list[Damage]:
     return [step.damage for step in steps if step.damage is not None]
 
 
-def _joined(adjacent: list[Damage]) -> Damage:
-    return adjacent[0]._replace(stop=adjacent[-1].stop)
+def _by_extent(store: Store, table: Table, adjacent: list[Damage]) -> list[Damage]:
+    """Join adjacent damage, leaving out the keys between extents: other tables hold those."""
+    parts = _live(table, _hidden(store, table), adjacent[0].start, adjacent[-1].stop)
+    return [adjacent[0]._replace(start=start, stop=stop) for start, stop in parts]
+
+
+def _live(table: Table, hidden: list[Range], start: bytes, stop: bytes) -> list[Range]:
+    """Return the table's extents within [start, stop), except those that are wholly hidden."""
+    return [part for part in table.meta.occupied.clip(start, stop) if not covers(hidden, *part)]
 
 
 def _steps(store: Store, table: Table) -> Iterator[Scrubbed]:
@@ -104,15 +113,15 @@ def _steps(store: Store, table: Table) -> Iterator[Scrubbed]:
         size_bytes = table.check_frame()
         index = table.index()
     except CorruptionError as error:
-        if not covers(_hidden(store, table), lower, upper):
+        if _live(table, _hidden(store, table), lower, upper):
             yield _damaged(error, lower, upper)
         return
     yield Scrubbed(size_bytes, None)
     for number, last in enumerate(index.last_keys):
         start = lower if number == 0 else successor(index.last_keys[number - 1])
         stop = successor(last)
-        hidden = _hidden(store, table)
-        if covers(hidden, start, stop):
+        hidden = _hidden(store, table, (start, stop))
+        if hidden and not _live(table, hidden, start, stop):
             continue
         try:
             block, size_bytes = table.read_block(number)
@@ -150,12 +159,13 @@ def _damaged(error: CorruptionError, start: bytes, stop: bytes) -> Scrubbed:
     return Scrubbed(0, Damage(error.path, error.offset, start, stop, error.reason))
 
 
-def _hidden(store: Store, table: Table) -> list[Range]:
+def _hidden(store: Store, table: Table, within: Range | None = None) -> list[Range]:
     """Return a table's ranges that are no longer read, because they were deleted or merged."""
     state = store.present()
     if table.number not in state.tables.by_number:
         return [(table.meta.lower, table.meta.upper)]
-    hidden = state.tables.holes.get(table.number, [])
+    within = within or (table.lower, table.upper)
+    hidden = state.tables.version.holes.above(table.meta.clean, *within)
     for memtable in state.memtables:
-        hidden = union(hidden, flatten(memtable.intervals))
+        hidden = union(hidden, memtable.intervals.above(-1, *within))
     return hidden

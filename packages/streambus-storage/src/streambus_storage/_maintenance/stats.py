@@ -42,7 +42,8 @@ class TreeStats:
         frozen_memtables: Memtables that wait for their flush.
         log_segments: Live segments of the write-ahead log.
         range_deletes: Range deletes that still hide something in tables.
-        level0_depth: Maximum number of level 0 tables that overlap at one key.
+        level0_depth: Maximum number of level 0 tables that overlap at one key. In a tiered tree,
+            the number of sublevels above the lowest.
         last_sequence: Sequence number of the last write.
         durable_sequence: Sequence number of the last durable write.
         snapshots: Live snapshots and scans.
@@ -142,7 +143,7 @@ def collect(store: Store) -> TreeStats:
         frozen_memtables=len(state.frozen),
         log_segments=1 + len(state.frozen),
         range_deletes=len(version.holes) + len(state.active.intervals),
-        level0_depth=depth(version.levels[0])[0],
+        level0_depth=version.sublevels.depth if version.sublevels else depth(version.levels[0])[0],
         last_sequence=store.last_sequence,
         durable_sequence=store.commit.durable,
         snapshots=snapshots,

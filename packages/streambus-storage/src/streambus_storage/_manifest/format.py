@@ -6,13 +6,15 @@ CURRENT names the manifest that is valid.
 
 from __future__ import annotations
 
+import re
 import struct
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 import msgpack
 from xxhash import xxh3_64_intdigest
 
+from streambus_storage._manifest.extents import Extents
 from streambus_storage._manifest.version import TableMeta, Version, VersionEdit, VersionError
 from streambus_storage._memtable.range_tombstones import RangeTombstones
 from streambus_storage._options import LEVELS
@@ -30,6 +32,8 @@ _HEADER = struct.Struct("<8sIIQ")
 _CHECKSUM = struct.Struct("<Q")
 MANIFEST_HEADER_BYTES = _HEADER.size + _CHECKSUM.size
 _RECORD = struct.Struct("<QI")
+_EDIT_START = re.compile(b"[\x88\x89]\xa3add")
+"""How the payload of an edit begins, without extents and with them."""
 
 
 @dataclass(slots=True)
@@ -90,12 +94,16 @@ class ManifestState:
         """
         version = self.version
         if edit.holes:
-            version = Version(version.levels, edit.holes, version.sequence)
+            version = replace(version, holes=edit.holes)
         version = version.apply(edit.version)
+        self.apply_to_files(edit)
+        self.version = version
+
+    def apply_to_files(self, edit: ManifestEdit) -> None:
+        """Apply an edit's segments and file numbers only; raises as `apply`."""
         missing = [number for number in edit.dropped if number not in self.segments]
         if missing:
             raise VersionError(f"cannot drop unknown segments {missing}")
-        self.version = version
         for segment in edit.segments:
             self.segments[segment.number] = segment
         for number in edit.dropped:
@@ -124,6 +132,7 @@ def encode_manifest_header(number: int, version: int = MANIFEST_VERSION) -> byte
 def encode_edit(edit: ManifestEdit, number: int) -> bytes:
     """Return the record of an edit in manifest ``number``."""
     version = edit.version
+    extents = [[t.number, *t.extents.encode()] for _, t in version.added if t.extents]
     payload: bytes = msgpack.packb(
         {
             "add": [_table_row(level, table) for level, table in version.added],
@@ -135,6 +144,7 @@ def encode_edit(edit: ManifestEdit, number: int) -> bytes:
             "next": [edit.next_table, edit.next_segment],
             "holes": [list(row) for row in edit.holes],
         }
+        | ({"extents": extents} if extents else {})
     )
     return _RECORD.pack(xxh3_64_intdigest(payload, number), len(payload)) + payload
 
@@ -189,6 +199,7 @@ def apply_edits(state: ManifestState, data: bytes, begin: int, number: int, path
         CorruptionError: An edit before the last is corrupt, or an edit is inconsistent.
     """
     offset = begin
+    replay = _Replay(state)
     while offset < len(data):
         payload = _record_at(data, offset, number)
         if payload is None:
@@ -196,11 +207,55 @@ def apply_edits(state: ManifestState, data: bytes, begin: int, number: int, path
                 raise CorruptionError(path, offset, "an edit is damaged, and others follow it")
             break
         try:
-            state.apply(_edit(msgpack.unpackb(payload, use_list=True)))
+            replay.add(_edit(msgpack.unpackb(payload, use_list=True)))
         except (VersionError, ValueError, TypeError, KeyError, IndexError) as exc:
             raise CorruptionError(path, offset, f"an edit is invalid: {exc}") from exc
         offset += _RECORD.size + len(payload)
+    try:
+        replay.finish()
+    except VersionError as exc:
+        raise CorruptionError(path, begin, f"an edit is invalid: {exc}") from exc
     return offset
+
+
+class _Replay:
+    """Folds many edits into one, because building a version costs O(tables)."""
+
+    def __init__(self, state: ManifestState) -> None:
+        self._state = state
+        self._kept = {table.number for _, table in state.version.tables()}
+        self._removed: list[int] = []
+        self._added: dict[int, tuple[int, TableMeta]] = {}
+        self._holes = RangeTombstones(state.version.holes)
+        self._sequence = state.version.sequence
+
+    def add(self, edit: ManifestEdit) -> None:
+        """Take the next edit; raises as `ManifestState.apply`."""
+        change = edit.version
+        for number in set(change.removed):
+            if number in self._kept:
+                self._kept.remove(number)
+                self._removed.append(number)
+            elif self._added.pop(number, None) is None:
+                raise VersionError(f"cannot remove unknown tables {[number]}")
+        for level, table in change.added:
+            if table.number in self._added or table.number in self._kept:
+                raise VersionError(f"table {table.number} is added twice")
+            self._added[table.number] = level, table
+        sequence = self._sequence if change.sequence is None else change.sequence
+        if sequence < self._sequence:
+            raise VersionError(f"the flushed sequence number would decrease to {sequence}")
+        self._sequence = sequence
+        if edit.holes:
+            self._holes = RangeTombstones(edit.holes)
+        for start, stop in change.deleted:
+            self._holes.insert(start, stop, sequence)
+        self._state.apply_to_files(edit)
+
+    def finish(self) -> None:
+        """Give the state its new version; raises as `Version.apply`."""
+        edit = VersionEdit(list(self._added.values()), self._removed, sequence=self._sequence)
+        self._state.version = replace(self._state.version, holes=self._holes).apply(edit)
 
 
 def _record_at(data: bytes, offset: int, number: int) -> bytes | None:
@@ -217,20 +272,23 @@ def _record_at(data: bytes, offset: int, number: int) -> bytes | None:
 
 def _any_record_after(data: bytes, offset: int, number: int) -> bool:
     """Report whether an intact record begins anywhere from ``offset`` on."""
-    at = data.find(b"\x88\xa3add", offset)  # how every edit's payload begins
-    while at >= 0:
-        begin = at - _RECORD.size
+    for found in _EDIT_START.finditer(data, offset):
+        begin = found.start() - _RECORD.size
         if begin >= offset and _record_at(data, begin, number) is not None:
             return True
-        at = data.find(b"\x88\xa3add", at + 1)
     return False
 
 
 def _edit(fields: Any) -> ManifestEdit:
     """Validate decoded fields, and build an edit from them."""
     added: list[tuple[int, TableMeta]] = []
-    for level, *rest in fields["add"]:
-        table = TableMeta(*rest[:7], *(LogPart(*_integers(part)) for part in rest[7:]))
+    rows = fields["add"]
+    extents = {number: Extents.decode(rest) for number, *rest in fields.get("extents", ())}
+    for level, *rest in rows:
+        log = LogPart(*_integers(*rest[7:])) if rest[7:] else None
+        number, size, entries, tombstones, lower, upper, clean = rest[:7]
+        occupied = extents.get(number)
+        table = TableMeta(number, size, entries, tombstones, lower, upper, clean, log, occupied)
         numbers = (table.number, table.size, table.entries, table.tombstones, table.clean, level)
         if not all(type(value) is int and value >= 0 for value in numbers) or level >= LEVELS:
             raise ValueError(f"a table has invalid numeric fields {numbers}")

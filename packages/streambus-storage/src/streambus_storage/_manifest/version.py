@@ -19,47 +19,15 @@ from bisect import bisect_left, bisect_right
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
-from streambus_storage._memtable.range_tombstones import Range, RangeTombstones, covers
+from streambus_storage._manifest.sublevels import Sublevels
+from streambus_storage._manifest.table_meta import TableMeta
+from streambus_storage._memtable.range_tombstones import Range, RangeTombstones, covers, visible
 from streambus_storage._options import LEVELS
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from streambus_storage._value_log import LogPart
-
-
-@dataclass(frozen=True, slots=True)
-class TableMeta:
-    """The manifest's description of a table.
-
-    Attributes:
-        number: The file number; higher for newer files.
-        size: The file's size, in bytes.
-        entries: Number of entries, deletes included.
-        tombstones: Deletes among them.
-        lower: Its first key.
-        upper: The end of its range, exclusive.
-        clean: Range deletes up to this sequence number are already applied in it.
-        log: Its values that stayed in the log; None if there are none.
-    """
-
-    number: int
-    size: int
-    entries: int
-    tombstones: int
-    lower: bytes
-    upper: bytes
-    clean: int
-    log: LogPart | None = None
-
-    @property
-    def weight(self) -> int:
-        """The size of the file plus its value log entries: the bytes that a merge must read."""
-        return self.size if self.log is None else self.size + self.log.bytes
-
-    def overlaps(self, start: bytes, stop: bytes) -> bool:
-        """Report whether the table's range shares a key with [start, stop)."""
-        return self.lower < stop and start < self.upper
+__all__ = ["TableMeta", "Version", "VersionEdit", "VersionError", "is_covered"]
 
 
 @dataclass(slots=True)
@@ -91,11 +59,17 @@ class Version:
         levels: The tables of each level, in the order that the rules give.
         holes: Range deletes that still hide something.
         sequence: Everything up to this sequence number is in the tables.
+        sublevels: The index of the tables' extents; None if no table has extents.
     """
 
     levels: tuple[tuple[TableMeta, ...], ...] = ((),) * LEVELS
     holes: RangeTombstones = field(default_factory=RangeTombstones)
     sequence: int = 0
+    sublevels: Sublevels | None = field(default=None, compare=False, repr=False)
+
+    def indexed(self) -> Sublevels:
+        """Return `sublevels`, or build them from the tables' ranges."""
+        return self.sublevels or Sublevels.of(self.tables())
 
     def tables(self) -> Iterator[tuple[int, TableMeta]]:
         """Yield (level, table) for all tables, newest level first."""
@@ -134,6 +108,8 @@ class Version:
         """Return the tables that are fully covered by range deletes."""
         if not self.holes:
             return []
+        if self.sublevels is not None:
+            return [table for _, table in self.tables() if is_covered(table, self.holes)]
         found: list[TableMeta] = []
         for start, stop, _ in self.holes:
             for level in range(LEVELS):
@@ -177,10 +153,23 @@ class Version:
             raise VersionError(f"the flushed sequence number would decrease to {sequence}")
         holes = self.holes.overlay(edit.deleted, sequence)
         changed = Version(tuple(levels), holes, sequence)
-        return replace(changed, holes=changed.needed_holes()) if holes else changed
+        if self.sublevels is None:
+            if any(table.extents for _, table in edit.added):
+                changed = replace(changed, sublevels=changed.indexed())
+        elif any(table.extents for _, table in changed.tables()):
+            changed = replace(changed, sublevels=self.sublevels.changed(gone, edit.added))
+        if holes and (gone or edit.deleted or not any(self.levels)):
+            return replace(changed, holes=changed.needed_holes())
+        return changed
 
     def needed_holes(self) -> RangeTombstones:
         """Return the range tombstones that still cover older tables."""
+        if (sublevels := self.sublevels) is not None:
+            return RangeTombstones(
+                (start, stop, sequence)
+                for start, stop, sequence in self.holes
+                if any(table.clean < sequence for table, _ in sublevels.overlapping(start, stop))
+            )
         return RangeTombstones(
             row
             for row in self.holes
@@ -190,3 +179,11 @@ class Version:
                 for table in self.overlapping(level, row[0], row[1])
             )
         )
+
+
+def is_covered(table: TableMeta, holes: RangeTombstones) -> bool:
+    """Report whether range deletes hide every extent of a table."""
+    if min(holes.at(table.lower), holes.at(table.upper[:-1])) <= table.clean:
+        return False
+    left = visible(table.lower, table.upper, holes.above(table.clean, table.lower, table.upper))
+    return not any(table.occupied.overlapping(start, stop) for start, stop in left)

@@ -54,6 +54,14 @@ class RangeTombstones:
         """Return the map with [start, stop) deleted at ``sequence``, newer than all in it."""
         if start >= stop:
             return self
+        changed = RangeTombstones()
+        changed.starts, changed.stops = self.starts[:], self.stops[:]
+        changed.sequences = self.sequences[:]
+        changed.insert(start, stop, sequence)
+        return changed
+
+    def insert(self, start: bytes, stop: bytes, sequence: int) -> None:
+        """Like `add` for a non-empty range, but in place: only for a map that no reader has yet."""
         first, last = self._touched(start, stop)
         middle: list[tuple[bytes, bytes, int]] = [(start, stop, sequence)]
         if first < last:
@@ -61,15 +69,8 @@ class RangeTombstones:
                 middle.insert(0, (self.starts[first], start, self.sequences[first]))
             if stop < self.stops[last - 1]:
                 middle.append((stop, self.stops[last - 1], self.sequences[last - 1]))
-        changed = RangeTombstones()
-        changed.starts = [*self.starts[:first], *(row[0] for row in middle), *self.starts[last:]]
-        changed.stops = [*self.stops[:first], *(row[1] for row in middle), *self.stops[last:]]
-        changed.sequences = [
-            *self.sequences[:first],
-            *(row[2] for row in middle),
-            *self.sequences[last:],
-        ]
-        return changed
+        where = slice(first, last)
+        self.starts[where], self.stops[where], self.sequences[where] = zip(*middle, strict=True)
 
     def overlay(self, ranges: list[Range], sequence: int) -> RangeTombstones:
         """Return the map with all ``ranges`` (sorted, disjoint) deleted at ``sequence``."""

@@ -8,10 +8,11 @@ tombstones at that time. A reference to either pins its table files.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
+from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from streambus_storage._memtable.memtable import MemView, merged
-from streambus_storage._memtable.range_tombstones import Range, flatten, inside, union, visible
+from streambus_storage._memtable.range_tombstones import Range, inside, union, visible
 from streambus_storage._merge import Slice, Source
 from streambus_storage._options import LEVELS
 from streambus_storage._sstable.data_block import MISSING, Missing
@@ -20,6 +21,7 @@ from streambus_storage._sstable.reader import Pending, Table
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
+    from streambus_storage._manifest.sublevels import Sublevels
     from streambus_storage._manifest.version import TableMeta, Version
     from streambus_storage._memtable.key_order import OrderSnapshot
     from streambus_storage._memtable.memtable import MemTable
@@ -61,9 +63,11 @@ class Tables:
         levels: The non-empty levels below it, newest first.
         holes: For each table number that has any: its ranges under range deletes.
         by_number: All tables.
+        sublevels: The version's index of extents, if it has one. Reads then use only this index,
+            and ``level0``, ``levels`` and ``holes`` are empty.
     """
 
-    __slots__ = ("by_number", "holes", "level0", "levels", "version")
+    __slots__ = ("by_number", "holes", "level0", "levels", "sublevels", "version")
 
     def __init__(
         self, version: Version, before: Tables | None, make: Callable[[TableMeta], Table]
@@ -72,7 +76,17 @@ class Tables:
         self.version = version
         self.by_number: dict[int, Table] = {}
         for _, meta in version.tables():
-            self.by_number[meta.number] = old.get(meta.number) or make(meta)
+            table = self.by_number[meta.number] = old.get(meta.number) or make(meta)
+            table.meta = meta  # its extents may have been recorded since
+        self.sublevels = version.sublevels
+        self.level0: list[Table] = []
+        self.levels: list[Level] = []
+        self.holes: dict[int, list[Range]] = {}
+        if self.sublevels is None:
+            self._arrange_levels()
+
+    def _arrange_levels(self) -> None:
+        version = self.version
         rows = [[self.by_number[meta.number] for meta in tables] for tables in version.levels]
         self.level0 = rows[0]
         self.levels = [
@@ -80,7 +94,6 @@ class Tables:
             for level in range(1, LEVELS)
             if rows[level]
         ]
-        self.holes: dict[int, list[Range]] = {}
         for start, stop, _ in version.holes:
             for level in range(LEVELS):
                 for meta in version.overlapping(level, start, stop):
@@ -105,7 +118,23 @@ class Tables:
                     found = self._inspect(table, key) if holes else table.get(key)
                     if found is not MISSING:
                         return table, found  # type: ignore[return-value]  # as above
+        return (None, None) if self.sublevels is None else self._find_in(self.sublevels, key)
+
+    def _find_in(self, sublevels: Sublevels, key: bytes) -> tuple[Table | None, StoredValue]:
+        deleted = self.version.holes.at(key)
+        for meta in sublevels.holding(key):
+            if deleted <= meta.clean:
+                table = self.by_number[meta.number]
+                found = table.get(key)
+                if not isinstance(found, Missing):
+                    return table, found
         return None, None
+
+    def holes_in(self, table: Table) -> list[Range]:
+        """Return the ranges of a table that range deletes hide."""
+        if self.sublevels is None:
+            return self.holes.get(table.number, [])
+        return self.version.holes_in(table.meta)
 
     def _inspect(self, table: Table, key: bytes) -> StoredValue | Missing:
         holes = self.holes.get(table.number)
@@ -117,6 +146,9 @@ class Tables:
         self, start: bytes, stop: bytes, deleted: list[Range], reading: Reading
     ) -> Iterator[Source]:
         """Yield the tables as sources of [start, stop) without ``deleted``, newest first."""
+        if self.sublevels is not None:
+            for walk in self.sublevels.walks(start, stop, reverse=reading.reverse):
+                yield Source(start, stop, partial(self._extents, walk, deleted, reading))
         for table in self.level0:
             if table.lower < stop and start < table.upper:
                 yield self._source([table], start, stop, deleted, reading)
@@ -127,6 +159,18 @@ class Tables:
                 last += 1
             if first < last:
                 yield self._source(tables[first:last], start, stop, deleted, reading)
+
+    def _extents(
+        self, walk: Iterator[tuple[TableMeta, bytes, bytes]], deleted: list[Range], reading: Reading
+    ) -> Iterator[Slice]:
+        """Yield the slices of a sublevel's extents in order, skipping deleted ranges."""
+        few, reverse, keep = reading
+        holes = self.version.holes
+        for meta, start, stop in walk:
+            table = self.by_number[meta.number]
+            ranges = visible(start, stop, union(holes.above(meta.clean, start, stop), deleted))
+            for low, high in reversed(ranges) if reverse else ranges:
+                yield from table.slices(low, high, few, reverse=reverse, keep=keep)
 
     def _source(
         self,
@@ -154,7 +198,7 @@ class Tables:
         """Yield the slices of disjoint tables in order, skipping deleted ranges."""
         few, reverse, keep = reading
         for table in reversed(chain) if reverse else chain:
-            holes = union(self.holes.get(table.number, []), deleted)
+            holes = union(self.holes_in(table), deleted)
             ranges = visible(max(start, table.lower), min(stop, table.upper), holes)
             for low, high in reversed(ranges) if reverse else ranges:
                 yield from table.slices(low, high, few, reverse=reverse, keep=keep)
@@ -219,6 +263,7 @@ class View:
         """See `scan.Sources`."""
         tables = self.tables
         count = bool(self.memtables) + len(tables.level0) + len(tables.levels)
+        count += tables.sublevels is not None
         reading = Reading(few if count == 1 else SPARE_ENTRIES + 2 * few // max(1, count), reverse)
         found: list[Source] = []
         deleted: list[Range] = []
@@ -226,7 +271,7 @@ class View:
             for view in self.memtables:
                 for low, high in visible(start, stop, deleted):
                     found.append(self._memtable_source(view, low, high, reading))
-                deleted = union(deleted, flatten(view.intervals))
+                deleted = union(deleted, view.intervals.above(-1, start, stop))
         elif self.memtables:
             found.append(self._memtables_source(start, stop, reading))
         found.extend(tables.sources(start, stop, deleted, reading))

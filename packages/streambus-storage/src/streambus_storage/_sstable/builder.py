@@ -8,7 +8,7 @@ version only: no key is ever in two files.
 from __future__ import annotations
 
 from bisect import bisect_right
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 from streambus_storage._sstable.writer import Piece, TableWriter
 
@@ -42,6 +42,19 @@ def partitions(keys: list[bytes], partitioner: KeyPartitioner) -> Iterator[tuple
 def bytes_of(keys: list[bytes], values: list[Any]) -> int:
     """Return the size of keys and values."""
     return sum(map(len, keys)) + sum(map(len, filter(None, values)))
+
+
+class Builder(Protocol):
+    """Turns an ascending stream of entries into tables."""
+
+    def add(self, keys: list[bytes], values: list[Any]) -> None:
+        """See `TableBuilder.add`."""
+
+    def finish(self) -> list[TableMeta]:
+        """See `TableBuilder.finish`."""
+
+    def abandon(self) -> None:
+        """See `TableBuilder.abandon`."""
 
 
 class TableBuilder:

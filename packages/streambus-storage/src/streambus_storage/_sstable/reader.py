@@ -215,8 +215,8 @@ class Table:
             CorruptionError: File, footer or index are corrupt.
             StorageIOError: The file cannot be read.
         """
-        if self._index is not None:
-            return self._index
+        if (index := self._index) is not None:
+            return index
         with self._lock:
             self._open()
             footer = self._footer
@@ -239,12 +239,12 @@ class Table:
             reason = "the index has an invalid offset, length or count"
             raise CorruptionError(self.path, footer.index_offset, reason) from exc
         with self._lock:
-            if self._index is None:
+            if not self.blocks:
                 self.blocks = [None] * len(index.offsets)
                 self._history = new_history(len(index.offsets))
-                self._last_keys = index.last_keys
-                self._index = index
-        return self._index
+            self._last_keys = index.last_keys
+            self._index = index
+        return index
 
     def filter(self) -> Filter | None:
         """Return the bloom filter, loading it the first time; None if the table has none."""
@@ -449,6 +449,16 @@ class Table:
             raise CorruptionError(file.path, raw.offset, "a raw value is damaged")
         return data
 
+    def read_adjacent(self, raws: list[RawValue]) -> list[bytes]:
+        """Read consecutive raw values of the table's own file at once; raises as `read_raw`."""
+        begin = raws[0].offset
+        data = self._stored(begin, raws[-1].offset + raws[-1].length - begin)
+        values = [data[raw.offset - begin : raw.offset - begin + raw.length] for raw in raws]
+        for raw, value in zip(raws, values, strict=True):
+            if xxh3_64_intdigest(value) != raw.checksum:
+                raise CorruptionError(self.path, raw.offset, "a raw value is damaged")
+        return values
+
     def place(self, raw: RawValue) -> ValueLocation:
         """Return the location of a raw value.
 
@@ -515,6 +525,15 @@ class Table:
         return part.keys, [
             Pending(self, value) if type(value) is RawValue else value for value in part.values
         ]
+
+
+class LogTable(Table):
+    """A table of a tiered tree. Its index is evicted with its handle: old logs are rarely read."""
+
+    def evict_handle(self) -> None:
+        """See `Table.evict_handle`."""
+        super().evict_handle()
+        self._index = self._last_keys = None
 
 
 class Pending:

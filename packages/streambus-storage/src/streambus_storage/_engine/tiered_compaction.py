@@ -1,0 +1,219 @@
+"""Executes tiered compaction, on the compaction worker.
+
+Rules:
+
+- In level 0 a greater number means newer data. A merge reserves the numbers of its output when it
+  is planned, while no flush is running. Every later flush is therefore newer than that output.
+- A large merge takes many flushes' time. It runs small merges of other tables between its slices,
+  so that updates do not pile up and stall writers.
+- A corrupt table is left out for a while, so that it does not block all other merges.
+- On a full disk, merges shrink to one table, and grow again as they succeed.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from streambus_storage._compaction.jobs import apply_filter, single_table
+from streambus_storage._engine.new_tables import new_tables
+from streambus_storage._engine.store import Compacting
+from streambus_storage._env.filenames import table_path
+from streambus_storage._env.open_files import OpenFiles
+from streambus_storage._keys import END_OF_KEYS
+from streambus_storage._manifest.version import VersionEdit
+from streambus_storage._sstable.builder import bytes_of
+from streambus_storage._sstable.cache import BlockCache
+from streambus_storage._tiered.builder import STREAMS, Layout, TieredBuilder
+from streambus_storage._tiered.garbage import PurgeSchedule
+from streambus_storage._tiered.inputs import live_entries, partition_sizes, survey
+from streambus_storage._tiered.picker import INPUTS_MAX, MERGE_TABLES, choose, whole_range
+from streambus_storage.errors import CorruptionError, DiskFullError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from streambus_storage._engine.store import Store
+    from streambus_storage._env.pacer import Pacer
+    from streambus_storage._env.scheduler import Worker
+    from streambus_storage._manifest.version import TableMeta, Version
+    from streambus_storage._memtable.range_tombstones import Range
+    from streambus_storage._sstable.builder import Builder
+    from streambus_storage._sstable.reader import Table
+    from streambus_storage._tiered.picker import TieredMerge
+
+DAMAGED_SECONDS = 60.0
+"""How long a corrupt table is left out of merges."""
+
+WAKE_SECONDS_MIN = 0.01
+"""Keeps a deadline that is a rounding error away from spinning the worker."""
+
+
+class TieredCompactor:
+    """The compaction steps of a tiered tree.
+
+    Attributes:
+        damaged: When each corrupt table is tried again, by number.
+    """
+
+    def __init__(self, store: Store, worker: Worker, new_pacer: Callable[[], Pacer]) -> None:
+        assert store.options.key_partitioner is not None
+        self.damaged: dict[int, float] = {}
+        self._store = store
+        self._worker = worker
+        self._new_pacer = new_pacer
+        self._partitioner = store.options.key_partitioner
+        self._schedule = PurgeSchedule(store.options, store.last_sequence)
+        self._limit = self._limit_max = MERGE_TABLES * store.options.table_bytes
+
+    def step(self, requested: Range | None) -> bool:
+        """Compact a requested range, or do the most urgent work; False if there is none.
+
+        Raises:
+            StorageError: The work failed; its inputs are kept, and no output is left.
+            Cancelled: The tree is closing.
+        """
+        store = self._store
+        self._drop_covered()
+        self._record_extents()
+        if requested is not None:
+            return self._run(lambda each: whole_range(each.indexed(), store.options, *requested))
+        now = store.scheduler.now()
+        self.damaged = {number: until for number, until in self.damaged.items() if until > now}
+        if self._run_next():
+            return True
+        times = [*self._schedule.deadlines.values(), *self.damaged.values()]
+        if later := [time for time in times if time > now]:
+            self._worker.wake(max(WAKE_SECONDS_MIN, min(later) - now))
+        return False
+
+    def _version(self) -> Version:
+        return self._store.present().tables.version
+
+    def _drop_covered(self) -> None:
+        def edit(version: Version) -> VersionEdit:
+            gone = [table.number for table in version.covered()]
+            self._store.counters.dropped_tables += len(gone)
+            return VersionEdit(removed=gone)
+
+        if self._version().covered():
+            self._store.install(edit)
+            self._store.remove_unwanted()
+
+    def _record_extents(self) -> None:
+        """Find the extents of tables from leveled compaction, an ingest or a repair."""
+        tick = self._new_pacer().tick
+        found: dict[int, TableMeta] = {}
+        for _, meta in self._version().tables():
+            if meta.extents is None:
+                try:
+                    extents = survey(self._open([meta])[0], self._partitioner, tick)
+                except CorruptionError:  # reads and scrubbing report it
+                    extents = meta.occupied
+                found[meta.number] = replace(meta, extents=extents)
+                tick(0)
+
+        def edit(version: Version) -> VersionEdit:
+            added = [(level, found[t.number]) for level, t in version.tables() if t.number in found]
+            return VersionEdit(added, [table.number for _, table in added])
+
+        if found:
+            self._store.install(edit)
+
+    def _open(self, tables: Iterable[TableMeta]) -> list[Table]:
+        """Return private readers, which neither evict the tree's handles nor pin other tables."""
+        store = self._store
+        cache, files = BlockCache(0), OpenFiles(min(INPUTS_MAX, store.options.open_files_max))
+        return [single_table(store.file_system, store.directory, t, cache, files) for t in tables]
+
+    def _run_next(self) -> bool:
+        version = self._version()
+        self._schedule.update(version, self._store.scheduler.now(), self._new_pacer().tick)
+        plan = self._choose(version)
+        if plan is None:
+            return False
+        self._run(lambda latest: plan if latest is version else self._choose(latest))
+        return True
+
+    def _choose(self, version: Version) -> TieredMerge | None:
+        store = self._store
+        now, running = store.scheduler.now(), store.compacting
+        due = {number for number, time in self._schedule.deadlines.items() if time <= now}
+        busy = self.damaged.keys() | (running.inputs if running else ())
+        for plan in choose(version.indexed(), store.options, due, busy, self._limit):
+            if running is None or plan.data_bytes <= store.options.table_bytes:
+                return plan
+        return None
+
+    def _run(self, pick: Callable[[Version], TieredMerge | None]) -> bool:
+        """Plan a merge, reserve its inputs and numbers, and run it; False if there is no plan."""
+        store = self._store
+        outer = store.compacting
+        with store.order_lock, store.manifest_lock:
+            version = self._version()
+            plan = pick(version)
+            if plan is None:
+                return False
+            assert store.manifest is not None
+            state = store.manifest.state
+            count = 2 * plan.data_bytes // store.options.table_bytes + len(STREAMS)
+            numbers = range(state.next_table, state.next_table + count)
+            state.next_table = numbers.stop
+            inputs = frozenset(table.number for table in plan.inputs)
+            store.compacting = Compacting(
+                b"", END_OF_KEYS, inputs.union(outer.inputs if outer else ())
+            )
+        try:
+            self._merge(plan, version, numbers)
+        except CorruptionError as error:
+            for number in inputs:
+                if table_path(store.directory, number) == error.path:
+                    self.damaged[number] = store.scheduler.now() + DAMAGED_SECONDS
+            raise
+        except DiskFullError:
+            if self._limit > 1 or (plan.is_purge and store.spend_reserve()):
+                self._worker.wake()
+            self._limit = 1
+            raise
+        finally:
+            with store.manifest_lock:
+                store.compacting = outer
+        self._limit = min(self._limit_max, max(2 * self._limit, plan.data_bytes + 1))
+        return True
+
+    def _merge(self, plan: TieredMerge, version: Version, numbers: range) -> None:
+        store, pacer = self._store, self._new_pacer()
+        removed = [table.number for table in plan.inputs]
+        sizes = partition_sizes(plan.inputs, self._partitioner, pacer.tick)
+        others = version.indexed().changed(removed)
+        layout = Layout(others, sizes, version.sequence, plan.tier, len(numbers))
+        paths = ((number, table_path(store.directory, number)) for number in numbers)
+        with new_tables(
+            store,
+            "compaction",
+            pacer=pacer,
+            builder=TieredBuilder(store.options, layout, paths.__next__, pacer.tick),
+            write=lambda builder, tick: self._write(plan, version, builder, tick),
+        ) as outputs:
+            store.install(lambda _: VersionEdit([(0, table) for table in outputs], removed))
+        store.counters.merges += 1
+        store.counters.compaction_bytes += sum(table.size for table in outputs)
+        store.counters.compaction_read_bytes += sum(table.weight for table in plan.inputs)
+
+    def _write(
+        self, plan: TieredMerge, version: Version, builder: Builder, tick: Callable[[int], None]
+    ) -> None:
+        store = self._store
+        options, flushes = store.options, store.counters.flushes
+        interleaves = options.automatic_compaction and plan.data_bytes > options.table_bytes
+        for keys, values in live_entries(self._open(plan.inputs), version):
+            tick(bytes_of(keys, values))
+            if options.compaction_filter is not None:
+                deletes = values.count(None)
+                values = apply_filter(options.compaction_filter, keys, values)
+                store.counters.filtered_entries += values.count(None) - deletes
+            builder.add(keys, values)
+            if interleaves and flushes != store.counters.flushes:
+                flushes = store.counters.flushes
+                while self._run_next():
+                    store.remove_unwanted()

@@ -1,0 +1,109 @@
+"""`Extents`: the key ranges that a table really occupies.
+
+A table with the newest entries of many logs spans nearly the whole key space, but shares no key
+with older tables. Its extents, usually one per partition, record that. A tree may have 100,000
+extents, so they stay packed in memory, as they are in the manifest.
+"""
+
+from __future__ import annotations
+
+import sys
+from array import array
+from bisect import bisect_left, bisect_right
+from dataclasses import dataclass
+from itertools import accumulate, pairwise
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from streambus_storage._memtable.range_tombstones import Range
+
+Extent = tuple[bytes, bytes, int]
+"""The first key, the exclusive end, and the bytes of keys and values between them."""
+
+
+@dataclass(frozen=True, slots=True)
+class Extents:
+    """One or more sorted, disjoint ranges that hold all keys of a table.
+
+    Attributes:
+        keys: The lower and upper bound of each extent, concatenated.
+        offsets: Where each bound begins in ``keys``, and where the last one ends.
+        totals: The bytes before each extent, and the bytes of all extents.
+        tier: How many large merges the entries have been through.
+    """
+
+    keys: bytes
+    offsets: array[int]
+    totals: array[int]
+    tier: int
+
+    @classmethod
+    def of(cls, rows: Sequence[Extent], tier: int = 0) -> Extents:
+        """Pack sorted extents."""
+        bounds = [bound for row in rows for bound in row[:2]]
+        offsets = array("I", [0, *accumulate(map(len, bounds))])
+        totals = array("Q", [0, *accumulate(row[2] for row in rows)])
+        return cls(b"".join(bounds), offsets, totals, tier)
+
+    def __len__(self) -> int:
+        return len(self.totals) - 1
+
+    def lower(self, index: int) -> bytes:
+        """Return the first key of an extent."""
+        return self.keys[self.offsets[2 * index] : self.offsets[2 * index + 1]]
+
+    def upper(self, index: int) -> bytes:
+        """Return the exclusive end of an extent."""
+        return self.keys[self.offsets[2 * index + 1] : self.offsets[2 * index + 2]]
+
+    def size(self, index: int) -> int:
+        """Return the bytes of an extent."""
+        return self.totals[index + 1] - self.totals[index]
+
+    def ranges(self) -> list[Range]:
+        """Return the bounds of all extents."""
+        keys = self.keys
+        bounds = [keys[begin:end] for begin, end in pairwise(self.offsets)]
+        return list(zip(bounds[::2], bounds[1::2], strict=True))
+
+    def overlapping(self, start: bytes, stop: bytes) -> range:
+        """Return the indexes of the extents that overlap [start, stop)."""
+        indexes = range(len(self))
+        first = bisect_right(indexes, start, key=self.upper)
+        return range(first, bisect_left(indexes, stop, first, key=self.lower))
+
+    def clip(self, start: bytes, stop: bytes) -> list[Range]:
+        """Return the parts of [start, stop) that lie in extents."""
+        return [
+            (max(start, self.lower(index)), min(stop, self.upper(index)))
+            for index in self.overlapping(start, stop)
+        ]
+
+    def encode(self) -> list[Any]:
+        """Return the fields that the manifest stores."""
+        columns = (_little_endian(column).tobytes() for column in (self.offsets, self.totals))
+        return [self.keys, *columns, self.tier]
+
+    @classmethod
+    def decode(cls, fields: list[Any]) -> Extents:
+        """Reverse `encode`.
+
+        Raises:
+            ValueError: The fields are invalid.
+        """
+        if list(map(type, fields)) != [bytes, bytes, bytes, int]:
+            raise ValueError("extents with fields of the wrong type")
+        offsets = _little_endian(array("I", fields[1]))
+        totals = _little_endian(array("Q", fields[2]))
+        if len(totals) < 2 or len(offsets) != 2 * len(totals) - 1 or offsets[-1] != len(fields[0]):
+            raise ValueError("extents with columns of different lengths")
+        return cls(fields[0], offsets, totals, fields[3])
+
+
+def _little_endian(column: array[int]) -> array[int]:
+    if sys.byteorder == "big":  # pragma: no cover - big-endian machines only
+        column = column[:]
+        column.byteswap()
+    return column

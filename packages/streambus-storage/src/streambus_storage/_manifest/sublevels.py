@@ -1,0 +1,224 @@
+"""`Sublevels`: an index of all extents of a version, derived from its tables and never stored.
+
+Rules:
+
+- A sublevel is a sorted run of disjoint extents, so a reader bisects it like a level.
+- A table lies one sublevel above the highest older table whose extents overlap its own. Appends
+  overlap nothing, so nearly all tables of a tree of logs lie in the lowest sublevel.
+- An extent is referred to by one integer: its table's number and its index in that table.
+"""
+
+from __future__ import annotations
+
+from array import array
+from bisect import bisect_left, bisect_right
+from typing import TYPE_CHECKING
+
+from streambus_storage._keys import END_OF_KEYS
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable, Iterator
+
+    from streambus_storage._manifest.extents import Extents
+    from streambus_storage._manifest.table_meta import TableMeta
+
+_INDEX_BITS = 24
+INDEX_MAX = (1 << _INDEX_BITS) - 1
+"""The highest index of an extent in its table."""
+
+_INSERTS_MAX = 512
+"""With more new tables than this, sorting all extents again is faster than inserting."""
+
+
+class Sublevels:
+    """The extents of a set of tables, in sorted runs. Immutable once built.
+
+    Attributes:
+        tables: All tables, by number.
+        heights: The sublevel of each table that is not in the lowest, by number.
+    """
+
+    __slots__ = ("_extents", "_levels", "_runs", "heights", "tables")
+
+    def __init__(self) -> None:
+        self.tables: dict[int, TableMeta] = {}
+        self.heights: dict[int, int] = {}
+        self._extents: dict[int, Extents] = {}
+        self._levels: dict[int, int] = {}
+        self._runs = [array("Q")]  # oldest first
+
+    @classmethod
+    def of(cls, tables: Iterable[tuple[int, TableMeta]]) -> Sublevels:
+        """Index tables, given with their levels. Cost: one sort of all extents."""
+        made = cls()
+        made._register(tables)
+        made._build()
+        return made
+
+    def changed(
+        self, removed: Collection[int], added: Collection[tuple[int, TableMeta]] = ()
+    ) -> Sublevels:
+        """Return the index after an edit. Cost: a bisection for each new or overlapping extent."""
+        if not (removed or added):
+            return self
+        made = Sublevels()
+        made._derive(self, set(removed), added)
+        return made
+
+    @property
+    def depth(self) -> int:
+        """The number of sublevels above the lowest."""
+        return len(self._runs) - 1
+
+    @property
+    def extent_count(self) -> int:
+        """The number of extents."""
+        return sum(map(len, self._runs))
+
+    def recency(self, number: int) -> tuple[int, int]:
+        """Return a sort key for a table. Of two tables with the same key, the greater is newer."""
+        return -self._levels[number], number
+
+    def holding(self, key: bytes) -> Iterator[TableMeta]:
+        """Yield the tables with an extent around ``key``, newest first."""
+        for run in reversed(self._runs):
+            at = self._seek(run, key)
+            if at < len(run) and self._lower(run[at]) <= key:
+                yield self.tables[run[at] >> _INDEX_BITS]
+
+    def overlapping(self, start: bytes, stop: bytes) -> Iterator[tuple[TableMeta, int]]:
+        """Yield the table and index of each extent that overlaps [start, stop)."""
+        for run in self._runs:
+            for at in range(self._seek(run, start), len(run)):
+                if self._lower(run[at]) >= stop:
+                    break
+                yield self.tables[run[at] >> _INDEX_BITS], run[at] & INDEX_MAX
+
+    def walks(
+        self, start: bytes, stop: bytes, *, reverse: bool
+    ) -> Iterator[Iterator[tuple[TableMeta, bytes, bytes]]]:
+        """Yield for each sublevel, newest first, its extents clipped to [start, stop)."""
+        for run in reversed(self._runs):
+            if run and start < self._upper(run[-1]) and self._lower(run[0]) < stop:
+                yield self._walk(run, start, stop, reverse)
+
+    def region(self, key: bytes) -> tuple[bool, bytes]:
+        """Return whether ``key`` lies in an extent, and where that extent or gap ends."""
+        end = END_OF_KEYS
+        for run in self._runs:
+            at = self._seek(run, key)
+            if at < len(run):
+                lower = self._lower(run[at])
+                if lower <= key:
+                    return True, min(end, self._upper(run[at]))
+                end = min(end, lower)
+        return False, end
+
+    def _walk(
+        self, run: array[int], start: bytes, stop: bytes, reverse: bool
+    ) -> Iterator[tuple[TableMeta, bytes, bytes]]:
+        if reverse:
+            places = range(bisect_left(run, stop, key=self._lower) - 1, -1, -1)
+        else:
+            places = range(self._seek(run, start), len(run))
+        for at in places:
+            low, high = max(start, self._lower(run[at])), min(stop, self._upper(run[at]))
+            if low >= high:
+                return
+            yield self.tables[run[at] >> _INDEX_BITS], low, high
+
+    def _seek(self, run: array[int], key: bytes) -> int:
+        """Return the position of the first extent that ends after ``key``."""
+        return bisect_right(run, key, key=self._upper)
+
+    def _lower(self, reference: int) -> bytes:
+        return self._extents[reference >> _INDEX_BITS].lower(reference & INDEX_MAX)
+
+    def _upper(self, reference: int) -> bytes:
+        return self._extents[reference >> _INDEX_BITS].upper(reference & INDEX_MAX)
+
+    # -- building --------------------------------------------------------------------------
+
+    def _register(self, tables: Iterable[tuple[int, TableMeta]]) -> None:
+        for level, table in tables:
+            self.tables[table.number] = table
+            self._extents[table.number] = table.occupied
+            self._levels[table.number] = level
+
+    def _derive(
+        self, before: Sublevels, removed: set[int], added: Collection[tuple[int, TableMeta]]
+    ) -> None:
+        """Keep the lowest sublevel of ``before``, and insert all other tables."""
+        self.tables, self._extents = before.tables.copy(), before._extents.copy()
+        self._levels = before._levels.copy()
+        for number in removed:
+            del self.tables[number], self._extents[number], self._levels[number]
+        self._register(added)
+        self._runs = [_without(before._runs[0], removed - before.heights.keys())]
+        pending = (before.heights.keys() - removed) | {table.number for _, table in added}
+        if len(added) > _INSERTS_MAX or not all(
+            map(self._insert, sorted(pending, key=self.recency))
+        ):
+            self._build()
+
+    def _build(self) -> None:
+        """Sort all extents, then lift the tables that overlap older ones."""
+        references = array("Q")
+        lowers: list[bytes] = []
+        for number, extents in self._extents.items():
+            first, keys, offsets = number << _INDEX_BITS, extents.keys, extents.offsets
+            references.extend(range(first, first + len(extents)))
+            lowers += [keys[a:b] for a, b in zip(offsets[::2], offsets[1::2], strict=False)]
+        run = array("Q")
+        lifted: set[int] = set()
+        reach = b""  # no earlier extent ends after it
+        unfinished: list[int] = []
+        for at in sorted(range(len(lowers)), key=lowers.__getitem__):
+            reference = references[at]
+            run.append(reference)
+            if reach <= lowers[at]:
+                reach, unfinished = self._upper(reference), [reference]
+                continue
+            reach = max(reach, self._upper(reference))
+            unfinished = [reference, *(one for one in unfinished if self._upper(one) > lowers[at])]
+            lifted.update(sorted((one >> _INDEX_BITS for one in unfinished), key=self.recency)[1:])
+        self._runs, self.heights = [_without(run, lifted)], {}
+        for number in sorted(lifted, key=self.recency):
+            self._insert(number)
+
+    def _insert(self, number: int) -> bool:
+        """Place a table above those that it overlaps; False if one of them is newer."""
+        ranges = self._extents[number].ranges()
+        height, places = len(self._runs), [0] * len(ranges)
+        while height and (free := self._free_places(self._runs[height - 1], ranges)):
+            height, places = height - 1, free
+        if height:
+            below = {table.number for each in ranges for table, _ in self.overlapping(*each)}
+            if max(map(self.recency, below)) > self.recency(number):
+                return False
+            self.heights[number] = height
+        if height == len(self._runs):
+            self._runs.append(array("Q"))
+        old, run, begin = self._runs[height], array("Q"), 0
+        for reference, at in enumerate(places, number << _INDEX_BITS):
+            run += old[begin:at]
+            run.append(reference)
+            begin = at
+        self._runs[height] = run + old[begin:]
+        return True
+
+    def _free_places(self, run: array[int], ranges: list[tuple[bytes, bytes]]) -> list[int] | None:
+        """Return where each range belongs in a run; None if one overlaps an extent."""
+        places, at = [], 0
+        for start, stop in ranges:
+            at = bisect_right(run, start, at, key=self._upper)
+            if at < len(run) and self._lower(run[at]) < stop:
+                return None
+            places.append(at)
+        return places
+
+
+def _without(run: array[int], numbers: set[int]) -> array[int]:
+    if not numbers:
+        return run
+    return array("Q", (reference for reference in run if reference >> _INDEX_BITS not in numbers))

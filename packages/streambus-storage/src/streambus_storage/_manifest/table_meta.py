@@ -1,0 +1,59 @@
+"""`TableMeta`: what the manifest knows about a table."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+from streambus_storage._manifest.extents import Extents
+
+if TYPE_CHECKING:
+    from streambus_storage._value_log import LogPart
+
+
+@dataclass(frozen=True, slots=True)
+class TableMeta:
+    """The manifest's description of a table.
+
+    Attributes:
+        number: The file number; higher for newer files.
+        size: The file's size, in bytes.
+        entries: Number of entries, deletes included.
+        tombstones: Deletes among them.
+        lower: Its first key.
+        upper: The end of its range, exclusive.
+        clean: Range deletes up to this sequence number are already applied in it.
+        log: Its values that stayed in the log; None if there are none.
+        extents: The ranges that hold its keys; None unless tiered compaction has recorded them.
+    """
+
+    number: int
+    size: int
+    entries: int
+    tombstones: int
+    lower: bytes
+    upper: bytes
+    clean: int
+    log: LogPart | None = None
+    extents: Extents | None = field(default=None, compare=False, repr=False)
+
+    @property
+    def occupied(self) -> Extents:
+        """The table's extents, or its whole range if they are unknown."""
+        if self.extents is None:
+            return Extents.of([(self.lower, self.upper, self.weight)])
+        return self.extents
+
+    @property
+    def data_bytes(self) -> int:
+        """The bytes of its keys and values; the file's weight if they are unknown."""
+        return self.weight if self.extents is None else self.extents.totals[-1]
+
+    @property
+    def weight(self) -> int:
+        """The size of the file plus its value log entries: the bytes that a merge must read."""
+        return self.size if self.log is None else self.size + self.log.bytes
+
+    def overlaps(self, start: bytes, stop: bytes) -> bool:
+        """Report whether the table's range shares a key with [start, stop)."""
+        return self.lower < stop and start < self.upper

@@ -1,0 +1,1 @@
+"""Tiered compaction, for trees that hold many logs; see docs/design/storage.md."""

@@ -1,0 +1,207 @@
+"""Writes the tables of a tiered flush or merge, and records their extents.
+
+Entries with different lifetimes go to different files, so that rewriting one kind spares the rest:
+
+- Updates: keys inside an extent of another table. Only they can hide older entries, so tombstones
+  elsewhere are dropped.
+- Minor partitions, which are far smaller than the typical one: metadata and slow logs.
+- All other entries.
+
+An extent ends with its partition, and before the next extent of another table.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+from bisect import bisect_left
+from collections import Counter
+from dataclasses import replace
+from itertools import accumulate
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from streambus_storage._env.filesystem import RealFileSystem
+from streambus_storage._env.writeback import EagerFileSystem
+from streambus_storage._keys import END_OF_KEYS, successor
+from streambus_storage._manifest.extents import Extent, Extents
+from streambus_storage._manifest.sublevels import INDEX_MAX
+from streambus_storage._memtable.memtable import values_of
+from streambus_storage._sstable.builder import PIECE_KEYS, bytes_of, partitions
+from streambus_storage._sstable.writer import WRITE_BYTES, Piece, TableWriter
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from streambus_storage._manifest.sublevels import Sublevels
+    from streambus_storage._manifest.version import TableMeta
+    from streambus_storage._memtable.key_order import OrderSnapshot
+    from streambus_storage._memtable.memtable import MemTable
+    from streambus_storage._options import Options
+
+STREAMS = _UPDATES, _MINOR, _MAIN = range(3)
+
+MINOR_RATIO = 32
+"""A minor partition is this many times smaller than the typical one.
+
+All minor partitions together are this many times smaller than the whole.
+"""
+
+
+class Layout(NamedTuple):
+    """What a builder must know before the first entry.
+
+    Attributes:
+        others: The tables that stay in the tree.
+        sizes: The expected bytes of each partition.
+        clean: The value of `TableMeta.clean` for the new tables.
+        tier: The value of `Extents.tier` for the new tables.
+        tables_max: The most tables to write; the last ones grow as needed.
+    """
+
+    others: Sublevels
+    sizes: Mapping[bytes, int]
+    clean: int
+    tier: int = 0
+    tables_max: int = sys.maxsize
+
+
+def memtable_sizes(
+    memtable: MemTable, moment: OrderSnapshot, options: Options, tick: Callable[[int], None]
+) -> Counter[bytes]:
+    """Return the bytes of each partition in a frozen memtable."""
+    partitioner = options.key_partitioner
+    assert partitioner is not None
+    sizes: Counter[bytes] = Counter()
+    for keys in memtable.order.slices(moment, b"", END_OF_KEYS, PIECE_KEYS):
+        values = values_of(map(memtable.entries.__getitem__, keys))
+        for begin, end in partitions(keys, partitioner):
+            sizes[partitioner(keys[begin])] += bytes_of(keys[begin:end], values[begin:end])
+        tick(0)
+    return sizes
+
+
+def minor_partitions(sizes: Mapping[bytes, int]) -> set[bytes]:
+    """Return the minor partitions. The typical partition is the one with the median byte."""
+    if not sizes:
+        return set()
+    ordered = sorted(sizes, key=sizes.__getitem__)
+    totals = list(accumulate(map(sizes.__getitem__, ordered)))
+    typical = sizes[ordered[bisect_left(totals, totals[-1] // 2)]]
+    smallest = ordered[: bisect_left(totals, totals[-1] // MINOR_RATIO)]
+    return {prefix for prefix in smallest if sizes[prefix] * MINOR_RATIO < typical}
+
+
+class _Output:
+    """An unfinished table. It buffers entries, so that small extents share a system call."""
+
+    def __init__(self, number: int, writer: TableWriter) -> None:
+        self.number = number
+        self.writer = writer
+        self.extents: list[Extent] = []
+        self.size = 0
+        self._written = 0
+        self._keys: list[bytes] = []
+        self._values: list[Any] = []
+
+    def add(self, keys: list[bytes], values: list[Any], *, continues: bool) -> None:
+        size = bytes_of(keys, values)
+        lower, before = keys[0], 0
+        if self.extents and (continues or len(self.extents) > INDEX_MAX):
+            lower, _, before = self.extents.pop()
+        self.extents.append((lower, successor(keys[-1]), before + size))
+        self.size += size
+        self._keys += keys
+        self._values += values
+        if len(self._keys) >= PIECE_KEYS or self.size - self._written >= WRITE_BYTES:
+            self.drain()
+
+    def drain(self) -> None:
+        if self._keys:
+            self.writer.extend(Piece(self._keys, self._values))
+            self._keys, self._values, self._written = [], [], self.size
+
+
+class TieredBuilder:
+    """A `Builder` for tiered trees. Not thread-safe; ends with `finish` or `abandon`."""
+
+    def __init__(
+        self,
+        options: Options,
+        layout: Layout,
+        new_path: Callable[[], tuple[int, str]],
+        tick: Callable[[int], None],
+    ) -> None:
+        """See `TableBuilder` for ``new_path`` and ``tick``."""
+        assert options.key_partitioner is not None
+        self._partitioner = options.key_partitioner
+        is_real = type(options.file_system) is RealFileSystem
+        self._file_system = EagerFileSystem() if is_real else options.file_system
+        self._options = options
+        self._layout = layout
+        self._new_path = new_path
+        self._tick = tick
+        self._minor = minor_partitions(layout.sizes)
+        self._outputs: dict[int, _Output] = {}  # by stream
+        self._done: dict[str, TableMeta] = {}  # by path
+        self._prefix: bytes | None = None
+        self._stream = _MAIN
+        self._end = b""  # of the current extent, at the latest
+        self._continues = False  # the current extent has entries
+
+    def add(self, keys: list[bytes], values: list[Any]) -> None:
+        """See `TableBuilder.add`."""
+        for begin, end in partitions(keys, self._partitioner):
+            prefix = self._partitioner(keys[begin])
+            while begin < end:
+                if prefix != self._prefix or keys[begin] >= self._end:
+                    self._begin_extent(prefix, keys[begin])
+                cut = bisect_left(keys, self._end, begin, end)
+                self._append(keys[begin:cut], values[begin:cut])
+                begin = cut
+            self._tick(0)
+
+    def _begin_extent(self, prefix: bytes, key: bytes) -> None:
+        is_update, self._end = self._layout.others.region(key)
+        self._stream = _UPDATES if is_update else _MINOR if prefix in self._minor else _MAIN
+        self._prefix, self._continues = prefix, False
+
+    def _append(self, keys: list[bytes], values: list[Any]) -> None:
+        stream = self._stream
+        if stream != _UPDATES and not all(values):
+            keys = [key for key, value in zip(keys, values, strict=True) if value is not None]
+            values = [value for value in values if value is not None]
+            if not keys:
+                return
+        limit = self._options.table_bytes // (1 if self._continues else 2)  # prefer whole extents
+        may_split = len(self._done) + len(STREAMS) < self._layout.tables_max
+        if may_split and stream in self._outputs and self._outputs[stream].size >= limit:
+            self._end_file(stream)
+        if stream not in self._outputs:
+            number, path = self._new_path()
+            writer = TableWriter(self._file_system, path, self._options, self._tick)
+            self._outputs[stream] = _Output(number, writer)
+        self._outputs[stream].add(keys, values, continues=self._continues)
+        self._continues = True
+
+    def _end_file(self, stream: int) -> None:
+        output = self._outputs[stream]
+        output.drain()
+        table = output.writer.finish(output.number, self._layout.clean)
+        extents = Extents.of(output.extents, self._layout.tier)
+        self._done[output.writer.path] = replace(table, extents=extents)
+        del self._outputs[stream]
+
+    def finish(self) -> list[TableMeta]:
+        """See `TableBuilder.finish`."""
+        for stream in list(self._outputs):
+            self._end_file(stream)
+        return list(self._done.values())
+
+    def abandon(self) -> None:
+        """See `TableBuilder.abandon`."""
+        for output in self._outputs.values():
+            output.writer.abandon()
+        for path in self._done:
+            with contextlib.suppress(OSError):
+                self._file_system.unlink(path)
+        self._outputs, self._done = {}, {}

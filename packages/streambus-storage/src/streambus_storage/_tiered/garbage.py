@@ -1,0 +1,176 @@
+"""Finds the tables that hold deleted or overwritten entries, and decides when each is purged.
+
+A table is purged after `SETTLE_SECONDS` if it holds a deleted partition, or if half of it is
+garbage and the rest is not about to expire. Any other garbage waits for half of `purge_seconds`;
+the delete may have spent the other half in the memtable. The age of garbage is not stored, so a
+tree that is opened counts all of it as old. No I/O.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING, NamedTuple
+
+from streambus_storage._keys import prefix_stop
+from streambus_storage._memtable.range_tombstones import flatten
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from streambus_storage._manifest.sublevels import Sublevels
+    from streambus_storage._manifest.version import TableMeta, Version
+    from streambus_storage._memtable.memtable import MemTable
+    from streambus_storage._memtable.range_tombstones import Range, RangeTombstones
+    from streambus_storage._options import Options
+
+SETTLE_SECONDS = 1.0
+"""Deletes come in bursts. Waiting lets one merge serve them all, or makes it unnecessary."""
+
+EXPIRING_RATIO = 16
+"""An early purge frees this many bytes for each byte that it copies shortly before its expiry."""
+
+OVERWRITTEN_RATIO = 256
+"""Overwritten entries of less than `table_bytes` / this value are not worth an early purge."""
+
+
+class Deleted(NamedTuple):
+    """An estimate of what range deletes hide in a table.
+
+    Attributes:
+        size: The hidden bytes.
+        expiring: The remaining bytes of extents that have lost only their head, as by retention.
+        holes: The most ranges that are deleted from one extent.
+    """
+
+    size: float
+    expiring: float
+    holes: int
+
+    def is_worth_purging(self, table: TableMeta, options: Options) -> bool:
+        """Report whether rewriting the table now frees enough for its cost."""
+        enough = max(table.data_bytes / 2, EXPIRING_RATIO * self.expiring)
+        return self.size >= enough or self.holes > options.holes_max
+
+
+def deleted_in(table: TableMeta, holes: RangeTombstones) -> Deleted | None:
+    """Estimate a table's deleted entries; None if it has none."""
+    extents = table.occupied
+    size = 0.0
+    expiring: dict[int, float] = {}
+    counts: Counter[int] = Counter()
+    for start, stop in holes.above(table.clean, table.lower, table.upper):
+        if not (hit := extents.overlapping(start, stop)):
+            continue
+        size += max(0, extents.totals[hit[-1]] - extents.totals[hit[0] + 1])
+        for index in {hit[0], hit[-1]}:
+            lower, upper = extents.lower(index), extents.upper(index)
+            share = _share((max(start, lower), min(stop, upper)), (lower, upper))
+            size += share * extents.size(index)
+            expiring[index] = (1 - share) * extents.size(index) if start <= lower else 0
+            counts[index] += 1
+    return Deleted(size, sum(expiring.values()), max(counts.values())) if counts else None
+
+
+def _share(part: Range, whole: Range) -> float:
+    """Return a part's share of a range, assuming evenly spaced keys."""
+    width = max(map(len, part + whole))
+    start, stop, lower, upper = (int.from_bytes(key.ljust(width, b"\0")) for key in part + whole)
+    return (stop - start) / (upper - lower) if lower < upper else 1.0
+
+
+def deletes_partition(start: bytes, stop: bytes, options: Options) -> bool:
+    """Report whether a deleted range begins with a whole partition."""
+    assert options.key_partitioner is not None
+    return not start or (options.key_partitioner(start) == start and prefix_stop(start) <= stop)
+
+
+def frees_space(memtable: MemTable, version: Version, options: Options) -> bool:
+    """Report whether a memtable's range deletes justify flushing it before it is full."""
+    intervals = memtable.intervals
+    if any(deletes_partition(start, stop, options) for start, stop, _ in intervals):
+        return True
+    ranges, sublevels = flatten(intervals), version.indexed()
+    holes = version.holes.overlay(ranges, version.sequence + 1)
+    freed = 0.0
+    for number in {table.number for each in ranges for table, _ in sublevels.overlapping(*each)}:
+        table = sublevels.tables[number]
+        if (deleted := deleted_in(table, holes)) and deleted.is_worth_purging(table, options):
+            freed += deleted.size
+            if freed > memtable.user_bytes:
+                return True
+    return False
+
+
+def shadowed_by(sublevels: Sublevels, number: int) -> Iterator[tuple[TableMeta, int]]:
+    """Yield the table and index of each older extent that overlaps a table."""
+    for start, stop in sublevels.tables[number].occupied.ranges():
+        for table, index in sublevels.overlapping(start, stop):
+            if sublevels.recency(table.number) < sublevels.recency(number):
+                yield table, index
+
+
+def overwritten(sublevels: Sublevels) -> dict[int, float]:
+    """Estimate the overwritten bytes of each table that lies under a newer one."""
+    found: dict[int, float] = {}
+    for number in sublevels.heights:
+        below = dict.fromkeys(shadowed_by(sublevels, number))
+        for table, index in below:
+            share = sublevels.tables[number].entries / len(below) / table.entries
+            size = min(table.occupied.size(index), share * table.data_bytes)
+            found[table.number] = found.get(table.number, 0) + size
+    return found
+
+
+class PurgeSchedule:
+    """Follows the versions of a tree, examining each range delete once.
+
+    Attributes:
+        deadlines: When each table with garbage is to be rewritten, by number.
+    """
+
+    def __init__(self, options: Options, opened: int) -> None:
+        """``opened`` is the tree's last sequence number when it was opened."""
+        self.deadlines: dict[int, float] = {}
+        self._options = options
+        self._opened = opened
+        self._sequence = -1  # of the last version
+        self._known: set[int] = set()
+
+    def update(self, version: Version, now: float, tick: Callable[[int], None]) -> None:
+        """Bring `deadlines` up to date; ``tick`` is called between small pieces of work."""
+        options, sublevels = self._options, version.indexed()
+        tables = sublevels.tables
+        late = now + options.purge_seconds / 2
+        soon = min(late, now + SETTLE_SECONDS)
+        if self._sequence < self._opened:
+            late = soon
+        self.deadlines = {number: due for number, due in self.deadlines.items() if number in tables}
+        for number, is_urgent in self._newly_deleted(version, tick).items():
+            table = tables[number]
+            deleted = None if is_urgent else deleted_in(table, version.holes)
+            waits = deleted is not None and not deleted.is_worth_purging(table, options)
+            self._schedule(number, late if waits else soon)
+            tick(0)
+        for number, size in overwritten(sublevels).items():
+            enough = max(tables[number].data_bytes / 2, options.table_bytes / OVERWRITTEN_RATIO)
+            self._schedule(number, soon if size >= enough else late)
+        self._sequence, self._known = version.sequence, set(tables)
+
+    def _newly_deleted(self, version: Version, tick: Callable[[int], None]) -> dict[int, bool]:
+        """Return the tables under new holes, each with whether it holds a deleted partition."""
+        sublevels = version.indexed()
+        # The output of a merge misses the deletes that were flushed while it ran.
+        fresh = sublevels.tables.keys() - self._known
+        seen = min([self._sequence, *(sublevels.tables[number].clean for number in fresh)])
+        found: dict[int, bool] = {}
+        for start, stop, sequence in version.holes:
+            if sequence > seen:
+                is_urgent = deletes_partition(start, stop, self._options)
+                for table, _ in sublevels.overlapping(start, stop):
+                    if table.clean < sequence:
+                        found[table.number] = is_urgent or found.get(table.number, False)
+                tick(0)
+        return found
+
+    def _schedule(self, number: int, due: float) -> None:
+        self.deadlines[number] = min(due, self.deadlines.get(number, due))

@@ -1,0 +1,109 @@
+"""Reads tables for tiered compaction: their live entries for a merge, or their extents."""
+
+from __future__ import annotations
+
+from collections import Counter
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from streambus_storage._keys import successor
+from streambus_storage._manifest.extents import Extent, Extents
+from streambus_storage._memtable.range_tombstones import visible
+from streambus_storage._merge import Source, merge
+from streambus_storage._sstable.builder import partitions
+from streambus_storage._sstable.reader import Pending
+from streambus_storage._sstable.writer import WRITE_BYTES
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator
+
+    from streambus_storage._manifest.version import TableMeta, Version
+    from streambus_storage._merge import Slice
+    from streambus_storage._options import KeyPartitioner
+    from streambus_storage._sstable.reader import Table
+
+
+def live_entries(tables: list[Table], version: Version) -> Iterator[Slice]:
+    """Merge tables, given newest first. A slice holds about `WRITE_BYTES` of raw values at most.
+
+    Raises:
+        CorruptionError, StorageIOError: A table cannot be read.
+    """
+    sources = [Source(one.lower, one.upper, partial(_slices, one, version)) for one in tables]
+    for keys, values in merge(sources):
+        begin = size = 0
+        if Pending not in map(type, values):
+            yield keys, values
+            continue
+        for end, value in enumerate(values, 1):
+            size += value.raw.length if type(value) is Pending else 0
+            if size >= WRITE_BYTES or end == len(keys):
+                yield keys[begin:end], _resolved(values[begin:end])
+                begin, size = end, 0
+
+
+def _slices(table: Table, version: Version) -> Iterator[Slice]:
+    """Yield a table's entries, without touching blocks that are deleted: they may be corrupt."""
+    extents = table.meta.occupied
+    for start, stop in visible(table.lower, table.upper, version.holes_in(table.meta)):
+        if hit := extents.overlapping(start, stop):
+            low, high = max(start, extents.lower(hit[0])), min(stop, extents.upper(hit[-1]))
+            yield from table.slices(low, high, keep=False)
+
+
+def _resolved(values: list[Any]) -> list[Any]:
+    """Read the raw values, adjacent ones together: each system call gives up the interpreter."""
+    runs: dict[tuple[Table, int], list[int]] = {}  # positions, by where their last value ends
+    for at, value in enumerate(values):
+        if type(value) is Pending:
+            if value.raw.segment:
+                values[at] = value.read()
+                continue
+            run = runs.pop((value.table, value.raw.offset), [])
+            run.append(at)
+            runs[value.table, value.raw.offset + value.raw.length] = run
+    for (table, _), run in runs.items():
+        for at, data in zip(run, table.read_adjacent([values[at].raw for at in run]), strict=True):
+            values[at] = data
+    return values
+
+
+def partition_sizes(
+    tables: Iterable[TableMeta], partitioner: KeyPartitioner, tick: Callable[[int], None]
+) -> Counter[bytes]:
+    """Return the bytes of each partition in some tables."""
+    sizes: Counter[bytes] = Counter()
+    for table in tables:
+        extents = table.occupied
+        for index in range(len(extents)):
+            sizes[partitioner(extents.lower(index))] += extents.size(index)
+        tick(0)
+    return sizes
+
+
+def survey(table: Table, partitioner: KeyPartitioner, tick: Callable[[int], None]) -> Extents:
+    """Find the extents of a table that has none, reading only blocks where the partition changes.
+
+    Raises:
+        CorruptionError, StorageIOError: The table cannot be read.
+    """
+    meta = table.meta
+    if partitioner(meta.lower) == partitioner(meta.upper[:-1]):
+        return meta.occupied
+    index = table.index()
+    found: dict[bytes, Extent] = {}
+
+    def note(first: bytes, last: bytes, entries: int) -> None:
+        prefix = partitioner(last)
+        lower, _, size = found.get(prefix, (first, b"", 0))
+        found[prefix] = lower, successor(last), size + entries * meta.weight // meta.entries
+
+    for number, last in enumerate(index.last_keys):
+        if partitioner(last) in found:
+            note(last, last, index.counts[number])
+        else:
+            keys = table.columns(number, keep=False).keys
+            for begin, end in partitions(keys, partitioner):
+                note(keys[begin], keys[end - 1], end - begin)
+        tick(0)
+    return Extents.of(list(found.values()))

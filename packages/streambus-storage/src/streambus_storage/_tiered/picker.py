@@ -1,0 +1,198 @@
+"""Picking for tiered compaction: pure functions from the sublevels to a merge.
+
+Appended entries hide nothing, so their tables can stay as they were flushed. In order of
+preference, tables are merged because:
+
+1. `level0_trigger` sublevels of updates lie above the lowest, which slows reads.
+2. Their garbage is due; see `garbage`.
+3. `JOIN_TABLES` small tables have similar sizes.
+4. A tier has more than `extents_max` small extents. Merging its oldest tables joins the extents of
+   each partition, and gives large partitions their own files. The output is in the next tier.
+
+The output of a merge becomes the newest data of level 0. So the inputs include every newer table
+that overlaps one of them. Older tables are left alone.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+from streambus_storage._tiered.garbage import shadowed_by
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable, Iterator
+
+    from streambus_storage._manifest.sublevels import Sublevels
+    from streambus_storage._manifest.version import TableMeta, Version
+    from streambus_storage._options import Options
+
+MERGE_TABLES = 16
+"""A merge reads up to this many times `table_bytes`, and needs as much free space."""
+
+INPUTS_MAX = 128
+"""Each input takes a file descriptor, its index and a block."""
+
+JOIN_TABLES = 16
+"""Small tables are joined when a size class has this many; also the ratio between the classes."""
+
+SMALL_TABLE_RATIO = 6
+"""A table is small below `table_bytes` / this value: with 64 MiB, at over 96 tables per GiB."""
+
+SMALL_EXTENT_RATIO = 32
+"""A table is fragmented if its mean extent is below `table_bytes` / this value."""
+
+LAST_TIER = 2
+"""Tables of this tier are never merged for their extents."""
+
+
+class TieredMerge(NamedTuple):
+    """Merge tables into new ones in level 0.
+
+    Attributes:
+        inputs: The tables, newest first.
+        tier: The tier of the output.
+        is_purge: The merge frees space, so it may use the reserve.
+    """
+
+    inputs: tuple[TableMeta, ...]
+    tier: int
+    is_purge: bool = False
+
+    @property
+    def data_bytes(self) -> int:
+        """The size of the inputs."""
+        return sum(table.data_bytes for table in self.inputs)
+
+
+def choose(
+    sublevels: Sublevels, options: Options, due: Collection[int], busy: Collection[int], limit: int
+) -> Iterator[TieredMerge]:
+    """Yield the merges that are needed, the most urgent first.
+
+    Args:
+        sublevels: The tables of the tree.
+        options: The tree's options.
+        due: The numbers of the tables whose garbage is due.
+        busy: The numbers of tables that cannot be merged now.
+        limit: The bytes at which a merge takes no further table that it can do without.
+    """
+    below = _shadows(sublevels)
+    blocked = set(busy)
+    for number in reversed(below):
+        if number in blocked:
+            blocked |= below[number]
+    free = [table for number, table in sorted(sublevels.tables.items()) if number not in blocked]
+
+    def plan(tables: Iterable[TableMeta]) -> TieredMerge:
+        return _plan(sublevels, below, tables, options)
+
+    if sublevels.depth >= options.level0_trigger and (top := _top(sublevels, blocked)):
+        yield plan(top)
+    if garbage := [table for table in free if table.number in due]:
+        yield plan(_first(garbage, limit))._replace(is_purge=True)
+    lowest = [table for table in free if table.number not in sublevels.heights]
+    for similar in _size_classes(lowest, options):
+        if len(joined := _first(similar, limit)) >= JOIN_TABLES:
+            yield plan(joined)
+    for tier, tables in enumerate(_fragmented(free, options)):
+        if _extent_count(tables) > options.extents_max:
+            near = [table for table in tables if table.overlaps(tables[0].lower, tables[0].upper)]
+            yield plan(_first(near, limit))._replace(tier=tier + 1)
+
+
+def whole_range(
+    sublevels: Sublevels, options: Options, start: bytes, stop: bytes
+) -> TieredMerge | None:
+    """Return the merge of all tables with keys in [start, stop); None if there are none."""
+    tables = {table.number: table for table, _ in sublevels.overlapping(start, stop)}
+    return _plan(sublevels, _shadows(sublevels), tables.values(), options) if tables else None
+
+
+def backlog(version: Version, options: Options) -> int:
+    """Express the pending merges as a depth of level 0, for write stalls.
+
+    Writers are throttled from twice `extents_max` in the first tier, but never stopped for that.
+    """
+    sublevels = version.sublevels
+    if sublevels is None:
+        return 0
+    if sublevels.extent_count < 2 * options.extents_max:
+        return sublevels.depth
+    count = _extent_count(_fragmented(sublevels.tables.values(), options)[0])
+    equivalent = options.level0_slow * count // (2 * options.extents_max)
+    return max(sublevels.depth, min(equivalent, options.level0_stop - 1))
+
+
+def _shadows(sublevels: Sublevels) -> dict[int, set[int]]:
+    """Map each table that overlaps older ones to their numbers, oldest table first."""
+    return {
+        number: {table.number for table, _ in shadowed_by(sublevels, number)}
+        for number in sorted(sublevels.heights, key=sublevels.recency)
+    }
+
+
+def _plan(
+    sublevels: Sublevels, below: dict[int, set[int]], tables: Iterable[TableMeta], options: Options
+) -> TieredMerge:
+    """Return the merge of ``tables`` and of the newer tables that overlap them."""
+    numbers = {table.number for table in tables}
+    for number, older in below.items():
+        if not numbers.isdisjoint(older):
+            numbers.add(number)
+    ordered = sorted(numbers, key=sublevels.recency, reverse=True)
+    inputs = tuple(sublevels.tables[number] for number in ordered)
+    is_large = sum(table.data_bytes for table in inputs) >= 2 * options.table_bytes
+    largest = max(inputs, key=lambda table: table.data_bytes)
+    return TieredMerge(inputs, max(largest.occupied.tier, int(is_large)))
+
+
+def _top(sublevels: Sublevels, blocked: set[int]) -> list[TableMeta]:
+    """Return the two highest sublevels, and those below them that are not much larger."""
+    taken: list[TableMeta] = []
+    for height in range(sublevels.depth, -1, -1):
+        if height:
+            row = [sublevels.tables[n] for n, at in sublevels.heights.items() if at == height]
+        else:
+            under = {one for table in taken for one, _ in shadowed_by(sublevels, table.number)}
+            row = [table for table in under if table.number not in sublevels.heights]
+        is_needed = height >= sublevels.depth - 1
+        if any(table.number in blocked for table in row):
+            return [] if is_needed else taken
+        if not is_needed and sum(t.size for t in row) > 2 * sum(t.size for t in taken):
+            break
+        taken += row
+    return taken
+
+
+def _first(tables: list[TableMeta], limit: int) -> list[TableMeta]:
+    """Return the leading tables that reach ``limit`` bytes; at least one, if there is one."""
+    for count, table in enumerate(tables, 1):
+        limit -= table.data_bytes
+        if limit <= 0 or count == INPUTS_MAX:
+            return tables[:count]
+    return tables
+
+
+def _size_classes(tables: list[TableMeta], options: Options) -> list[list[TableMeta]]:
+    """Group the small tables by size, smallest class first, each in key order."""
+    small = options.table_bytes // SMALL_TABLE_RATIO
+    classes: list[list[TableMeta]] = [[], [], []]
+    for table in tables:
+        if (size := table.data_bytes) < small:
+            classes[(size * JOIN_TABLES >= small) + (size * JOIN_TABLES**2 >= small)].append(table)
+    return [sorted(similar, key=lambda table: table.lower) for similar in classes]
+
+
+def _fragmented(tables: Iterable[TableMeta], options: Options) -> list[list[TableMeta]]:
+    """Group the tables that have several small extents by tier."""
+    small = options.table_bytes // SMALL_EXTENT_RATIO
+    tiers: list[list[TableMeta]] = [[] for _ in range(LAST_TIER)]
+    for table in tables:
+        extents = table.occupied
+        if 0 <= extents.tier < LAST_TIER and len(extents) > max(1, table.data_bytes // small):
+            tiers[extents.tier].append(table)
+    return tiers
+
+
+def _extent_count(tables: list[TableMeta]) -> int:
+    return sum(len(table.occupied) for table in tables)
