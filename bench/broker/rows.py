@@ -14,7 +14,9 @@ from typing import TYPE_CHECKING
 
 from bench.growth import sizes
 from bench.report import Row, Sample, at_most, compare, interleave, percentile
-from streambus_broker.log.keys import KEY, STAMPED_TOTALS, TOTALS_BYTES, batch_key, partition_of
+from streambus_broker import BrokerConfig
+from streambus_broker.data_directory import data_tree_options
+from streambus_broker.log.keys import KEY, STAMPED_TOTALS, TOTALS_BYTES, batch_key
 from streambus_client import Admin, Consumer, Producer
 from streambus_storage import LSMTree, Options
 
@@ -174,7 +176,7 @@ def _fill(directory: str, gigabytes: float) -> None:
             value = random.Random(1).randbytes(100_000)
             for partition in range(_FILLED_PARTITIONS):
                 producer.send("large", value, partition=partition)
-    options = Options(key_partitioner=partition_of, filter_bits_per_key=0)
+    options = Options(**data_tree_options(BrokerConfig()))
     with LSMTree.open(os.path.join(directory, "data"), options) as tree:
         firsts = [
             (key, value) for key, value in tree.scan(batch_key(1, 0)) if KEY.unpack(key)[1] == 0

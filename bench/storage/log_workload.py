@@ -3,8 +3,8 @@
 The baseline writes the same bytes to one file and calls ``fdatasync`` as often: the least that any
 durable log must do. All sync after every megabyte, as a broker under load does when many producers
 wait for one group commit. A second baseline imitates an engine that copies its log into tables.
-Beside the log, a thread writes the same bytes once more, 64 MiB and a sync at a time. Ours leaves
-values of 4 KiB and more where they were written first (`raw_values_in_log`).
+Beside the log, a thread writes the same bytes once more, 16 MiB and a sync at a time. The tree has
+the broker's options and keys.
 """
 
 from __future__ import annotations
@@ -19,6 +19,9 @@ from bench.report import Row, interleave, ratio_at_least
 from bench.storage import contenders as engines
 from bench.storage.arena import now
 from bench.storage.points import OURS, bytes_written
+from streambus_broker import BrokerConfig
+from streambus_broker.data_directory import data_tree_options
+from streambus_broker.log.keys import KEY, batch_key
 from streambus_storage import LSMTree, Options
 
 if TYPE_CHECKING:
@@ -27,7 +30,7 @@ if TYPE_CHECKING:
     from bench.storage.arena import Arena
 
 GROUP_BYTES = 1 << 20
-COPY_BYTES = 64 << 20
+COPY_BYTES = 16 << 20
 """This equals the size of the tree's flushes."""
 
 TWICE = "the same bytes twice"
@@ -36,13 +39,13 @@ KEPT_SHARE = 0.5
 """Retention keeps this share of the written data; the rest is range-deleted meanwhile."""
 
 
-def partition_of(key: bytes) -> bytes:
-    """The key partitioner: the partition's number."""
-    return key[:4]
+def broker_options(*, stall_seconds_max: float = 120.0) -> Options:
+    """The options of a default broker's data tree, except that a stalled write may wait."""
+    return Options(**data_tree_options(BrokerConfig()) | {"stall_seconds_max": stall_seconds_max})
 
 
 def _key(partition: int, offset: int) -> bytes:
-    return partition.to_bytes(4, "big") + offset.to_bytes(8, "big")
+    return batch_key(partition + 1, offset)
 
 
 def _append_to_tree(
@@ -53,7 +56,7 @@ def _append_to_tree(
     engines.wipe(path)
     size = len(values[0])
     before = bytes_written()
-    tree = LSMTree.open(str(path), Options(key_partitioner=partition_of, raw_values_in_log=True))
+    tree = LSMTree.open(str(path), broker_options())
     try:
         offsets = [0] * prefixes
         low = [0] * prefixes
@@ -76,8 +79,8 @@ def _append_to_tree(
         taken = now() - start
     finally:
         tree.close()
-    found["amplification"] = (bytes_written() - before) / (count * (size + 12))
-    found["kept"] = engines.bytes_on_disk(path) / (count * (size + 12))
+    found["amplification"] = (bytes_written() - before) / (count * (size + KEY.size))
+    found["kept"] = engines.bytes_on_disk(path) / (count * (size + KEY.size))
     engines.wipe(path)
     return count * size / taken / 1e6
 

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 from bench.report import Row, at_most, percentile
 from bench.storage import contenders as engines
 from bench.storage.arena import now
-from bench.storage.log_workload import _key, partition_of
+from bench.storage.log_workload import _key, broker_options
 from bench.storage.points import OURS
 from streambus_storage import LSMTree, Options, WriteStallError
 
@@ -76,7 +76,7 @@ def stalls(arena: Arena, seconds: float) -> tuple[list[Row], dict[str, list[floa
         ),
         (
             "64 KiB log appends, 100 prefixes",
-            Options(key_partitioner=partition_of, stall_seconds_max=0),
+            broker_options(stall_seconds_max=0),
             _log_writer,
         ),
     ):

@@ -44,6 +44,21 @@ _META_CACHE_BYTES = 1024 * 1024
 _RESERVE_BYTES_MAX = 4 * 1024 * 1024
 
 
+def data_tree_options(config: BrokerConfig) -> dict[str, Any]:
+    """The arguments of `Options` for the tree that holds the partitions' logs."""
+    return {
+        "compaction_style": "tiered",
+        "key_partitioner": partition_of,
+        "memtable_bytes": config.memtable_bytes,
+        "table_bytes": 4 * config.memtable_bytes,
+        "cache_bytes": config.block_cache_bytes,
+        "block_bytes": 32 * 1024,  # reads are sequential, and larger blocks need less index
+        "open_files_max": 160,  # an open table keeps its index in memory
+        "stall_seconds_max": 0.0,  # a write that has to wait is refused; the loop never waits
+        "filter_bits_per_key": 0,  # reads are range scans, so a Bloom filter is useless
+    }
+
+
 class DataDirectory:
     """Where one broker stores everything: the trees ``meta`` and ``data``.
 
@@ -104,14 +119,7 @@ class DataDirectory:
 
     def open_data(self) -> LSMTree:
         """Open the data tree; see `errors` for exceptions."""
-        return self._open(
-            "data",
-            memtable_bytes=self._config.memtable_bytes,
-            cache_bytes=self._config.block_cache_bytes,
-            key_partitioner=partition_of,
-            stall_seconds_max=0.0,  # a write that has to wait is refused; the loop never waits
-            filter_bits_per_key=0,  # reads are range scans, so a Bloom filter is useless
-        )
+        return self._open("data", **data_tree_options(self._config))
 
     @contextlib.contextmanager
     def reading(self, name: str) -> Iterator[LSMTree | None]:

@@ -15,7 +15,7 @@ import os
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from streambus_broker.log.keys import batch_key
+from streambus_broker.log.keys import batch_key, partition_of
 from streambus_broker.network.peers import PeerError
 from streambus_broker.partitions.digest import (
     PIECE_BYTES,
@@ -58,6 +58,7 @@ class Finding:
 
     Attributes:
         damage: The damaged file and key range.
+        parts: The ranges within it that are still to be repaired.
         source: The broker whose batches are right; None for any in-sync replica.
         dispute: The range to vote on again, while the vote has not determined a source.
         reason: Why the last repair failed; None before the first attempt.
@@ -65,6 +66,7 @@ class Finding:
     """
 
     damage: Damage
+    parts: list[Damage]
     source: int | None = None
     dispute: tuple[Replica, ReplicaDigestRequest] | None = None
     reason: str | None = None
@@ -167,7 +169,7 @@ class Scrubber:
         place = damage.path, damage.offset
         if place not in self.findings and place not in self._repaired:
             self.found += 1
-            self.findings[place] = Finding(damage, source, dispute)
+            self.findings[place] = Finding(damage, self._parts(damage), source, dispute)
             self._logger.warning(
                 "scrub", "damage found", category="storage", path=damage.path,
                 offset=damage.offset, reason=damage.reason,
@@ -181,9 +183,9 @@ class Scrubber:
             if os.path.dirname(damage.path) == self._meta.path:
                 await self._renew_metadata()
             elif finding.dispute is None:
-                await self._let_go(await self._repair_records(damage, finding.source))
+                await self._repair_parts(finding, finding.source)
             elif (source := await self._settle(*finding.dispute)) is not None:
-                await self._let_go(await self._repair_records(damage, source))
+                await self._repair_parts(finding, source)
         except (NotRepairedError, StorageError, RaftError) as error:
             if isinstance(error, ClosedError):
                 return
@@ -193,7 +195,7 @@ class Scrubber:
                     offset=damage.offset, error=str(error),
                 )  # fmt: skip
             finding.reason = (
-                f"{error}; {_NO_MAJORITY if finding.dispute else self._way_out(damage)}"
+                f"{error}; {_NO_MAJORITY if finding.dispute else self._way_out(finding)}"
             )
             finding.due_s = self._node.steady_s() + _AGAIN_S
             return
@@ -203,6 +205,26 @@ class Scrubber:
         self._logger.info(
             "scrub", "damage repaired", path=damage.path, offset=damage.offset, reason=damage.reason
         )
+
+    def _parts(self, damage: Damage) -> list[Damage]:
+        """Split damage into the ranges that its table holds, usually one for each partition."""
+        ranges = self._node.store.tree.damaged_ranges(damage)
+        return [damage._replace(start=start, stop=stop) for start, stop in ranges]
+
+    async def _repair_parts(self, finding: Finding, source: int | None) -> None:
+        """Repair every part that has a healthy copy; then raise as `_repair_records`."""
+        repaired, reason = None, None
+        for part in list(finding.parts):
+            try:
+                repaired = await self._repair_records(part, source)
+            except NotRepairedError as error:
+                reason = reason or str(error)
+            else:
+                finding.parts.remove(part)
+        if reason is not None:
+            raise NotRepairedError(reason)
+        if repaired is not None:
+            await self._let_go(repaired)
 
     async def _repair_records(self, damage: Damage, source: int | None) -> Damage:
         """Repair a range together with any damage next to it; return the range that was repaired.
@@ -217,9 +239,13 @@ class Scrubber:
                 await self._repairer.repair(damage, source)
             except CorruptionError as error:
                 beside = await self._aside(self._node.store.tree.locate_damage, error)
-                if beside is None or (damage.start <= beside.start and beside.stop <= damage.stop):
+                first, last = partition_of(damage.start), partition_of(damage.stop)
+                start, stop = damage.start, damage.stop
+                for part in self._parts(beside) if beside else ():
+                    if first <= partition_of(part.stop) and partition_of(part.start) <= last:
+                        start, stop = min(start, part.start), max(stop, part.stop)
+                if (start, stop) == (damage.start, damage.stop):
                     raise
-                start, stop = min(damage.start, beside.start), max(damage.stop, beside.stop)
                 damage = damage._replace(start=start, stop=stop)
             else:
                 return damage
@@ -239,11 +265,11 @@ class Scrubber:
         note_scrub(self._meta, self.done_ms)
         await self._aside(self._meta.compact)
 
-    def _way_out(self, damage: Damage) -> str:
+    def _way_out(self, finding: Finding) -> str:
         """Advice for the operator when no other broker can help."""
-        if os.path.dirname(damage.path) == self._meta.path:
+        if os.path.dirname(finding.damage.path) == self._meta.path:
             return "empty this broker's directory and start it with --join: it is rebuilt"
-        names = self._named(damage)
+        names = ", ".join(filter(None, map(self._named, finding.parts))) or "marks beside the logs"
         return (
             f"lost {names}: bring back a broker that has them, or restore them from a backup;"
             " to give them up, stop this broker and run `streambus storage repair"
@@ -253,13 +279,15 @@ class Scrubber:
     def _named(self, damage: Damage) -> str:
         """Topics, partitions and offsets of a damaged range."""
         named = []
-        for replica in self._node.replicas.values():
+        low, high = (int.from_bytes(partition_of(key)) for key in (damage.start, damage.stop))
+        replicas = self._node.replicas
+        for replica in filter(None, map(replicas.get, [low] if low == high else replicas)):
             span, log = span_of(damage, replica.partition_id), replica.stored.log
             if span is not None and span.first < log.next_offset:
                 first, last = max(span.first, log.log_start_offset), min(span.end, log.next_offset)
                 where = f"{replica.topic}[{replica.partition}]"
                 named.append(f"{where} offsets {first} to {max(first, last - 1)}")
-        return ", ".join(named) or "marks beside the logs"
+        return ", ".join(named)
 
     # --- rounds --------------------------------------------------------------------------------
 
@@ -347,8 +375,8 @@ class Scrubber:
         if damage is None:
             raise error
         self.takes(error)
-        span = span_of(damage, replica.partition_id)
-        return replica.stored.log.next_offset if span is None else span.end
+        spans = [span_of(part, replica.partition_id) for part in self._parts(damage) or [damage]]
+        return max((span.end for span in spans if span), default=replica.stored.log.next_offset)
 
     async def _digest_at(
         self, broker_id: int, request: ReplicaDigestRequest

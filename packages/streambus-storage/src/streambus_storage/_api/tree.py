@@ -531,6 +531,18 @@ class LSMTree(Mapping, Prefixable["TreeView"], Durable, TreeAliases):
         """
         return scrub_store(self._store)
 
+    def damaged_ranges(self, damage: Damage) -> list[tuple[bytes, bytes]]:
+        """Narrow a `Damage` to the key ranges that its table holds and that are not deleted.
+
+        A table of a tiered tree holds a short range of each of many partitions. No file is read.
+
+        Raises:
+            ClosedError: The tree is closed.
+        """
+        from streambus_storage._maintenance.scrub import damaged_ranges
+
+        return damaged_ranges(self._store, damage)
+
     def locate_damage(self, error: CorruptionError) -> Damage | None:
         """Return the key range that ``error`` makes unreadable, or None if no table is affected.
 

@@ -6,8 +6,8 @@ write one batch that deletes the range and puts the values from another copy. Re
 skip the corrupt block, and the next merge removes it.
 
 One bad sector often hits several blocks or values. They are reported as one `Damage`, so that the
-table's entries before and after a damaged range are readable. In a tiered tree, there is one
-`Damage` for each extent that is hit.
+table's entries before and after a damaged range are readable. In a tiered tree, most keys of that
+range may be in other tables: `damaged_ranges` leaves those out.
 """
 
 from __future__ import annotations
@@ -69,8 +69,7 @@ def scrub_store(store: Store) -> Iterator[Scrubbed]:
             if is_sound:
                 yield from steps
             else:
-                for damage in _by_extent(store, table, _damages(steps)):
-                    yield Scrubbed(0, damage)
+                yield Scrubbed(0, _joined(_damages(steps)))
 
 
 def locate_damage(store: Store, error: CorruptionError) -> Damage | None:
@@ -80,11 +79,19 @@ def locate_damage(store: Store, error: CorruptionError) -> Damage | None:
         if table.path != error.path and not (table.kept and table.kept.path == error.path):
             continue
         for _, steps in groupby(_steps(store, table), _is_sound):
-            if (adjacent := _damages(steps)) and (parts := _by_extent(store, table, adjacent)):
+            if adjacent := _damages(steps):
                 if any((each.path, each.offset) == (error.path, error.offset) for each in adjacent):
-                    return parts[0]
-                first = first or parts[0]
+                    return _joined(adjacent)
+                first = first or _joined(adjacent)
     return first
+
+
+def damaged_ranges(store: Store, damage: Damage) -> list[Range]:
+    """See `LSMTree.damaged_ranges`."""
+    for table in store.present().tables.by_number.values():
+        if table.path == damage.path:
+            return _live(table, _hidden(store, table), damage.start, damage.stop)
+    return [(damage.start, damage.stop)]
 
 
 def _is_sound(step: Scrubbed) -> bool:
@@ -95,10 +102,8 @@ def _damages(steps: Iterable[Scrubbed]) -> list[Damage]:
     return [step.damage for step in steps if step.damage is not None]
 
 
-def _by_extent(store: Store, table: Table, adjacent: list[Damage]) -> list[Damage]:
-    """Join adjacent damage, leaving out the keys between extents: other tables hold those."""
-    parts = _live(table, _hidden(store, table), adjacent[0].start, adjacent[-1].stop)
-    return [adjacent[0]._replace(start=start, stop=stop) for start, stop in parts]
+def _joined(adjacent: list[Damage]) -> Damage:
+    return adjacent[0]._replace(stop=adjacent[-1].stop)
 
 
 def _live(table: Table, hidden: list[Range], start: bytes, stop: bytes) -> list[Range]:

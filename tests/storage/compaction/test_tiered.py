@@ -1,0 +1,238 @@
+"""Tiered compaction on a tree with memtables of 64 KiB: its costs, deadlines and correctness."""
+
+import random
+
+import pytest
+
+from streambus_storage import CorruptionError, InvalidArgumentError, LSMTree, Options
+from streambus_storage._manifest.extents import Extents
+from streambus_storage._manifest.sublevels import Sublevels
+from streambus_storage._manifest.version import TableMeta
+from streambus_storage._tiered.builder import minor_partitions
+from tests.storage.model import Model, Shape, apply_to_tree, random_part
+from tests.storage.option_sets import first_byte
+from tests.storage.scenarios.disk import PATH, cut, new_world, tables
+
+TIERED = {
+    "compaction_style": "tiered",
+    "key_partitioner": first_byte,
+    "memtable_bytes": 64 << 10,
+    "table_bytes": 256 << 10,
+    "purge_seconds": 1000,
+    "reserve_bytes": 0,
+}
+
+
+def open_tree(world, **options):
+    return LSMTree.open(PATH, world.options(**TIERED | options))
+
+
+def key(partition, offset):
+    return bytes([partition]) + offset.to_bytes(4)
+
+
+def value(partition, offset, size=0):
+    return (b"<%d/%d>" % (partition, offset)).ljust(size)
+
+
+def append(tree, partitions, offsets, size=2000):
+    for offset in offsets:
+        for partition in partitions:
+            tree.put(key(partition, offset), value(partition, offset, size))
+        tree.put(key(0, 0), b"checkpoint %d" % offset)
+
+
+def wait(world, seconds):
+    world.scheduler.wait(lambda: False, seconds)
+
+
+def is_on_disk(world, text):
+    files = world.disk.files().items()
+    return any(text in world.disk.open_read(path).read(0, size) for path, size in files)
+
+
+@pytest.mark.parametrize(("partitions", "times"), [(1, 2.1), (6, 2.1), (30, 3)])
+def test_appends_are_written_three_times_at_most_into_few_files(partitions, times):
+    with open_tree(new_world(), extents_max=2400) as tree:
+        append(tree, range(1, partitions + 1), range(3000 // partitions))
+        stats = tree.stats()
+        assert stats.write_amplification <= times
+        assert stats.tables <= stats.flushes + 5
+        assert stats.level0_depth < 4
+        assert tree._store.state.tables.sublevels.extent_count < 2400
+        assert list(tree.keys(prefix=b"\1")) == [key(1, at) for at in range(3000 // partitions)]
+
+
+def test_idle_partition_between_slow_ones_is_not_rewritten():
+    world = new_world()
+    with open_tree(world) as tree:
+        append(tree, [2], range(124))
+        tree.flush()
+        idle = {path for path in tables(world.disk) if world.disk.files()[path] > 50_000}
+        for turn in range(40):
+            append(tree, [1, 3], [turn], size=20)
+            append(tree, [4], range(8 * turn, 8 * turn + 8), size=8000)
+            tree.delete_range(key(4, 0), key(4, 8 * turn))
+        wait(world, 2000)
+        assert len(idle & set(tables(world.disk))) == 4
+        assert tree.stats().compaction_bytes < 150_000
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize(
+    ("delete", "seconds"),
+    [
+        (lambda tree: tree.delete_range(b"\2", b"\3"), 4),
+        (lambda tree: tree.delete_range(key(2, 0), key(2, 2)), 1001),
+        (lambda tree: tree.delete(key(2, 1)), 1001),
+        (lambda tree: tree.put(key(2, 1), b"new"), 1001),
+    ],
+    ids=["partition", "head", "key", "overwrite"],
+)
+@pytest.mark.parametrize("count", [3, 30], ids=["in the WAL", "in tables"])
+def test_deleted_entry_leaves_the_files_of_a_quiet_tree(count, delete, seconds, restarts):
+    world = new_world()
+    tree = open_tree(world)
+    append(tree, range(1, 6), range(count))
+    delete(tree)
+    tree.sync()
+    expected = dict(tree.scan())
+    assert is_on_disk(world, value(2, 1))
+    if restarts:
+        world, seconds = cut(world), 4
+        tree.close()
+        tree = open_tree(world)
+    with tree:
+        wait(world, seconds)
+        assert not is_on_disk(world, value(2, 1))
+        assert dict(tree.scan()) == expected
+
+
+def test_steady_retention_drops_tables_unread():
+    world = new_world()
+    with open_tree(world) as tree:
+        for turn in range(40):
+            append(tree, [1, 2], range(10 * turn, 10 * turn + 10))
+            for partition in (1, 2):
+                tree.delete_range(key(partition, 0), key(partition, max(0, 10 * turn - 53)))
+            wait(world, 5)
+        assert tree.stats().write_amplification < 2.2
+        assert tree.stats().table_bytes < 350_000
+
+
+def test_deleting_a_partition_frees_space_with_room_for_one_table():
+    world = new_world()
+    with open_tree(world) as tree:
+        append(tree, [1, 2], range(300))
+        tree.flush()
+        world.disk.capacity_bytes = world.disk.used_bytes + (128 << 10)
+        tree.delete_range(b"\2", b"\3")
+        wait(world, 10)
+        assert not is_on_disk(world, b"<2/")
+        assert tree.stats().background_error is None
+
+
+@pytest.mark.parametrize("partition_bytes", [1, 1 << 20])
+def test_leveled_tree_converges_and_can_be_opened_as_leveled_again(partition_bytes):
+    world = new_world()
+    with open_tree(world, compaction_style="leveled", partition_bytes=partition_bytes) as tree:
+        append(tree, range(1, 9), range(60))
+    with open_tree(world) as tree:
+        wait(world, 5)
+        before = tree.stats()
+        assert before.tables < 25
+        append(tree, range(1, 9), range(60, 120))
+        assert tree.stats().compaction_bytes - before.compaction_bytes < 10_000
+        expected = dict(tree.scan())
+        assert len(expected) == 961
+    with open_tree(world, compaction_style="leveled") as tree:
+        assert dict(tree.scan()) == expected
+
+
+def test_corrupt_table_loses_only_its_extents_and_blocks_no_other_purge(tmp_path):
+    world = new_world()
+    options = Options(**TIERED, scheduler=world.scheduler)
+    with LSMTree.open(tmp_path, options) as tree:
+        for offsets in (range(5), range(5, 10)):
+            append(tree, [1, 2, 3], offsets)
+            tree.flush()
+        [path] = [each for each in tmp_path.glob("*.sst") if value(1, 0) in each.read_bytes()]
+        path.write_bytes(path.read_bytes()[:-1] + b"?")
+        tree.delete_range(b"\2", b"\3")
+        wait(world, 10)
+        assert not any(value(2, 7) in each.read_bytes() for each in tmp_path.iterdir())
+        assert path.name in tree.stats().background_error
+        assert tree.get(key(1, 7)) == value(1, 7, 2000)
+        with pytest.raises(CorruptionError) as caught:
+            tree.get(key(1, 0))
+        ranges = tree.damaged_ranges(tree.locate_damage(caught.value))
+        assert ranges == [(key(each, 0), key(each, 4) + b"\0") for each in (1, 3)]
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_writes_and_flushes_during_merges_match_the_model(seed):
+    world, draw, model = new_world(seed), random.Random(seed), Model()
+    shape, left = Shape(keys=400, prefixes=6), list(range(700))
+    is_writing = False
+
+    def write():
+        operation = random_part(draw, shape, left.pop())
+        model.apply(operation)
+        apply_to_tree(tree, operation)
+
+    def write_meanwhile(call):
+        nonlocal is_writing
+        store = tree._store
+        if store.compacting and not (is_writing or store.manifest_lock.locked()):
+            is_writing = True
+            if len(left) > 1 and draw.random() < 0.1:
+                write()
+                tree.flush()
+            is_writing = False
+
+    options = {"table_bytes": 1024, "extents_max": 20, "purge_seconds": 8, "raw_value_bytes": 128}
+    with open_tree(world, **options, level0_slow=999, level0_stop=999) as tree:
+        world.disk.on_call = write_meanwhile
+        while left:
+            write()
+            if draw.random() < 0.05:
+                tree.flush()
+                wait(world, 1)
+                assert list(tree.scan(reverse=True)) == list(model.scan(reverse=True))
+        world.disk.on_call = None
+        assert tree.stats().merges > 3
+    with open_tree(world, **options) as tree:
+        assert list(tree.scan()) == list(model.scan())
+        assert all(tree.get(name) == data for name, data in model.scan())
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_edited_sublevels_equal_rebuilt_ones(seed):
+    draw, present, sublevels = random.Random(seed), {}, Sublevels()
+    for number in draw.sample(range(1, 100), 40):
+        starts = sorted(draw.sample(range(0, 240, 12), 2))
+        rows = [
+            (bytes([at + draw.randrange(6)]), bytes([at + draw.randint(6, 12)]), 1) for at in starts
+        ]
+        table = TableMeta(number, 1, 1, 0, rows[0][0], rows[-1][1], 0, extents=Extents.of(rows))
+        removed = [each for each in present if draw.random() < 0.1]
+        present = {n: t for n, t in present.items() if n not in removed} | {number: table}
+        sublevels = sublevels.changed(removed, [(0, table)])
+        assert sublevels.heights == Sublevels.of((0, t) for t in present.values()).heights
+        probe = bytes([draw.randrange(240)])
+        holders = [n for n, t in present.items() if t.extents.overlapping(probe, probe + b"\0")]
+        assert [t.number for t in sublevels.holding(probe)] == sorted(holders, reverse=True)
+
+
+def test_only_far_smaller_partitions_are_minor():
+    assert minor_partitions({b"a": 1, b"b": 1000, b"c": 100}) == {b"a"}
+    assert not minor_partitions({bytes([at]): 10 for at in range(200)})
+
+
+@pytest.mark.parametrize(
+    "options",
+    [{"compaction_style": "fifo"}, {"key_partitioner": None}, {"raw_values_in_log": True}],
+)
+def test_invalid_options_are_refused(options):
+    with pytest.raises(InvalidArgumentError, match="compaction"):
+        Options(**TIERED | options)
