@@ -50,6 +50,7 @@ def data_tree_options(config: BrokerConfig) -> dict[str, Any]:
         "compaction_style": "tiered",
         "key_partitioner": partition_of,
         "memtable_bytes": config.memtable_bytes,
+        "memtables_max": 2,
         "table_bytes": 4 * config.memtable_bytes,
         "cache_bytes": config.block_cache_bytes,
         "block_bytes": 32 * 1024,  # reads are sequential, and larger blocks need less index

@@ -79,7 +79,8 @@ class TieredCompactor:
         if requested is not None:
             return self._run(lambda each: whole_range(each.indexed(), store.options, *requested))
         now = store.scheduler.now()
-        self.damaged = {number: until for number, until in self.damaged.items() if until > now}
+        present = self._version().indexed().tables
+        self.damaged = {n: until for n, until in self.damaged.items() if until > now and n in present}
         if self._run_next():
             return True
         times = [*self._schedule.deadlines.values(), *self.damaged.values()]

@@ -11,7 +11,7 @@ Rules:
 from __future__ import annotations
 
 from array import array
-from bisect import bisect_left, bisect_right
+from bisect import bisect_right
 from typing import TYPE_CHECKING
 
 from streambus_storage._keys import END_OF_KEYS
@@ -30,6 +30,23 @@ _INSERTS_MAX = 512
 """With more new tables than this, sorting all extents again is faster than inserting."""
 
 
+_FENCES_MAX = 2048
+_SEEKS_BEFORE_FENCES = 64
+"""Fences cost about as much as this many seeks, and many runs are replaced before that."""
+
+
+class _Run(array):  # type: ignore[type-arg]  # not subscriptable in Python 3.11
+    """References to disjoint extents, in key order.
+
+    Attributes:
+        fences: The ends of evenly spaced extents, unpacked, so that most of a seek runs in C.
+        seeks: The seeks without fences so far.
+    """
+
+    fences: list[bytes] | None = None
+    seeks = 0
+
+
 class Sublevels:
     """The extents of a set of tables, in sorted runs. Immutable once built.
 
@@ -45,7 +62,7 @@ class Sublevels:
         self.heights: dict[int, int] = {}
         self._extents: dict[int, Extents] = {}
         self._levels: dict[int, int] = {}
-        self._runs = [array("Q")]  # oldest first
+        self._runs = [_Run("Q")]  # oldest first
 
     @classmethod
     def of(cls, tables: Iterable[tuple[int, TableMeta]]) -> Sublevels:
@@ -115,10 +132,13 @@ class Sublevels:
         return False, end
 
     def _walk(
-        self, run: array[int], start: bytes, stop: bytes, reverse: bool
+        self, run: _Run, start: bytes, stop: bytes, reverse: bool
     ) -> Iterator[tuple[TableMeta, bytes, bytes]]:
         if reverse:
-            places = range(bisect_left(run, stop, key=self._lower) - 1, -1, -1)
+            last = self._seek(run, stop)
+            if last == len(run) or self._lower(run[last]) >= stop:
+                last -= 1
+            places = range(last, -1, -1)
         else:
             places = range(self._seek(run, start), len(run))
         for at in places:
@@ -127,9 +147,16 @@ class Sublevels:
                 return
             yield self.tables[run[at] >> _INDEX_BITS], low, high
 
-    def _seek(self, run: array[int], key: bytes) -> int:
+    def _seek(self, run: _Run, key: bytes) -> int:
         """Return the position of the first extent that ends after ``key``."""
-        return bisect_right(run, key, key=self._upper)
+        step = len(run) // _FENCES_MAX + 1
+        if run.fences is None:
+            run.seeks += 1
+            if run.seeks < _SEEKS_BEFORE_FENCES:
+                return bisect_right(run, key, key=self._upper)
+            run.fences = list(map(self._upper, run[step - 1 :: step]))
+        low = step * bisect_right(run.fences, key)
+        return bisect_right(run, key, low, min(len(run), low + step - 1), key=self._upper)
 
     def _lower(self, reference: int) -> bytes:
         return self._extents[reference >> _INDEX_BITS].lower(reference & INDEX_MAX)
@@ -165,23 +192,25 @@ class Sublevels:
         """Sort all extents, then lift the tables that overlap older ones."""
         references = array("Q")
         lowers: list[bytes] = []
+        uppers: list[bytes] = []
         for number, extents in self._extents.items():
             first, keys, offsets = number << _INDEX_BITS, extents.keys, extents.offsets
             references.extend(range(first, first + len(extents)))
             lowers += [keys[a:b] for a, b in zip(offsets[::2], offsets[1::2], strict=False)]
-        run = array("Q")
+            uppers += [keys[a:b] for a, b in zip(offsets[1::2], offsets[2::2], strict=True)]
+        order = sorted(range(len(lowers)), key=lowers.__getitem__)
+        run = _Run("Q", map(references.__getitem__, order))
         lifted: set[int] = set()
         reach = b""  # no earlier extent ends after it
         unfinished: list[int] = []
-        for at in sorted(range(len(lowers)), key=lowers.__getitem__):
-            reference = references[at]
-            run.append(reference)
+        for at in order:
             if reach <= lowers[at]:
-                reach, unfinished = self._upper(reference), [reference]
+                reach, unfinished = uppers[at], [at]
                 continue
-            reach = max(reach, self._upper(reference))
-            unfinished = [reference, *(one for one in unfinished if self._upper(one) > lowers[at])]
-            lifted.update(sorted((one >> _INDEX_BITS for one in unfinished), key=self.recency)[1:])
+            reach = max(reach, uppers[at])
+            unfinished = [at, *(one for one in unfinished if uppers[one] > lowers[at])]
+            numbers = [references[one] >> _INDEX_BITS for one in unfinished]
+            lifted.update(sorted(numbers, key=self.recency)[1:])
         self._runs, self.heights = [_without(run, lifted)], {}
         for number in sorted(lifted, key=self.recency):
             self._insert(number)
@@ -198,27 +227,28 @@ class Sublevels:
                 return False
             self.heights[number] = height
         if height == len(self._runs):
-            self._runs.append(array("Q"))
-        old, run, begin = self._runs[height], array("Q"), 0
+            self._runs.append(_Run("Q"))
+        old, run, begin = self._runs[height], _Run("Q"), 0
         for reference, at in enumerate(places, number << _INDEX_BITS):
-            run += old[begin:at]
+            run.extend(old[begin:at])
             run.append(reference)
             begin = at
-        self._runs[height] = run + old[begin:]
+        run.extend(old[begin:])
+        self._runs[height] = run
         return True
 
-    def _free_places(self, run: array[int], ranges: list[tuple[bytes, bytes]]) -> list[int] | None:
+    def _free_places(self, run: _Run, ranges: list[tuple[bytes, bytes]]) -> list[int] | None:
         """Return where each range belongs in a run; None if one overlaps an extent."""
-        places, at = [], 0
+        places = []
         for start, stop in ranges:
-            at = bisect_right(run, start, at, key=self._upper)
+            at = self._seek(run, start)
             if at < len(run) and self._lower(run[at]) < stop:
                 return None
             places.append(at)
         return places
 
 
-def _without(run: array[int], numbers: set[int]) -> array[int]:
+def _without(run: _Run, numbers: set[int]) -> _Run:
     if not numbers:
         return run
-    return array("Q", (reference for reference in run if reference >> _INDEX_BITS not in numbers))
+    return _Run("Q", (reference for reference in run if reference >> _INDEX_BITS not in numbers))

@@ -29,6 +29,9 @@ if TYPE_CHECKING:
 MERGE_TABLES = 16
 """A merge reads up to this many times `table_bytes`, and needs as much free space."""
 
+PURGE_TABLES = 2
+"""A purge reads only this many times `table_bytes`, because the disk may be nearly full."""
+
 INPUTS_MAX = 128
 """Each input takes a file descriptor, its index and a block."""
 
@@ -89,7 +92,8 @@ def choose(
     if sublevels.depth >= options.level0_trigger and (top := _top(sublevels, blocked)):
         yield plan(top)
     if garbage := [table for table in free if table.number in due]:
-        yield plan(_first(garbage, limit))._replace(is_purge=True)
+        some = _first(garbage, min(limit, PURGE_TABLES * options.table_bytes))
+        yield plan(some)._replace(tier=min(table.occupied.tier for table in some), is_purge=True)
     lowest = [table for table in free if table.number not in sublevels.heights]
     for similar in _size_classes(lowest, options):
         if len(joined := _first(similar, limit)) >= JOIN_TABLES:
