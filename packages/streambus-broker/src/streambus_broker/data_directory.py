@@ -52,6 +52,7 @@ def data_tree_options(config: BrokerConfig) -> dict[str, Any]:
         "memtable_bytes": config.memtable_bytes,
         "memtables_max": 2,
         "table_bytes": 4 * config.memtable_bytes,
+        "purge_seconds": config.purge_delay_ms / 1000,
         "cache_bytes": config.block_cache_bytes,
         "block_bytes": 32 * 1024,  # reads are sequential, and larger blocks need less index
         "open_files_max": 160,  # an open table keeps its index in memory

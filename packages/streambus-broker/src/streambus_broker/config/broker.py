@@ -443,6 +443,10 @@ class BrokerConfig(ConfigAliases):
         16 * MIB, "memtable size in bytes before a flush to a table file", minimum=64 * KIB,
         maximum=4 * GIB,
     )  # fmt: skip
+    purge_delay_ms: int = setting(
+        6 * HOUR_MS, "longest time in ms before files with deleted records are rewritten",
+        minimum=1000, maximum=365 * 24 * HOUR_MS,
+    )  # fmt: skip
     block_cache_bytes: int = setting(
         16 * MIB, "bytes of table blocks kept in memory", minimum=0, maximum=256 * GIB
     )

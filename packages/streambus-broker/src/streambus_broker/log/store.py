@@ -45,7 +45,7 @@ from streambus_protocol import (
 from streambus_storage import WriteBatch
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Sequence
+    from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 
     from streambus_broker.log.partition import PartitionLog
     from streambus_broker.log.retention import Expiry
@@ -134,17 +134,20 @@ class LogStore:
         log.deleted_to = int.from_bytes(self.tree.get(deleted_key(log.partition_id)) or b"")
         log.compaction = compaction.cut(log.next_offset)
 
-    def partition_ids(self) -> list[int]:
+    def partition_ids(self, known: Container[int] = ()) -> list[int]:
         """The sorted ids of all partitions with stored batches, assigned here or not.
 
-        Cost: a few keys per partition, and a seek if it has more.
+        Cost: a few keys per partition, and a seek if it has more. Ids in ``known`` are left out,
+        and consecutive ones are skipped without a read.
         """
         found: list[int] = []
         position: int | None = 1
         while position is not None:
+            while position in known:
+                position += 1
             keys = self.tree.keys(partition_prefix(position), partition_prefix(PARTITION_IDS_END))
             try:
-                position = _gather_ids((bytes(key[:8]) for key in keys), found)
+                position = _gather_ids((bytes(key[:8]) for key in keys), found, known)
             finally:
                 keys.close()
         return found
@@ -341,7 +344,9 @@ class LogStore:
         offset, position = log.log_start_offset, log.start_position
         if expiry.before_timestamp_ms is not None:
             bound_ms = expiry.before_timestamp_ms
-            kept = self._first_where(log, lambda batch: batch.max_timestamp_ms >= bound_ms)
+            kept = self._first_from(log.partition_id, offset)  # usually nothing has expired
+            if kept is None or kept.max_timestamp_ms < bound_ms or kept.base_offset > offset:
+                kept = self._first_where(log, lambda batch: batch.max_timestamp_ms >= bound_ms)
             offset, position = self._where(kept, log)
         if expiry.excess_bytes is not None:
             kept = self._first_beyond(log, expiry.excess_bytes)
@@ -494,7 +499,7 @@ class LogStore:
         return self._one(start, partition_prefix(partition_id + 1), reverse=False)
 
     def _one(self, start: bytes, stop: bytes, *, reverse: bool) -> StoredBatch | None:
-        found = self.tree.scan(start, stop, reverse=reverse)
+        found = self.tree.scan(start, stop, reverse=reverse, limit=1)
         try:
             return next((_stored_batch(key, value) for key, value in found), None)
         finally:
@@ -531,11 +536,13 @@ def _stored_batch(key: bytes, value: bytes | memoryview) -> StoredBatch:
     return StoredBatch(base_offset, value, header, position, max_timestamp_ms)
 
 
-def _gather_ids(prefixes: Iterable[bytes], found: list[int]) -> int | None:
+def _gather_ids(prefixes: Iterable[bytes], found: list[int], known: Container[int]) -> int | None:
     """Collect partition ids; return where to seek past a long partition, or None at the end."""
     count = 0
     for prefix in prefixes:
         partition_id = int.from_bytes(prefix, "big")
+        if partition_id in known:
+            return partition_id + 1
         if not found or found[-1] != partition_id:
             found.append(partition_id)
             count = 0

@@ -37,7 +37,6 @@ class Housekeeping:
         self._logger = logger
         self._take_snapshot = take_snapshot
         self._forgetting = IdleProducers(node.config.producer_idle_ms_max, node.loop.time())
-        self._settled = False
         self._changed = 0
 
     async def retain(self) -> None:
@@ -75,8 +74,8 @@ class Housekeeping:
         next start has less to replay.
         """
         node = self._node
-        if not self._settled and node.knows_latest:
-            self._settled = True
+        if node.may_hold_unknown and node.knows_latest:
+            node.may_hold_unknown = False
             node.remove_unknown()
         if node.rewind_failed:
             node.rewind_failed = False

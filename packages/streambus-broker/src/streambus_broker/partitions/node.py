@@ -122,6 +122,7 @@ class Node:
         wake_all: Wakes all background jobs. Called when the metadata changes or storage fails.
         unlearnt: Replicas that this broker leads, but whose producer state it cannot read. It
             refuses writes to them.
+        may_hold_unknown: Whether `remove_unknown` is due: after the start, or a refused removal.
         rewind_failed: Whether a replica waits because it could not truncate its log for a link.
         retention_deleted_bytes: Bytes that retention has deleted since the start.
         compaction_removed_bytes: Bytes that compaction has removed from logs since the start.
@@ -173,6 +174,7 @@ class Node:
         self.repaired = RepairedLogs(store.tree)
         self.advertised = ("127.0.0.1", 0)
         self.kafka_advertised = ("", 0)
+        self.may_hold_unknown = True
         self.closing = self.rewind_failed = False
         self.leads_until_s = NEVER_S
         self.common_time = CommonTime()
@@ -527,7 +529,7 @@ class Node:
         topic would reuse their id, unless a recovery has skipped that id.
         """
         cluster = self.state.cluster
-        unknown = [each for each in self.store.partition_ids() if each not in self.replicas]
+        unknown = self.store.partition_ids(self.replicas)
         unknown = [each for each in unknown if not cluster.has_skipped(each)]
         if cluster.level >= PROOF_LEVEL:
             unknown = list(filter(cluster.gave_out, unknown))
@@ -545,7 +547,8 @@ class Node:
             drop_marks(batch, partition_id)
         try:
             self.store.tree.write(batch)
-        except StorageError as error:  # found and removed at the next start
+        except StorageError as error:
+            self.may_hold_unknown = True
             self.storage.failed("reclaim", error)
 
     # --- in-sync replicas ----------------------------------------------------------------------

@@ -398,10 +398,9 @@ def stored_partitions(store: LogStore) -> set[int]:
     Raises:
         StorageError: The tree cannot be read.
     """
-    found = set(store.partition_ids())
     marks = store.tree.scan(partition_prefix(0), partition_prefix(1))
     try:
-        found.update(marked_partition(bytes(key)) for key, _ in marks)
+        found = {marked_partition(bytes(key)) for key, _ in marks}
     finally:
         marks.close()
-    return found
+    return found.union(store.partition_ids(found))

@@ -80,7 +80,9 @@ class TieredCompactor:
             return self._run(lambda each: whole_range(each.indexed(), store.options, *requested))
         now = store.scheduler.now()
         present = self._version().indexed().tables
-        self.damaged = {n: until for n, until in self.damaged.items() if until > now and n in present}
+        self.damaged = {
+            n: until for n, until in self.damaged.items() if until > now and n in present
+        }
         if self._run_next():
             return True
         times = [*self._schedule.deadlines.values(), *self.damaged.values()]
