@@ -41,9 +41,9 @@ def running() -> Iterator[EmbeddedBroker]:
 )
 def test_native_requests(running: EmbeddedBroker, naming: Callable[[tuple[str, ...]], Any]) -> None:
     with RawClient(running.address) as client:
-        response = client.call(naming(("t", "t")))
-        assert len(getattr(response, "partitions", response[-1])) == 2
-        assert len(client.call(naming(("no topic",) * 100))[-1]) == 100
+        for names in (("t", "t"), ("no topic",) * 100):
+            response = client.call(naming(names))
+            assert len(getattr(response, "partitions", response[-1])) == len(names)
         assert client.call(naming(("t",) * 100))[0] == ErrorCode.INVALID_REQUEST
 
 

@@ -11,7 +11,6 @@ repeated partition, the offsets topic, or a request that the cache has no room f
 
 from __future__ import annotations
 
-from itertools import filterfalse
 from time import perf_counter
 from typing import TYPE_CHECKING, Any
 
@@ -32,7 +31,9 @@ from streambus_protocol import ApiKey, FetchPartition, ProtocolError, kafka
 from streambus_protocol.kafka.messages.fetch import FetchRequest
 
 if TYPE_CHECKING:
-    from streambus_broker.kafka.fetch_wire import FetchWire
+    from collections.abc import Iterable
+
+    from streambus_broker.kafka.fetch_wire import FetchWire, Position
     from streambus_broker.network.connection import Connection
     from streambus_broker.partitions.consumer_sessions import FetchResult, Wanted
     from streambus_broker.partitions.node import Node
@@ -68,8 +69,6 @@ def serve_in_session(
     node: Node, pipeline: Pipeline, connection: Connection, frame: bytes, entries_max: int
 ) -> SessionCall | None:
     """Serve a fetch of a supported version; return None if the general path has to."""
-    if not hasattr(node, "consumer_sessions"):
-        return None
     session: KafkaSession | None = connection.fetch_session
     if session is not None and session.poll is not None:
         return None  # the client pipelines its fetches
@@ -111,28 +110,25 @@ class _Topic:
         encoded: Its id or name in a response.
         entries: Its partitions, by number.
         block: Its partitions in the last full request.
-        positions: The same bytes, split by partition.
     """
 
-    __slots__ = ("block", "encoded", "entries", "name", "positions")
+    __slots__ = ("block", "encoded", "entries", "name")
 
     def __init__(self, name: str, encoded: bytes) -> None:
         self.name = name
         self.encoded = encoded
         self.entries: dict[int, _Entry] = {}
         self.block = b""
-        self.positions: set[bytes] = set()
 
 
 class _Entry(Entry):
-    """A partition, with its topic and its bytes in the last request."""
+    """A partition, with its topic."""
 
-    __slots__ = ("position", "topic")
+    __slots__ = ("topic",)
 
     def __init__(self, wanted: Wanted, topic: _Topic) -> None:
         super().__init__(wanted, -1)
         self.topic = topic
-        self.position = b""
 
 
 class KafkaSession(ConsumerSession):
@@ -226,7 +222,6 @@ class KafkaSession(ConsumerSession):
         assert isinstance(entry, _Entry)
         super().remove(entry)
         del entry.topic.entries[entry.wanted[1]]
-        entry.topic.positions.discard(entry.position)
 
     def _take_block(self, topic: _Topic, block: bytes) -> None:
         """Apply the partitions that a request names for a topic."""
@@ -253,19 +248,18 @@ class KafkaSession(ConsumerSession):
         topic = self._topics[key] = _Topic(name, self._wire.topic(key))
         return topic
 
-    def _take_position(self, topic: _Topic, position: bytes) -> _Entry:
-        number, leader_epoch, offset, bytes_max = self._wire.position(position)
-        wanted = (topic.name, number, offset, leader_epoch, bytes_max if bytes_max > 0 else 0)
-        entry = topic.entries.get(number)
-        if entry is not None:
-            self.move(entry, wanted)
-            return entry
-        count = len(self._node.state.topics[topic.name].partitions)
-        if not (0 <= number < count and self.cache.has_room(1, self.used_s)):
-            raise UnusualRequestError
-        entry = topic.entries[number] = _Entry(wanted, topic)
-        self.add(entry)
-        return entry
+    def _take_positions(self, topic: _Topic, positions: Iterable[Position]) -> None:
+        for number, leader_epoch, offset, bytes_max in positions:
+            wanted = (topic.name, number, offset, leader_epoch, bytes_max if bytes_max > 0 else 0)
+            entry = topic.entries.get(number)
+            if entry is not None:
+                self.move(entry, wanted)
+                continue
+            count = len(self._node.state.topics[topic.name].partitions)
+            if not (0 <= number < count and self.cache.has_room(1, self.used_s)):
+                raise UnusualRequestError
+            entry = topic.entries[number] = _Entry(wanted, topic)
+            self.add(entry)
 
     def _take_rest(self, rest: bytes, entries_max: int) -> None:
         """Apply the rack and the forgotten partitions."""
@@ -296,8 +290,7 @@ class IncrementalSession(KafkaSession):
         self._id = self.cache.new_id()
 
     def _take_block(self, topic: _Topic, block: bytes) -> None:
-        for position in self._wire.positions(block):
-            self._take_position(topic, position)
+        self._take_positions(topic, self._wire.positions(block))
 
     def _arrange(self, found: dict[Any, tuple[bytes, bytes]]) -> list[bytes]:
         wire = self._wire
@@ -331,21 +324,13 @@ class ImplicitSession(KafkaSession):
         return added
 
     def _take_block(self, topic: _Topic, block: bytes) -> None:
-        positions, known, count = self._wire.positions(block), topic.positions, len(topic.entries)
-        named, topic.block = set(positions), block
-        if len(named) < len(positions):
-            raise UnusualRequestError
-        for position in filterfalse(known.__contains__, positions):
-            entry = self._take_position(topic, position)
-            if entry.position in named:  # the partition is named twice
-                raise UnusualRequestError
-            known.discard(entry.position)
-            known.add(position)
-            entry.position = position
-        if not count == len(known) == len(named):
+        moved, removed = self._wire.changes(topic.block, block)
+        if removed or len(block) != len(topic.block):
             self._is_laid_out = False
-            for position in known - named:
-                self.remove(topic.entries[self._wire.position(position)[0]])
+        topic.block = block
+        for number in removed:
+            self.remove(topic.entries[number])
+        self._take_positions(topic, moved)
 
     def _arrange(self, found: dict[Any, tuple[bytes, bytes]]) -> list[bytes]:
         if not self._is_laid_out:

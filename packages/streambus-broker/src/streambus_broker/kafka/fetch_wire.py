@@ -7,16 +7,17 @@ general codec.
 
 from __future__ import annotations
 
-import re
 import struct
 from functools import cache
+from itertools import filterfalse
+from operator import itemgetter
 from typing import TYPE_CHECKING
 
 from streambus_protocol import kafka
 from streambus_protocol.kafka.messages.fetch import FetchResponse, NodeEndpoint
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Iterable
 
     from streambus_broker.kafka.leader_hints import Endpoint
 
@@ -25,8 +26,14 @@ _LOG_START, _SESSIONS, _LEADER_EPOCH, _RACK = 5, 7, 9, 11
 _FLEXIBLE, _TOPIC_IDS, _REPLICA_STATE = 12, 13, 15
 NO_SESSION = -1
 """The session epoch of a request that wants no session."""
+Position = tuple[int, int, int, int]
+"""A partition's number, leader epoch, fetch offset and size limit."""
+_number = itemgetter(0)
+_NUMBER_BYTES = 4
+_RUN_COUNT = 16  # partitions that are compared at once
 _ID_BYTES = 16
 _LENGTH_BYTES = 4
+_TWO_BYTES = struct.Struct("BB")
 _CURRENT_LEADER = struct.Struct(">3siix")
 _CURRENT_LEADER_TAG = b"\1\1\x09"  # one tagged field: number 1, of nine bytes
 
@@ -42,7 +49,6 @@ class FetchWire:
         has_ids: Whether topics are named by their ids.
         tags: The end of a structure without tagged fields.
         position_bytes: The size of a partition in a request.
-        positions: Splits a topic's bytes into its partitions.
     """
 
     def __init__(self, version: int) -> None:
@@ -60,9 +66,6 @@ class FetchWire:
         unused = since(_FLEXIBLE, "4x") + since(_LOG_START, "8x")
         self._position = struct.Struct(f">i{since(_LEADER_EPOCH, 'i')}q{unused}i{tag}")
         self.position_bytes = self._position.size
-        self.positions: Callable[[bytes], list[bytes]] = re.compile(
-            b"(?s).{%d}" % self.position_bytes
-        ).findall
         aborted = "b" if self._is_flexible else "i"
         self._partition = struct.Struct(
             f">ihqq{since(_LOG_START, 'q')}{aborted}{since(_RACK, 'i')}"
@@ -112,16 +115,52 @@ class FetchWire:
         """A request's body with only the fields after the topics, for the general codec."""
         return bytes(self._limits.size) + self.length(0) + rest
 
-    def position(self, data: bytes) -> tuple[int, ...]:
-        """Decode a partition's number, leader epoch, offset and size limit.
+    def positions(self, block: bytes) -> Iterable[Position]:
+        """Decode a topic's partitions.
 
         Raises:
-            UnusualRequestError: It has tagged fields, which only Kafka's own brokers send.
+            UnusualRequestError: One has tagged fields, which only Kafka's own brokers send.
         """
-        if self._is_flexible and data[-1]:
+        size = self.position_bytes
+        if self._is_flexible and block[size - 1 :: size].strip(b"\0"):
             raise UnusualRequestError
-        fields = self._position.unpack(data)
-        return fields if self.version >= _LEADER_EPOCH else (fields[0], -1, *fields[1:])
+        found = self._position.iter_unpack(block)
+        if self.version >= _LEADER_EPOCH:
+            return found
+        return [(number, -1, offset, bytes_max) for number, offset, bytes_max in found]
+
+    def changes(self, old: bytes, new: bytes) -> tuple[Iterable[Position], Iterable[int]]:
+        """Compare a topic's partitions in two full requests.
+
+        Returns:
+            The new or changed positions, and the numbers of the removed partitions.
+
+        Raises:
+            UnusualRequestError: A partition is repeated, or has tagged fields.
+        """
+        if len(old) == len(new) and (moved := self._moved_in_place(old, new)) is not None:
+            return moved, ()
+        known, positions = set(self.positions(old)), list(self.positions(new))
+        numbers = set(map(_number, positions))
+        if len(numbers) < len(positions):
+            raise UnusualRequestError
+        return filterfalse(known.__contains__, positions), set(map(_number, known)) - numbers
+
+    def _moved_in_place(self, old: bytes, new: bytes) -> list[Position] | None:
+        """Decode only the runs whose bytes differ; None if the partitions' order has changed."""
+        size, moved = self.position_bytes, []
+        if old[:_NUMBER_BYTES] != new[:_NUMBER_BYTES]:  # librdkafka rotates by one in each request
+            old = old[size:] + old[:size]
+        size *= _RUN_COUNT
+        for at in range(0, len(new), size):
+            before, after = old[at : at + size], new[at : at + size]
+            if before != after:
+                for was, now in zip(self.positions(before), self.positions(after), strict=True):
+                    if was != now:
+                        if was[0] != now[0]:
+                            return None
+                        moved.append(now)
+        return moved
 
     def _read_length(self, frame: bytes, at: int, size: int = _LENGTH_BYTES) -> tuple[int, int]:
         if not self._is_flexible:
@@ -139,7 +178,10 @@ class FetchWire:
         """Encode the length of an array, or of records."""
         if not self._is_flexible:
             return count.to_bytes(_LENGTH_BYTES)
-        return kafka.write_varint(count + 1)
+        count += 1
+        if 127 < count < 1 << 14:
+            return _TWO_BYTES.pack(count & 127 | 128, count >> 7)
+        return kafka.write_varint(count)
 
     def topic(self, key: bytes) -> bytes:
         """Encode a topic's id or name."""

@@ -34,6 +34,7 @@ from streambus_broker.log.keys import partition_prefix, start_mark_key
 from streambus_broker.log.partition import PartitionLog
 from streambus_broker.log.producers import ProducerLimits, ProducerStates
 from streambus_broker.log.retention import RetentionClock
+from streambus_broker.partitions.consumer_sessions import SessionCache
 from streambus_broker.partitions.disk_guard import DiskGuard
 from streambus_broker.partitions.repaired import RepairedLogs
 from streambus_broker.partitions.replica import NO_BROKER, Replica
@@ -95,6 +96,7 @@ class Node:
         logs: The same partitions' logs, by topic and number.
         producer_limits: How many producers the partitions may remember.
         waits: Fetches that wait for records.
+        consumer_sessions: The fetch sessions of consumers.
         schema_check: Checks the schema ids of produced records.
         durability: Tells when the data tree is synced.
         storage: Whether the data tree accepts writes.
@@ -168,6 +170,9 @@ class Node:
             config.producers_per_partition_max, config.producers_max
         )
         self.waits = WaitSet()
+        self.consumer_sessions = SessionCache(
+            config.fetch_session_partitions_max, self.waits.sessions
+        )
         self.schema_check = SchemaCheck(state, self.steady_s)
         self.durability = DurabilityQueue(store.tree, self.loop, server.flush_dirty)
         self.stamps = Stamps(self)
@@ -454,6 +459,7 @@ class Node:
             if leading is not None:
                 replica.stop_leading("the leader epoch has changed")
                 self.fetch_sessions.ended(replica.partition_id)
+            self.server.due += self.waits.all_of(replica.partition_id)
             self.repaired.clear(replica.partition_id)
             self.learn_producers(replica)
             leading = replica.lead(
@@ -602,8 +608,7 @@ def appended(node: Node, replica: Replica, sequence: int, size_bytes: int) -> No
         node.fetch_sessions.grown(log.partition_id)
     else:
         log.high_watermark = log.next_offset
-        if node.waits.count:
-            node.server.due += node.waits.grown(log.partition_id, size_bytes)
+        node.server.due += node.waits.grown(log.partition_id, size_bytes)
 
 
 def call_when_committed(
@@ -651,8 +656,7 @@ def watermark_moved(node: Node, replica: Replica) -> None:
 
 def readable(node: Node, log: PartitionLog) -> None:
     """Wake the fetches that wait on a log whose high watermark has advanced."""
-    if node.waits.count:
-        node.server.due += node.waits.grown(log.partition_id, _READABLE)
+    node.server.due += node.waits.grown(log.partition_id, _READABLE)
     node.server.flush_soon()
 
 

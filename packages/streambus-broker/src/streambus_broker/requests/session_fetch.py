@@ -4,8 +4,11 @@ Rules:
 
 - Partitions are read in the order in which they became ready. Those that do not fit into a
   response come first in the next one.
+- The due partitions share a response equally, in whole batches.
 - A long read, such as that of a backlog, yields to the event loop between partitions. Each slice
   lasts as long as the other work before it did, within bounds, so neither starves the other.
+  After a slice that read from the tree it also pauses, if the broker has recently taken writes:
+  the thread that syncs them needs the interpreter lock.
 - A session keeps one timer across its requests. Most waits end long before their deadline.
 """
 
@@ -33,6 +36,10 @@ if TYPE_CHECKING:
     from streambus_protocol import FetchPartition, FetchRequest
 
 _SLICE_S_MIN = 0.002
+_PAUSE_S = 0.003
+_RESPONSE_BYTES = 4 * 1024 * 1024
+"""Limits a response, unless the consumer's minimum needs more: it is copied without yielding."""
+_SHARE_BYTES_MIN = 128 * 1024
 
 
 class SessionFetch(NamedTuple):
@@ -72,7 +79,7 @@ class Poll:
 
     __slots__ = (
         "_call", "_found", "_is_final", "_later", "_left_out", "_node", "_reader", "_request",
-        "_room_bytes", "_session", "_size_bytes", "_unread", "deadline_s",
+        "_room_bytes", "_session", "_share_bytes", "_size_bytes", "_unread", "deadline_s",
     )  # fmt: skip
     _found: dict[Entry, Any]
     _left_out: dict[Entry, None]
@@ -123,9 +130,13 @@ class Poll:
         has_lapsed = node.lapsed()
         if has_lapsed or now_s >= session.recheck_s:
             session.recheck(now_s, everything=has_lapsed)
+        _, bytes_min, bytes_max = self._request[:3]
+        bytes_max = min(bytes_max, self._reader.bytes_max, _RESPONSE_BYTES + max(bytes_min, 0))
+        self._room_bytes = self._share_bytes = bytes_max
+        if bytes_min <= 1 < len(session.due):  # shares might keep a backlog below the minimum
+            self._share_bytes = max(bytes_max // len(session.due), _SHARE_BYTES_MIN)
         self._unread, session.due = iter(session.due), {}
         self._found, self._left_out, self._size_bytes = {}, {}, 0
-        self._room_bytes = min(self._request.bytes_max, self._reader.bytes_max)
         if self._call.withholds_records:
             self._room_bytes = -1  # not even the first batch
         self._is_final = is_final or node.closing
@@ -134,8 +145,12 @@ class Poll:
     def _proceed(self, slice_s: float) -> Any:
         """Read for one slice; then yield, wait, or return the response's message."""
         node, session, found = self._node, self._session, self._found
+        tree_reads = node.store.tree_reads
         if not self._read(slice_s):
-            node.loop.call_soon(self._resume, node.steady_s())
+            now_s = node.steady_s()
+            has_writes = session.cache.has_recent_writes(node.store.tree.last_sequence, now_s)
+            pause_s = _PAUSE_S if has_writes and node.store.tree_reads > tree_reads else 0
+            node.loop.call_later(pause_s, self._resume, now_s + pause_s)
             return None
         missing_bytes = self._request.bytes_min - self._size_bytes
         # A wait would miss the changes that came between the slices.
@@ -161,7 +176,8 @@ class Poll:
         read_one, stop_s = self._reader.read_one, steady_s() + slice_s
         for entry in self._unread:
             wanted, room_bytes = entry.wanted, self._room_bytes
-            result = read_one(wanted, room_bytes, session, not self._size_bytes and room_bytes >= 0)
+            read_bytes = room_bytes if room_bytes < self._share_bytes else self._share_bytes
+            result = read_one(wanted, read_bytes, session, room_bytes >= 0)
             error, _, end, start, batches, replica, next_offset = result
             if error or replica != NO_REPLICA:
                 entry.offsets, self._is_final = None, True
@@ -171,31 +187,37 @@ class Poll:
             if log is not entry.log:
                 session.subscribe(entry, log)
             known, entry.offsets = entry.offsets, (end, start, log.high_watermark)
-            if (batches or next_offset >= 0) and (converted := session.convert(entry, result)):
+            size_bytes = len(batches)
+            fits = not self._size_bytes or room_bytes >= size_bytes <= wanted[4]
+            if (
+                fits
+                and (batches or next_offset >= 0)
+                and (converted := session.convert(entry, result))
+            ):
                 self._found[entry] = converted
-                self._size_bytes += len(batches)
-                self._room_bytes -= len(batches)
-                if next_offset >= 0 or len(batches) >= wanted[4]:
+                self._size_bytes += size_bytes
+                self._room_bytes -= size_bytes
+                if next_offset >= 0 or size_bytes >= wanted[4]:
                     self._is_final = True
             else:
                 if known != entry.offsets:
                     session.updates[entry] = (0, None, end, start, b"", NO_REPLICA, -1)
                 if wanted[2] < end:
                     self._left_out[entry] = None
-                    if self._size_bytes and (batches or room_bytes < wanted[4]):
+                    if batches:
                         self._room_bytes = -1  # the response is full
             if steady_s() >= stop_s:
                 return False
         return True
 
-    def _resume(self, paused_s: float) -> None:
+    def _resume(self, due_s: float) -> None:
         node, session = self._node, self._session
         if session.poll is not self:
             return
         if node.closing or session.access != access_of(node, session.connection):
             self.interrupt()
         else:
-            slice_s = min(max(node.steady_s() - paused_s, _SLICE_S_MIN), TURN_S)
+            slice_s = min(max(node.steady_s() - due_s, _SLICE_S_MIN), TURN_S)
             self._deliver(self._proceed(slice_s))
         node.server.flush_dirty()
 

@@ -1,0 +1,262 @@
+"""Implicit and incremental fetch sessions give the results of a full read, for less work."""
+
+from __future__ import annotations
+
+import random
+from contextlib import suppress
+
+import pytest
+
+from streambus_broker.embedded import EmbeddedBroker
+from streambus_broker.kafka.fetch_wire import UnusualRequestError, fetch_wire
+from streambus_broker.kafka.leader_hints import Endpoint
+from streambus_broker.kafka.table import SERVED
+from streambus_client import Admin, Producer
+from streambus_protocol import ProducerStamp, encode_batch, kafka
+from streambus_protocol.kafka import KafkaErrorCode as Code
+from streambus_protocol.kafka.messages.fetch import (
+    FetchPartition,
+    FetchRequest,
+    FetchResponse,
+    FetchTopic,
+    ForgottenTopic,
+)
+from tests.broker.raw import RawClient
+from tests.broker.requests.test_pipeline import Stage
+from tests.support.kafka_client import KafkaClient
+from tests.support.waiting import wait_until
+
+VERSIONS = range(SERVED[1].version_min, SERVED[1].version_max + 1)
+PLACES = [(topic, number) for topic in "tu" for number in range(3)]
+T0, T1, T2 = PLACES[:3]
+
+
+@pytest.fixture(scope="module")
+def running():
+    with EmbeddedBroker(kafka=True, fetch_session_partitions_max=200) as embedded:
+        yield embedded
+
+
+@pytest.fixture
+def writer(running):
+    running.clear()
+    with RawClient(running.address) as client:
+        client.create_topic("t", 3)
+        client.create_topic("u", 3)
+        yield client
+    node = running.broker.node
+    wait_until(lambda: not node.consumer_sessions.sessions)
+    assert not node.consumer_sessions.partition_count
+    assert not node.waits.sessions.by_partition
+    assert not node.server.unexpected_errors
+
+
+class Reader(KafkaClient):
+    """Fetches by ``{(topic, partition): offset}``, in an incremental session if ``epoch`` is 0."""
+
+    def __init__(self, running, epoch, version=16):
+        super().__init__(running.kafka_address)
+        self.ids = {name: each.topic_id for name, each in running.broker.node.state.topics.items()}
+        self.id, self.epoch, self.version, self.error = 0, epoch, version, 0
+
+    def request(self, offsets, forgotten=(), **fields):
+        topics = tuple(
+            FetchTopic(topic, self.ids[topic], (FetchPartition(number, -1, offset, -1, -1, 9999),))
+            for (topic, number), offset in offsets.items()
+        )
+        gone = tuple(ForgottenTopic(topic, self.ids[topic], (n,)) for topic, n in forgotten)
+        return FetchRequest(
+            session_id=self.id, session_epoch=self.epoch, topics=topics, forgotten_topics_data=gone,
+            **fields,
+        )  # fmt: skip
+
+    def results(self):
+        response, names = self.receive(), {key: name for name, key in self.ids.items()}
+        self.id, self.error = response.session_id, response.error_code
+        self.epoch = self.epoch + 1 if self.id else min(self.epoch, 0)
+        return {
+            (topic.topic or names[bytes(topic.topic_id)], one.partition_index): one
+            for topic in response.responses
+            for one in topic.partitions
+        }
+
+    def poll(self, offsets, forgotten=(), **fields):
+        self.send(self.request(offsets, forgotten, **fields), self.version)
+        return self.results()
+
+
+def values(result):
+    return [value for batch in kafka.iterate_records(result.records) for value in batch.values]
+
+
+@pytest.mark.parametrize("version", VERSIONS)
+def test_sessions_agree_with_full_reads(running, writer, version):
+    rng, logs = random.Random(version), running.broker.node.logs
+    offsets, seen, fields = {}, {}, {"isolation_level": version % 2}
+    batch = kafka.encode_record_batch([b"k" * 99], base_timestamp_ms=1)
+    with (
+        Reader(running, -1, version) as implicit,
+        Reader(running, 0, version) as incremental,
+        Reader(running, -1, version) as general,
+    ):
+        for _ in range(25):
+            topic, number = rng.choice(PLACES)
+            if rng.randrange(2):
+                writer.produce(topic, b"native", partition=number)
+            else:
+                general.produce(topic, batch, acks=1)
+            before, offsets = offsets, {}
+            for place in rng.sample(PLACES, rng.choice([1, 5, 6, 6, 6])):
+                end = logs[place].next_offset
+                offsets[place] = rng.choice([end, before.get(place, 0), rng.randint(0, end + 1)])
+            expected = general.poll(offsets | {("t", 99): 0}, **fields)  # gets no session
+            del expected["t", 99]
+            assert implicit.poll(offsets, **fields) == expected
+            if version >= 7:
+                moved = {place: at for place, at in offsets.items() if before.get(place) != at}
+                seen = {p: one._replace(records=b"") for p, one in seen.items() if p in offsets}
+                seen |= incremental.poll(moved, before.keys() - offsets, **fields)
+                assert seen == expected
+        assert len(running.broker.node.consumer_sessions.sessions) == 1 + (version >= 7)
+
+
+def test_incremental_response_has_only_the_changed_partition(running, writer):
+    with Reader(running, 0) as reader:
+        assert list(reader.poll(dict.fromkeys(PLACES, 0))) == PLACES
+        assert reader.poll({}, max_wait_ms=5, min_bytes=1) == {}
+        reader.send(reader.request({}, max_wait_ms=30_000, min_bytes=1), 16)
+        wait_until(lambda: running.broker.node.waits.count)
+        writer.produce("t", b"new", partition=2)
+        assert {place: values(one) for place, one in reader.results().items()} == {T2: [b"new"]}
+        assert reader.poll({T2: 1}) == {}
+
+
+def test_rotated_full_request_decodes_only_the_moved_partition(running, writer):
+    with Reader(running, -1) as reader:
+        writer.produce("t", b"v")
+        reader.poll(dict.fromkeys(PLACES, 0))
+        [session] = running.broker.node.consumer_sessions.sessions
+        before = {entry: entry.wanted for entry in session.entries}
+        assert len(reader.poll(dict.fromkeys(PLACES[2:] + PLACES[:2], 0) | {T0: 1})) == 6
+        assert [e.wanted[:2] for e in session.entries if e.wanted is not before[e]] == [T0]
+        assert not session.due
+
+
+@pytest.mark.parametrize("epoch", [-1, 0])
+def test_partitions_take_turns_in_small_responses(running, writer, epoch):
+    for topic, number in PLACES * 3:
+        writer.produce(topic, b"v", partition=number)
+    offsets, order = dict.fromkeys(PLACES, 0), []
+    with Reader(running, epoch) as reader:
+        for _ in range(18):
+            [place] = [p for p, one in reader.poll(offsets, max_bytes=1).items() if one.records]
+            offsets[place] += 1
+            order.append(place)
+    assert order == PLACES * 3
+
+
+@pytest.mark.parametrize("commits", [True, False])
+def test_end_of_a_transaction_reaches_an_idle_session(running, writer, commits):
+    log = running.broker.node.logs[T0]
+    with Reader(running, 0) as reader, Producer(running.address) as producer:
+        with suppress(InterruptedError), producer.transaction() as transaction:
+            for _ in range(3):  # a full batch leaves before the transaction ends
+                transaction.send("t", b"a" * 600_000, partition=0)
+            wait_until(lambda: log.transactions.open)
+            assert not reader.poll({T0: 0}, isolation_level=1)[T0].records
+            if not commits:
+                raise InterruptedError
+        wait_until(lambda: log.stable_offset)
+        result = reader.poll({}, isolation_level=1)[T0]
+        assert result.records
+        assert (b"a" * 600_000 in values(result)) == commits
+    assert writer.fetch("t", 0).high_watermark == result.last_stable_offset
+
+
+@pytest.mark.usefixtures("writer")
+@pytest.mark.parametrize("cause", ["epoch", "id", "rules", "recreated"])
+def test_invalid_session_makes_the_client_start_again(running, cause):
+    with Reader(running, 0) as reader, Admin(running.address) as admin:
+        reader.poll({T0: 0})
+        reader.epoch += cause == "epoch"
+        reader.id += cause == "id"
+        if cause == "recreated":
+            admin.delete_topic("t")
+            admin.create_topic("t", partitions=1)
+        if cause == "rules":
+            running.broker.pipeline.use_rules(Stage("authorise"))
+        try:
+            assert (reader.poll({}), reader.error) == ({}, Code.FETCH_SESSION_ID_NOT_FOUND)
+            code = {"rules": Code.INVALID_REQUEST, "recreated": Code.UNKNOWN_TOPIC_ID}.get(cause, 0)
+            assert reader.poll({T0: 0})[T0].error_code == code
+            assert bool(reader.id) == (not code)
+        finally:
+            running.broker.pipeline.use_rules(None)
+
+
+def test_full_cache_declines_sessions_and_still_serves(running, writer):
+    writer.create_topic("wide", 150)
+    offsets = {("wide", number): 0 for number in range(150)}
+    with Reader(running, 0) as first, Reader(running, 0) as second:
+        assert first.poll(offsets) == second.poll(offsets)
+        assert (bool(first.id), second.id) == (True, 0)
+        [unused] = running.broker.node.consumer_sessions.sessions
+        unused.used_s -= 121
+        wait_until(lambda: second.poll(offsets) and second.id)
+        assert (first.poll({}), first.error) == ({}, Code.FETCH_SESSION_ID_NOT_FOUND)
+
+
+@pytest.mark.parametrize("version", VERSIONS)
+def test_truncated_request_is_never_split_into_partial_partitions(version):
+    topics = (FetchTopic("t", b"i" * 16, (FetchPartition(1), FetchPartition(2))),)
+    body, wire = kafka.encode_message(FetchRequest(topics=topics), version), fetch_wire(version)
+    _, found, rest = wire.split(body, 0, 3)
+    [block] = found.values()
+    assert [each[0] for each in wire.positions(block)] == [1, 2]
+    for size in range(len(body) - len(rest)):
+        with pytest.raises(UnusualRequestError):
+            wire.split(body[:size], 0, 3)
+
+
+@pytest.mark.parametrize("version", [4, 11, 18])
+def test_comparison_finds_exactly_the_changes_in_any_order(version):
+    rng, wire = random.Random(version), fetch_wire(version)
+    old, before = b"", {}
+    rows = [(number, 0) for number in range(50)]
+    for step in range(100):
+        rows = [(number, offset + (rng.random() < 0.03)) for number, offset in rows]
+        fresh = [*rows[:-1], (50 + step, 0)]
+        rows = rng.choice([rows, rows[1:] + rows[:1], rng.sample(rows, len(rows)), fresh])
+        wanted = tuple(FetchPartition(number, fetch_offset=offset) for number, offset in rows)
+        request = FetchRequest(topics=(FetchTopic("t", partitions=wanted),))
+        [new] = wire.split(kafka.encode_message(request, version), 0, 99)[1].values()
+        moved, removed = wire.changes(old, new)
+        assert {(each[0], each[2]) for each in moved} == set(rows) - set(before.items())
+        assert set(removed) == before.keys() - dict(rows)
+        old, before = new, dict(rows)
+    with pytest.raises(UnusualRequestError):
+        wire.changes(old, old[: len(old) // 2] * 2)
+
+
+def test_new_leader_is_encoded_as_the_general_codec_reads_it():
+    wire, endpoint = fetch_wire(16), Endpoint(2, "host", 9092, None)
+    pieces = (
+        wire.length(1), bytes(16), wire.length(1), wire.partition(0, 6, -1, -1, -1, False, -1),
+        wire.length(0), wire.leader_tags((2, 7)), wire.tags, wire.endpoint_tags([endpoint]),
+    )  # fmt: skip
+    frame = wire.frame(1, 20, 3, b"".join(pieces))
+    response = kafka.decode_response(FetchResponse, frame[4:], 16).message
+    assert response.responses[0].partitions[0].current_leader == (2, 7)
+    assert (response.throttle_time_ms, response.node_endpoints) == (20, (endpoint,))
+
+
+def test_restoring_gives_the_original_batches_up_to_a_native_one():
+    batch = kafka.encode_record_batch(
+        [b"a" * 99, b"b"], base_timestamp_ms=5, timestamp_deltas=[0, 9], offset_deltas=[0, 3],
+        codec=1, producer=ProducerStamp(11, 12, 13), base_offset=14, leader_epoch=15,
+    )  # fmt: skip
+    stored = kafka.wrap_record_batch(batch)
+    for behind in (b"", stored[:-1], encode_batch([b"n" * 50], base_timestamp_ms=1)):
+        pieces = []
+        assert kafka.restore_record_batches(stored * 2 + behind, 0, pieces) == 2 * len(stored)
+        assert b"".join(pieces) == batch * 2
