@@ -80,7 +80,7 @@ def test_changes_that_the_kafka_listener_makes_itself_are_audited(target: Target
     versions = {
         each.name: each.version_max
         for each in SERVED.values()
-        if issubclass(each.translation, GroupRequest) and each.translation.api in changing
+        if issubclass(each.translation or object, GroupRequest) and each.translation.api in changing
     }
     assert set(versions) == set(CHANGES), "each of them has to call Pipeline.carry_out"
     with Producer(target.address, security=target.root) as producer:

@@ -159,7 +159,6 @@ _DESCRIBED: dict[int, Callable[[Any], Sequence[Hashable]]] = {
 """By Kafka API key: the names in a request that each cause a large response."""
 
 _PARTS: dict[int, tuple[Parts, ...]] = {
-    0: (Parts("topic_data", "responses", _topic),),
     1: (Parts("topics", "responses", _topic),),
     2: (Parts("topics", "topics", _topic),),
     3: (Parts("topics", "topics", _identified),),

@@ -19,11 +19,11 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.authorization import Refused, refuse_repeated_parts, split
-from streambus_broker.kafka.fast_path import ID_FROM, ID_TO, make_fast_path
 from streambus_broker.kafka.fetch_session import SessionCall, serve_in_session
 from streambus_broker.kafka.group.classic_requests import GroupRequest
 from streambus_broker.kafka.offsets_topic import may_name_it, renamed
-from streambus_broker.kafka.produce import has_failed
+from streambus_broker.kafka.ordered_call import OrderedCall
+from streambus_broker.kafka.produce import ProduceCall
 from streambus_broker.kafka.sasl import (
     SASL_HANDSHAKE,
     TOKEN_HEADER,
@@ -33,21 +33,21 @@ from streambus_broker.kafka.sasl import (
 )
 from streambus_broker.kafka.table import API_VERSIONS, SERVED, api_versions_response
 from streambus_broker.kafka.topic_ids import with_names
-from streambus_broker.network.calls import Call
 from streambus_broker.network.connection import ApiStats, Connection
-from streambus_protocol import ApiKey, ErrorCode, ProtocolError, kafka
+from streambus_protocol import ACKS_NONE, ApiKey, ErrorCode, ProtocolError, kafka
 from streambus_protocol.kafka.messages.sasl_authenticate import SaslAuthenticateRequest
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from streambus_broker.kafka.fast_path import FastPath
     from streambus_broker.kafka.group.service import KafkaGroups
     from streambus_broker.kafka.table import Served
     from streambus_broker.kafka.translation import Translation
+    from streambus_broker.network.calls import Call
     from streambus_broker.partitions.node import Node
     from streambus_broker.requests.pipeline import Pipeline
 
+_PRODUCE_NAME = SERVED[0].name
 _PRODUCE_HEADS = frozenset(
     version.to_bytes(4) for version in range(SERVED[0].version_min, SERVED[0].version_max + 1)
 )
@@ -64,22 +64,17 @@ _ENTRIES_MAX = 100_000
 _ENTRIES_PER_PARTITION = 5
 """Entries allowed per partition: a reassignment names a topic, a partition and three replicas."""
 
-_RECORD_APIS = (ApiKey.PRODUCE, ApiKey.FETCH)
-"""APIs whose responses name only the topics of the request."""
 
-
-class KafkaCall(Call):
-    """A request of a Kafka client, and its place in the order of responses.
+class KafkaCall(OrderedCall):
+    """A request that a `Translation` serves.
 
     Attributes:
-        frame: The response frame, once it is ready; empty if the client expects no response.
-        size_bytes: The size of the request.
         client_id: The name that the client reports.
         refusals: Merges the refused parts of the request into its response.
         is_renamed: Whether the request was renamed: see `offsets_topic`.
     """
 
-    __slots__ = ("_size_bytes", "client_id", "frame", "is_renamed", "refusals", "translation")
+    __slots__ = ("client_id", "is_renamed", "refusals", "translation")
 
     def __init__(
         self,
@@ -92,8 +87,8 @@ class KafkaCall(Call):
             connection, translation.api, header.api_version, header.correlation_id, b"", _encode
         )
         self.translation = translation
-        self.frame: bytes | None = None
-        self._size_bytes = size_bytes
+        self.frame = None
+        self.request_bytes = size_bytes
         self.client_id = header.client_id or ""
         self.refusals: Callable[[Any], Any] | None = None
         self.is_renamed = False
@@ -102,17 +97,6 @@ class KafkaCall(Call):
     def operation(self) -> Any:
         """See `Translation`."""
         return self.translation.operation
-
-    @property
-    def size_bytes(self) -> int:
-        """Length of the request."""
-        return self._size_bytes
-
-    def deliver(self, frame: bytes) -> None:
-        """Queue the response; it is sent after those of earlier requests."""
-        self.frame = frame
-        self.connection.pending -= 1
-        self.connection.server.dirty.append(self.connection)
 
     def refusal(self, code: int, detail: str) -> bytes:
         """Build a response with the same error for every item of the request."""
@@ -130,33 +114,11 @@ class KafkaCall(Call):
     def _frame(self, response: Any) -> bytes:
         if self.refusals is not None:
             response = self.refusals(response)
-        if not self.translation.is_silent:
-            frame = kafka.encode_response(response, self.version, self.correlation_id)
-            if self.is_renamed or (self.api not in _RECORD_APIS and may_name_it(response, frame)):
-                return kafka.encode_response(renamed(response), self.version, self.correlation_id)
-            return frame
-        if has_failed(response):
-            detail = "a batch sent with acks=0 was refused"
-            self.connection.server.close_for(self.connection, "unacknowledged", detail)
-        return b""
-
-
-class FastPathCall(KafkaCall):
-    """A request translated by the fast path."""
-
-    __slots__ = ("_fast_path",)
-
-    def __init__(self, connection: Connection, fast_path: FastPath, frame: bytes) -> None:
-        super().__init__(connection, fast_path.header, fast_path.translation, len(frame))
-        self.correlation_id = int.from_bytes(frame[ID_FROM:ID_TO], signed=True)
-        self._fast_path = fast_path
-
-    def answered(self, found: Any) -> bytes:
-        """Build the response."""
-        usual = (
-            None if self.throttle_ms else self._fast_path.to_response(found, self.correlation_id)
-        )
-        return usual or super().answered(found)
+        frame = kafka.encode_response(response, self.version, self.correlation_id)
+        # A fetch response names only the topics of its request.
+        if self.is_renamed or (self.api is not ApiKey.FETCH and may_name_it(frame)):
+            return kafka.encode_response(renamed(response), self.version, self.correlation_id)
+        return frame
 
 
 class TokenCall(KafkaCall):
@@ -183,6 +145,7 @@ class KafkaConnection(Connection):
     """One Kafka client's connection, created by the listener."""
 
     __slots__ = (
+        "_codec",
         "_crowded",
         "_entries_max",
         "_groups",
@@ -190,7 +153,6 @@ class KafkaConnection(Connection):
         "_node",
         "_order",
         "_pipeline",
-        "fast_paths",
         "sends_without_acks",
         "speaks_tokens",
     )
@@ -205,8 +167,8 @@ class KafkaConnection(Connection):
         self._pipeline = pipeline
         self._decoder = kafka.FrameDecoder(node.server.handshake_bytes_max)
         self._entries_max = max(_ENTRIES_MAX, _ENTRIES_PER_PARTITION * node.config.partitions_max)
-        self._order: deque[KafkaCall | SessionCall | _Ready] = deque()
-        self.fast_paths: dict[bytes, FastPath | None] = {}  # by the bytes of API and version
+        self._order: deque[OrderedCall | SessionCall | _Ready] = deque()
+        self._codec: kafka.ProduceCodec | None = None  # of the last produce request
         self._crowded = False
         self._mechanism = ""  # selected by SaslHandshake
         self.sends_without_acks = False
@@ -247,7 +209,7 @@ class KafkaConnection(Connection):
     def _serve(self, frame: Any) -> bytes | None:
         """Serve one request; `flush` sends the response."""
         started_ns = perf_counter_ns()
-        stats = self._take_fast_path(frame) or self._take_general_way(frame)
+        stats = self._take_general_way(frame)
         if stats is None:
             return None
         if not self.ready:
@@ -266,29 +228,58 @@ class KafkaConnection(Connection):
         stats.buckets[took_ns.bit_length()] += 1
         return None
 
-    def _take_fast_path(self, frame: bytes) -> ApiStats | None:
-        """Serve a request that repeats the previous one; return None for any other."""
-        fast_path = self.fast_paths.get(frame[:ID_FROM])
-        if fast_path is None:
-            return None
-        native = fast_path.native(frame) if self.ready else None
-        if native is None:
-            del self.fast_paths[frame[:ID_FROM]]  # it may hold a deleted partition
-            return None
-        call = FastPathCall(self, fast_path, frame)
-        self._order.append(call)
+    def _produce(self, frame: bytes) -> ApiStats | None:
+        """Serve a produce request; return None if the connection was closed instead."""
+        began_s, codec = perf_counter(), self._codec
         try:
-            call.frame = self._pipeline.pass_on(call, native)
+            if codec is None or not codec.reads(frame):
+                codec = self._codec = kafka.ProduceCodec(frame, self._entries_max // 2)
+                self.sends_without_acks |= codec.acks == ACKS_NONE
+            call = ProduceCall(self, self._node, codec, frame)
+        except ProtocolError as error:
+            self.server.garbage(self, error)
+            return None
+        self._order.append(call)
+        if not self._advance(call, began_s, is_new=True):
+            self.pending += 1
+            self.hold_requests()
+            self.server.loop.call_soon(self._resume, call)
+        return self._pipeline.stats_of(_PRODUCE_NAME)
+
+    def _advance(self, call: ProduceCall, began_s: float, *, is_new: bool) -> bool:
+        """Validate a produce request for one turn; if that finishes, serve it and return True."""
+        pipeline = self._pipeline
+        has_rules = pipeline.has_rules
+        try:
+            if has_rules and is_new:
+                call.authorize(pipeline)
+            request = call.translate()
+            if has_rules:
+                pipeline.count_time(self, began_s)
+            if request is None:
+                return False
+            call.frame = pipeline.pass_on(call, request)
         except Exception as error:  # noqa: BLE001 - one bad request must not affect others
-            self._refuse(call, error, fast_path.stats)
-        if len(self.server.due) == 1:  # one waiting consumer delays the acknowledgement little
-            self.server.response_due()
-        return fast_path.stats
+            self._refuse(call, error, pipeline.stats_of(_PRODUCE_NAME))
+        return True
+
+    def _resume(self, call: ProduceCall) -> None:
+        """Give a large produce request its next turn; after the last, serve the backlog."""
+        if not self._advance(call, perf_counter(), is_new=False):
+            self.server.loop.call_soon(self._resume, call)
+            return
+        self.pending -= 1
+        self.server.dirty.append(self)
+        self.release_requests()
+        self.server.flush_soon()
 
     def _take_general_way(self, frame: bytes) -> ApiStats | None:
         """Serve any request; return None if the connection was closed instead."""
-        may_fetch = (self.ready or not self.server.wants_login(self)) and not self.speaks_tokens
-        if may_fetch and frame[:4] in _FETCH_HEADS:
+        is_admitted = self.ready or not self.server.wants_login(self)
+        head = frame[:4] if is_admitted and not self.speaks_tokens else b""
+        if head in _PRODUCE_HEADS:
+            return self._produce(frame)
+        if head in _FETCH_HEADS:
             call = serve_in_session(self._node, self._pipeline, self, frame, self._entries_max // 2)
             if call is not None:
                 self._order.append(call)
@@ -302,7 +293,7 @@ class KafkaConnection(Connection):
                 return self._pipeline.stats_of("kafka_api_versions")
             if header.api_key == SASL_HANDSHAKE:
                 return self._choose_mechanism(frame, header)
-            if not (self.ready or is_login(header.api_key)) and self.server.wants_login(self):
+            if not (is_admitted or is_login(header.api_key)):
                 detail = "Kafka clients must authenticate: set security.protocol=SASL_SSL"
                 self.server.close_for(self, "no_login", detail)
                 return None
@@ -319,7 +310,6 @@ class KafkaConnection(Connection):
         """
         if header.api_version not in (0, 1):
             raise ProtocolError(f"SaslHandshake is not served in version {header.api_version}")
-        self.fast_paths.clear()
         self._mechanism = kafka.decode_request(frame, header).mechanism
         response = choose(self, self._mechanism)
         self.speaks_tokens = header.api_version == 0 and not response.error_code
@@ -337,12 +327,13 @@ class KafkaConnection(Connection):
         served = SERVED.get(key)
         if served is None or not served.version_min <= version <= served.version_max:
             raise ProtocolError(f"API {key} of Kafka is not served in version {version}")
+        assert served.translation is not None, "produce requests are served by `_produce`"
         if header is TOKEN_HEADER:
             request: Any = SaslAuthenticateRequest(bytes(frame))
         else:
             entries_max = self._entries_max // 2 if served.is_costly else self._entries_max
             request = kafka.decode_request(frame, header, entries_max=entries_max)
-        is_renamed = may_name_it(request, frame)
+        is_renamed = may_name_it(frame)
         request = with_names(self._node, key, version, renamed(request) if is_renamed else request)
         refused: Refused | RefusedError | None = None
         if self._pipeline.has_rules:
@@ -358,7 +349,6 @@ class KafkaConnection(Connection):
                 refused = error
         translation = served.translation(request, version, self._node)
         translation.caller = self.principal
-        self.sends_without_acks |= translation.is_silent
         if isinstance(translation, SaslAuthenticate):
             translation.use_mechanism(self._mechanism)
         make = TokenCall if header is TOKEN_HEADER else KafkaCall
@@ -381,44 +371,14 @@ class KafkaConnection(Connection):
                     self._pipeline.find(call, found)
                 elif found is not None:
                     call.frame = call.answered(found)
-            elif not translation.check():
-                self._pipeline.count_time(self, began_s)
-                self.pending += 1
-                self.hold_requests()
-                self.server.loop.call_soon(self._check_on, call, stats)
             else:
                 self._pipeline.count_time(self, began_s)
                 call.frame = self._pipeline.pass_on(call, translation.native, translation.named)
-                if call.api in _RECORD_APIS and not (refused or is_renamed or call.meter):
-                    self.fast_paths[frame[:ID_FROM]] = make_fast_path(
-                        translation, header, frame, stats
-                    )
-                if call.frame is None:
-                    translation.release()
         except Exception as error:  # noqa: BLE001 - one bad request must not affect others
             self._refuse(call, error, stats)
         return stats
 
-    def _check_on(self, call: KafkaCall, stats: ApiStats) -> None:
-        """Resume an incremental validation; then serve the request and the backlog."""
-        translation, began_s = call.translation, perf_counter()
-        try:
-            is_done = translation.check()
-            self._pipeline.count_time(self, began_s)
-            if not is_done:
-                self.server.loop.call_soon(self._check_on, call, stats)
-                return
-            call.frame = self._pipeline.pass_on(call, translation.native, translation.named)
-            if call.frame is None:
-                translation.release()
-        except Exception as error:  # noqa: BLE001 - one bad request must not affect others
-            self._refuse(call, error, stats)
-        self.pending -= 1
-        self.server.dirty.append(self)
-        self.release_requests()
-        self.server.flush_soon()
-
-    def _refuse(self, call: KafkaCall, error: Exception, stats: ApiStats) -> None:
+    def _refuse(self, call: OrderedCall, error: Exception, stats: ApiStats) -> None:
         """Answer a request that has failed as a whole."""
         stats.errors += 1
         if isinstance(error, RefusedError):
@@ -431,6 +391,7 @@ class KafkaConnection(Connection):
 
     def _refusals(self, served: Served, refused: Refused, version: int) -> Callable[[Any], Any]:
         """Return a function that merges the errors of the refused parts into the response."""
+        assert served.translation is not None
         translation = served.translation(refused.request, version, self._node)
         found = translation.refused(ErrorCode(refused.error.code), refused.error.detail)
         refusals = translation.to_response(found, 0)

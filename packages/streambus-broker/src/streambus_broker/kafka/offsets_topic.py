@@ -31,7 +31,6 @@ from streambus_protocol.kafka.messages.alter_user_scram_credentials import (
 )
 from streambus_protocol.kafka.messages.describe_user_scram_credentials import UserName
 from streambus_protocol.kafka.messages.join_group import JoinGroupRequestProtocol
-from streambus_protocol.kafka.messages.produce import ProduceRequest
 
 if TYPE_CHECKING:
     from streambus_broker.controller.state import ClusterState
@@ -58,10 +57,8 @@ def other_name(topic: str) -> str:
     return _OTHER_NAME.get(topic, topic)
 
 
-def may_name_it(message: Any, frame: bytes) -> bool:
-    """Whether a message may need `renamed`. Produced records are not searched."""
-    if type(message) is ProduceRequest:
-        return any(topic.name in _OTHER_NAME for topic in message.topic_data)
+def may_name_it(frame: bytes) -> bool:
+    """Whether the message in a frame may need `renamed`."""
     return _EITHER_NAME.search(frame) is not None
 
 

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
-from collections import deque
 from itertools import islice
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.first_batches import FirstBatches, Stream
 from streambus_broker.kafka.leader_hints import LeaderHints
-from streambus_broker.kafka.translation import Translation, kafka_code
-from streambus_broker.network.calls import TURN_S
+from streambus_broker.kafka.offsets_topic import other_name
+from streambus_broker.kafka.ordered_call import OrderedCall
+from streambus_broker.kafka.topic_ids import UNKNOWN, names_by_id
+from streambus_broker.kafka.translation import kafka_code
+from streambus_broker.network.calls import TURN_S, Call
+from streambus_broker.requests.authorizer import Resource
 from streambus_protocol import (
     ACKS_LEADER,
     ACKS_NONE,
@@ -24,6 +28,8 @@ from streambus_protocol.errors import BatchError, UnsupportedBatchError
 from streambus_protocol.kafka import (
     KafkaErrorCode,
     decode_record_batch,
+    decode_response,
+    encode_response,
     kafka_code_of,
     read_record_batch_header,
     wrap_produced_batch,
@@ -39,10 +45,16 @@ from streambus_protocol.kafka.messages.produce import (
 )
 
 if TYPE_CHECKING:
-    from streambus_broker.log.partition import PartitionLog
+    from streambus_broker.network.connection import Connection
     from streambus_broker.partitions.node import Node
-    from streambus_protocol.kafka import RecordBatchHeader
+    from streambus_broker.requests.pipeline import Pipeline
+    from streambus_protocol.kafka import ProduceCodec
 
+_PRODUCE = ApiKey.PRODUCE
+_REFUSED = (ErrorCode.INTERNAL, None, -1, -1, -1)
+"""Stands for the native result of a batch that the handler has not served."""
+_ERROR_OF = itemgetter(0)
+_new_tuple = tuple.__new__  # bypasses the NamedTuple constructor's extra call
 _LEADERS_FROM = 10
 _TRANSACTIONS_V2_FROM = 12
 _FIRST_BATCHES: WeakKeyDictionary[Node, FirstBatches] = WeakKeyDictionary()
@@ -50,163 +62,212 @@ _EXPANSION_MAX = 4  # as for native batches: consumers allocate the decompressed
 _RECORD_ERRORS_MAX = 10_000  # the records of a full batch of librdkafka
 
 
-class ProduceTranslation(Translation):
-    """A produce request. An invalid batch is refused here; the other batches proceed."""
+class ProduceCall(OrderedCall):
+    """A produce request. An invalid or forbidden batch is refused here; the others proceed.
 
-    api = ApiKey.PRODUCE
+    Args:
+        connection: The producer's connection.
+        node: This broker.
+        codec: Reads ``frame``.
+        frame: The request.
 
-    def __init__(self, request: Any, version: int, node: Node) -> None:
-        super().__init__(request, version, node)
-        self.is_silent = request.acks == ACKS_NONE
-        self._refused: dict[tuple[int, int], tuple[KafkaErrorCode, str]] = {}
-        self._firsts: dict[tuple[str, int], Stream] = {}
-        self._partitions: list[ProducePartition] = []
-        self._unchecked = deque(
-            (place, number, topic.name, data)
-            for place, topic in enumerate(request.topic_data)
-            for number, data in enumerate(topic.partition_data)
-        )
+    Raises:
+        ProtocolError: The request is malformed.
+    """
 
-    @property
-    def is_plain(self) -> bool:
-        """Whether the response depends only on the native response; known after `check`."""
-        return not (self._refused or self._firsts or self.is_silent)
+    __slots__ = (
+        "_batches",
+        "_checked",
+        "_codec",
+        "_count",
+        "_firsts",
+        "_keyed",
+        "_next",
+        "_node",
+        "_outline",
+        "_refused",
+    )
 
-    def check(self) -> bool:
-        """Unpack and validate the batches, now that the caller may write to their topics."""
-        request, partitions, steady_s = self.request, self._partitions, self.node.steady_s
-        stop_s = steady_s() + TURN_S
-        while self._unchecked:
-            place, number, topic, data = self._unchecked.popleft()
+    def __init__(
+        self, connection: Connection, node: Node, codec: ProduceCodec, frame: bytes
+    ) -> None:
+        correlation_id = int.from_bytes(frame[4:8], signed=True)
+        Call.__init__(self, connection, _PRODUCE, codec.version, correlation_id, b"", _encode)
+        self.frame = None
+        self.request_bytes = len(frame)
+        self._node = node
+        self._codec = codec
+        self._batches, self._outline = codec.read(frame)
+        self._count, self._next = len(self._batches), 0
+        self._checked: list[ProducePartition] = []
+        # The rest is keyed by the place of a batch in the request.
+        self._refused: dict[int, tuple[KafkaErrorCode, str]] = {}
+        self._firsts: dict[int, Stream] = {}
+        self._keyed: dict[int, memoryview] = {}  # batches whose topics require keys
+
+    # --- the request ---------------------------------------------------------------------------
+
+    def authorize(self, pipeline: Pipeline) -> None:
+        """Refuse the batches for topics that the caller may not write, before any is unpacked.
+
+        Raises:
+            RefusedError: Every batch is refused.
+        """
+        errors: dict[str | bytes, RefusedError | None] = {}
+        for place, (topic, _, _) in enumerate(self._batches):
+            if topic not in errors:
+                resource = Resource("topic", self._name_of(topic))
+                errors[topic] = pipeline.authorise_one(self.connection, _PRODUCE, None, resource)
+            if (error := errors[topic]) is not None:
+                self._refused[place] = (self._code_of(topic, error.code), error.detail)
+                if len(self._refused) == self._count:
+                    raise error
+
+    def translate(self) -> ProduceRequest | None:
+        """Validate the batches, prepend StreamBus's header, and return the native request.
+
+        Returns:
+            None if other requests have to get a turn first; call it again then.
+        """
+        node, batches, checked = self._node, self._batches, self._checked
+        stop_s = node.steady_s() + TURN_S
+        for place in range(self._next, self._count):
+            named, partition, records = batches[place]
+            if place in self._refused:
+                continue
+            topic = self._name_of(named)
             try:
-                batch = self._stored(topic, data.partition_index, data.records)
+                batch = self._stored(place, topic, partition, records)
             except BatchError as error:
                 unknown = isinstance(error, UnsupportedBatchError)
                 code = KafkaErrorCode.INVALID_RECORD if unknown else kafka_code_of(error.code)
-                self._refused[place, number] = (code, str(error))
+                self._refused[place] = (code, str(error))
             except RefusedError as error:
-                self._refused[place, number] = (kafka_code(error.code), error.detail)
+                self._refused[place] = (kafka_code(error.code), error.detail)
             else:
-                partitions.append(ProducePartition(topic, data.partition_index, batch))
-            if self._unchecked and steady_s() >= stop_s:
-                return False
+                checked.append(_new_tuple(ProducePartition, (topic, partition, batch)))
+            if place + 1 < self._count and node.steady_s() >= stop_s:
+                self._next = place + 1
+                return None
+        self._batches, self._checked = [], []  # a hundred requests may wait for the disk
+        codec = self._codec
         # A producer with acks=0 learns of a failure when the connection closes.
-        acks = ACKS_LEADER if self.is_silent else request.acks
-        self.native = ProduceRequest(acks, max(0, request.timeout_ms), tuple(partitions))
-        if self._refused:  # only authorised producers learn why a batch is invalid
-            named = tuple(ProducePartition(topic.name, 0, b"") for topic in request.topic_data)
-            self.named = self.native._replace(partitions=named)
-        partitions.clear()  # only `native` holds the batches: see `release`
-        return True
+        acks = ACKS_LEADER if codec.acks == ACKS_NONE else codec.acks
+        return ProduceRequest(acks, max(0, codec.timeout_ms), tuple(checked))
 
-    def _stored(self, topic: str, partition: int, records: memoryview | None) -> bytes:
+    def _name_of(self, topic: str | bytes) -> str:
+        """StreamBus's name of the topic that a client gives by name or by id."""
+        if isinstance(topic, str):
+            return other_name(topic)
+        return names_by_id(self._node).get(topic, UNKNOWN)
+
+    def _stored(self, place: int, topic: str, partition: int, records: memoryview) -> bytes:
         """Validate a partition's batch, and prepend StreamBus's header.
 
         Raises:
             BatchError: The records are not exactly one valid batch.
             RefusedError: It would overtake its producer's first batch.
         """
-        log = self.node.logs.get((topic, partition))
-        header, stored = checked_batch(self.node, log, records)
+        if not records:
+            raise UnsupportedBatchError("a partition without a batch")
+        node = self._node
+        log = node.logs.get((topic, partition))
+        if log is None:  # the partition is not here, and nothing limits the decompression
+            header, stored = read_record_batch_header(records), wrap_record_batch(records)
+        else:
+            header, stored = wrap_produced_batch(
+                records,
+                check_inside=node.config.kafka_check_records,
+                decompressed_bytes_max=_EXPANSION_MAX * log.settings.max_message_bytes,
+            )
+            if log.rewrite is not None and log.settings.compacts:
+                self._keyed[place] = records
         producer_id = header.producer_id
         if producer_id >= 0 and (log is None or log.producers.epoch_of(producer_id) < 0):
             stream = Stream(topic, partition, producer_id, header.producer_epoch)
-            self._check_unknown(stream, header, leads=log is not None and log.leads)
+            leads = log is not None and log.leads
+            self._check_unknown(place, stream, header.base_sequence, leads=leads)
         return stored
 
-    def _check_unknown(self, stream: Stream, header: RecordBatchHeader, *, leads: bool) -> None:
+    def _check_unknown(self, place: int, stream: Stream, sequence: int, *, leads: bool) -> None:
         """Check a batch of a producer that the partition does not know; see `first_batches`.
 
         Raises:
             RefusedError: The producer's first batch is still missing.
         """
-        firsts = _FIRST_BATCHES.setdefault(self.node, FirstBatches())
-        is_v2 = self.version >= _TRANSACTIONS_V2_FROM and self.request.transactional_id
-        if header.base_sequence == 0:
+        firsts = _FIRST_BATCHES.setdefault(self._node, FirstBatches())
+        is_v2 = self.version >= _TRANSACTIONS_V2_FROM and self._codec.is_transactional
+        if sequence == 0:
             firsts.arrived(stream)
-            self._firsts[stream.topic, stream.partition] = stream
+            self._firsts[place] = stream
         elif leads and (is_v2 or stream in firsts):
             detail = f"producer {stream.producer_id} has to send sequence number 0 first"
             raise RefusedError(ErrorCode.OUT_OF_ORDER_SEQUENCE, detail)
 
-    def release(self) -> None:
-        """Drop the batches: a producer may have a hundred requests waiting for the disk."""
+    # --- the response --------------------------------------------------------------------------
 
-        def kept(topic: str, data: Any) -> Any:
-            log = self.node.logs.get((topic, data.partition_index))
-            may_lack_keys = log is not None and "compact" in log.settings.cleanup_policy
-            return data if may_lack_keys else data._replace(records=None)
+    def answered(self, results: list[Any]) -> bytes:
+        """Build the response from the results of the native request."""
+        if len(results) < self._count:
+            served, places = iter(results), range(self._count)
+            results = [_REFUSED if at in self._refused else next(served, _REFUSED) for at in places]
+        for place, stream in self._firsts.items():
+            if not results[place][0]:
+                _FIRST_BATCHES[self._node].stored(stream)
+        has_failed = any(map(_ERROR_OF, results))
+        if self._codec.acks == ACKS_NONE:
+            if has_failed:
+                detail = "a batch sent with acks=0 was refused"
+                self.connection.server.close_for(self.connection, "unacknowledged", detail)
+            return b""
+        frame = self._codec.acknowledge(self._outline, results, self.throttle_ms)
+        return self._with_errors(frame, results) if has_failed else frame
+
+    def refusal(self, code: int, detail: str) -> bytes:
+        """Build a response with the same error for every batch."""
+        self._refused.clear()
+        return self.answered([(code, detail, -1, -1, -1)] * self._count)
+
+    def _with_errors(self, frame: bytes, results: list[Any]) -> bytes:
+        """Add the errors to a response that has the offsets."""
+        response = decode_response(
+            ProduceResponse, frame[4:], self.version, entries_max=len(frame)
+        ).message
+        hints, outcomes = LeaderHints(self._node), enumerate(results)
+
+        def completed(topic: str | bytes, one: PartitionProduceResponse) -> Any:
+            place, (error, detail, *_) = next(outcomes)
+            if not error:
+                return one
+            code, detail = self._refused.get(place) or (self._code_of(topic, error), detail)
+            failed = PartitionProduceResponse(one.partition_index, code, -1, error_message=detail)
+            if error == ErrorCode.MISSING_KEY and place in self._keyed:
+                failed = failed._replace(record_errors=_without_key(self._keyed[place]))
+            if self.version >= _LEADERS_FROM and (
+                leader := hints.of(self._name_of(topic), one.partition_index, code)
+            ):
+                failed = failed._replace(current_leader=LeaderIdAndEpoch(*leader))
+            return failed
 
         topics = tuple(
-            topic._replace(partition_data=[kept(topic.name, one) for one in topic.partition_data])
-            for topic in self.request.topic_data
+            TopicProduceResponse(name, id_, tuple(completed(name or id_, one) for one in several))
+            for name, id_, several in response.responses
         )
-        self.request, self.native = self.request._replace(topic_data=topics), None
+        nodes = tuple(NodeEndpoint(*one) for one in hints.endpoints.values())
+        response = ProduceResponse(topics, self.throttle_ms, nodes)
+        return encode_response(response, self.version, self.correlation_id)
 
-    def to_response(self, found: Any, throttle_ms: int) -> ProduceResponse:
-        """Put the outcomes into the request's order."""
-        outcomes = iter(found)
-        topics = []
-        hints = LeaderHints(self.node)
-        for place, topic in enumerate(self.request.topic_data):
-            responses = []
-            for number, data in enumerate(topic.partition_data):
-                refused = self._refused.get((place, number))
-                if refused is not None:
-                    code, detail = refused
-                    responses.append(_failed(data.partition_index, code, detail))
-                    continue
-                error, detail, base_offset, append_time_ms, log_start = next(outcomes)
-                if error:
-                    code = kafka_code(error) if topic.name else KafkaErrorCode.UNKNOWN_TOPIC_ID
-                    failed = _failed(data.partition_index, code, detail)
-                    if error == ErrorCode.MISSING_KEY and data.records:
-                        failed = failed._replace(record_errors=_without_key(data.records))
-                    leader = hints.of(topic.name, data.partition_index, code)
-                    if leader is not None and self.version >= _LEADERS_FROM:
-                        failed = failed._replace(current_leader=LeaderIdAndEpoch(*leader))
-                    responses.append(failed)
-                else:
-                    first = self._firsts.get((topic.name, data.partition_index))
-                    if first is not None:
-                        _FIRST_BATCHES[self.node].stored(first)
-                    responses.append(
-                        PartitionProduceResponse(
-                            data.partition_index, 0, base_offset, append_time_ms, log_start
-                        )
-                    )
-            topics.append(TopicProduceResponse(topic.name, topic.topic_id, tuple(responses)))
-        response = ProduceResponse(tuple(topics), throttle_ms)
-        if hints.endpoints and self.version >= _LEADERS_FROM:
-            nodes = tuple(NodeEndpoint(*one) for one in hints.endpoints.values())
-            response = response._replace(node_endpoints=nodes)
-        return response
-
-    def refused(self, code: ErrorCode, detail: str) -> Any:
-        """Refuse every batch."""
-        count = sum(len(topic.partition_data) for topic in self.request.topic_data)
-        self._refused.clear()
-        return [(code, detail, -1, -1, -1)] * count
+    def _code_of(self, topic: str | bytes, error: int) -> KafkaErrorCode:
+        return kafka_code(error) if self._name_of(topic) else KafkaErrorCode.UNKNOWN_TOPIC_ID
 
 
-def checked_batch(
-    node: Node, log: PartitionLog | None, records: memoryview | None
-) -> tuple[RecordBatchHeader, bytes]:
-    """Validate a partition's batch; return Kafka's header and the batch to store.
-
-    Raises:
-        BatchError: The records are not exactly one valid batch.
-    """
-    if not records:
-        raise UnsupportedBatchError("a partition without a batch")
-    if log is None:  # the partition is not here, and nothing limits the decompression
-        return read_record_batch_header(records), wrap_record_batch(records)
-    checks, limit = node.config.kafka_check_records, _EXPANSION_MAX * log.settings.max_message_bytes
-    return wrap_produced_batch(records, check_inside=checks, decompressed_bytes_max=limit)
-
-
-def _failed(partition: int, code: KafkaErrorCode, detail: str | None) -> PartitionProduceResponse:
-    return PartitionProduceResponse(partition, code, -1, error_message=detail)
+def _encode(results: list[Any], call: Call) -> bytes:
+    assert isinstance(call, ProduceCall)
+    try:
+        return call.answered(results)
+    except Exception as error:  # noqa: BLE001 - one bad response must not affect others
+        call.connection.server.unexpected(call.api, error)
+        return call.refusal(ErrorCode.INTERNAL, ErrorCode.INTERNAL.advice)
 
 
 def _without_key(batch: memoryview) -> tuple[BatchIndexAndErrorMessage, ...]:
@@ -216,8 +277,3 @@ def _without_key(batch: memoryview) -> tuple[BatchIndexAndErrorMessage, ...]:
     detail = "a record of a compacted topic needs a key"
     places = islice((place for place, key in enumerate(keys) if key is None), _RECORD_ERRORS_MAX)
     return tuple(BatchIndexAndErrorMessage(place, detail) for place in places)
-
-
-def has_failed(response: ProduceResponse) -> bool:
-    """Whether any batch was refused."""
-    return any(one.error_code for topic in response.responses for one in topic.partition_responses)

@@ -55,7 +55,6 @@ from streambus_broker.kafka.group.consumer_requests import ConsumerHeartbeat, De
 from streambus_broker.kafka.group.offsets import FindCoordinator, OffsetCommit, OffsetFetch
 from streambus_broker.kafka.metadata import DescribeClusterTranslation, MetadataTranslation
 from streambus_broker.kafka.offsets import EpochEndsTranslation, ListOffsetsTranslation
-from streambus_broker.kafka.produce import ProduceTranslation
 from streambus_broker.kafka.sasl import SASL_AUTHENTICATE, SASL_HANDSHAKE, SaslAuthenticate
 from streambus_broker.kafka.transactions import (
     AddOffsetsToTxn,
@@ -88,7 +87,7 @@ class Served(NamedTuple):
         name: Its name in metrics.
         version_min: The first version that is served.
         version_max: The last version that is served.
-        translation: Translates the request into a native request.
+        translation: Translates the request into a native request; None for `ProduceCall`.
         offered_min: The first version advertised in ApiVersions.
         is_costly: Whether each entry of a request takes long. Such a request may have half as many
             entries, which is enough to name every partition with its topic.
@@ -98,7 +97,7 @@ class Served(NamedTuple):
     name: str
     version_min: int
     version_max: int
-    translation: type[Translation]
+    translation: type[Translation] | None
     offered_min: int
     is_costly: bool
 
@@ -108,7 +107,7 @@ def _row(
     name: str,
     version_min: int,
     version_max: int,
-    translation: type[Translation],
+    translation: type[Translation] | None,
     offered_min: int | None = None,
     *,
     is_costly: bool = False,
@@ -121,7 +120,7 @@ SERVED: dict[int, Served] = {
     row.key: row
     for row in (
         # Old versions of librdkafka compress only if version 0 is on offer (KAFKA-18659).
-        _row(0, "kafka_produce", 3, 13, ProduceTranslation, 0, is_costly=True),
+        _row(0, "kafka_produce", 3, 13, None, 0, is_costly=True),
         # librdkafka 2.6.0 sends version 12 to a broker that offers less (librdkafka#4870).
         _row(1, "kafka_fetch", 4, 18, FetchTranslation, is_costly=True),
         _row(2, "kafka_list_offsets", 1, 11, ListOffsetsTranslation, is_costly=True),

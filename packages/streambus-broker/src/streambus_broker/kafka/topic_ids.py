@@ -31,7 +31,6 @@ class _Topics(NamedTuple):
 
 _OFFSET_FETCH = 9
 _BY_ID = {
-    0: _Topics("topic_data", "name", 13),
     1: _Topics("topics", "topic", 13),
     8: _Topics("topics", "name", 10),
     _OFFSET_FETCH: _Topics("topics", "name", 10),

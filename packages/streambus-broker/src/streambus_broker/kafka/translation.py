@@ -35,7 +35,6 @@ class Translation:
         native: The native request.
         named: The request to authorize, with every resource that the client names; None if
             ``native`` already has them all.
-        is_silent: Whether the client waits for no response.
         caller: The authenticated caller; set before the request is served.
     """
 
@@ -43,7 +42,6 @@ class Translation:
     operation: ClassVar[Operation | None] = None
     native: Any
     named: Any = None
-    is_silent = False
     caller: Principal | None = None
 
     def __init__(self, request: Any, version: int, node: Node) -> None:
@@ -56,20 +54,6 @@ class Translation:
         if not asked:
             return _NOT_REQUESTED
         return authorized_operations(self.node.state, self.caller, kind, name)
-
-    def check(self) -> bool:
-        """Validate an authorized request; most requests need no validation.
-
-        Returns:
-            Whether it is done. If not, call it again after other requests have had their turn.
-
-        Raises:
-            RefusedError: The request as a whole is refused.
-        """
-        return True
-
-    def release(self) -> None:
-        """Free the data that the response does not need; called if the response is deferred."""
 
     def to_response(self, found: Any, throttle_ms: int) -> tuple[Any, ...]:
         """Convert the native response into Kafka's response."""

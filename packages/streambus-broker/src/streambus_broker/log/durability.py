@@ -1,5 +1,6 @@
 """Group commit: notifies callers on the event loop when a shared sync makes their writes durable.
 
+A sync is requested after the loop iteration, so it covers every request that was read in it.
 Further waiters gather during a sync. When it ends, the waiters that it covered are called in order.
 One more sync is requested for the rest. So there is at most one request to the tree at a time,
 whatever the number of waiters.
@@ -43,7 +44,6 @@ class DurabilityQueue:
         self._waiting: deque[tuple[int, Callable[[Exception | None], Any]]] = deque()
         self._requested_ns = 0
         self._requested_s = self._took_s = 0.0  # by the clock of the loop, which may be virtual
-        self._requested_sequence = -1
         self._idle = True
 
     def __len__(self) -> int:
@@ -70,7 +70,9 @@ class DurabilityQueue:
         """
         self._waiting.append((sequence, call))
         if self._idle:
-            self._ask()
+            self._idle = False
+            self._requested_s = self._loop.time()
+            self._loop.call_soon(self._ask)
 
     async def durable(self, sequence: int) -> None:
         """Wait until everything up to ``sequence`` is durable; see `when_durable`.
@@ -89,12 +91,10 @@ class DurabilityQueue:
             raise error
 
     def _ask(self) -> None:
-        self._idle = False
-        self._requested_sequence = self._waiting[-1][0]
         self._requested_ns = time.perf_counter_ns()
         self._requested_s = self._loop.time()
         try:
-            self._tree.on_durable(self._requested_sequence, self._from_sync_thread)
+            self._tree.on_durable(self._waiting[-1][0], self._from_sync_thread)
         except StorageError as error:  # the tree already refuses writes
             self._loop.call_soon(self._synced, error)
 
@@ -109,7 +109,8 @@ class DurabilityQueue:
         self.sync_ns_total += self.sync_ns_last
         self._took_s = self._loop.time() - self._requested_s
         self.syncs += 1
-        waiting, covered = self._waiting, self._requested_sequence
+        # The sync also covers the writes between its request and its start.
+        waiting, covered = self._waiting, self._tree.durable_sequence
         try:
             while waiting and (waiting[0][0] <= covered or error is not None):
                 waiting.popleft()[1](error)

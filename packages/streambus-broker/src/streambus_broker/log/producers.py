@@ -39,6 +39,7 @@ if TYPE_CHECKING:
 BATCHES_REMEMBERED = 5  # as in Kafka: the most batches that a producer may have in flight
 SEQUENCE_MASK = 2**31 - 1
 _ROUND_S_MAX = 60.0
+_new_tuple = tuple.__new__  # bypasses the NamedTuple constructor's extra call
 _EVICTED_SHARE = 8  # evict 1/8 of the producers at once, so that scans are rare
 
 
@@ -188,7 +189,8 @@ class ProducerStates:
         batches = known.batches
         if len(batches) >= BATCHES_REMEMBERED:
             del batches[0]
-        batches.append(AppendedBatch(header.base_sequence, last, base_offset, last_offset))
+        batch = header.base_sequence, last, base_offset, last_offset
+        batches.append(_new_tuple(AppendedBatch, batch))
         known.next_sequence = (last + 1) & SEQUENCE_MASK
         known.last_offset = last_offset
         known.silent_rounds = 0

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.replica_log import ReplicaLog
 
 NO_BROKER = -1
+_new_tuple = tuple.__new__  # bypasses the NamedTuple constructor's extra call
 
 
 class Waiting(NamedTuple):
@@ -110,7 +111,7 @@ class Replica:
     def when_committed(self, offset: int, call: Callable[[str | None], None]) -> Waiting:
         """Call back when the high watermark reaches ``offset``, or leadership ends."""
         self._count += 1
-        waiting = Waiting(offset, self._count, call)
+        waiting = _new_tuple(Waiting, (offset, self._count, call))
         insort(self.waiting, waiting)
         return waiting
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
+from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.coordinators.topic import refuse_clients
@@ -10,6 +11,7 @@ from streambus_broker.errors import RefusedError
 from streambus_broker.log.transactions import TRANSACTIONAL
 from streambus_broker.network.calls import TURN_S, Call, Later
 from streambus_broker.network.connection import response_frame
+from streambus_broker.network.deadlines import Deadlines
 from streambus_broker.partitions.append import append, is_unannounced
 from streambus_broker.partitions.node import call_when_committed
 from streambus_broker.requests.fast_path import batch_behind, remember_produce
@@ -35,7 +37,7 @@ from streambus_storage import StorageError, WriteStallError
 
 if TYPE_CHECKING:
     import asyncio
-    from collections.abc import Callable
+    from collections.abc import Callable, Mapping
 
     from streambus_broker.network.connection import Connection
     from streambus_broker.partitions.leader import LeaderReplication
@@ -48,6 +50,7 @@ _Result = tuple[int, str | None, int, int, int]
 """The fields of a `ProducedPartition`."""
 
 _PRODUCE = ApiKey.PRODUCE
+_ACKS = frozenset((ACKS_LEADER, ACKS_ALL, ACKS_NONE))
 _STALL_RETRY_S = 0.002
 _TIMEOUT_MS = 10_000  # the longest that a request waits for storage; then it is too busy
 _MAGIC_AT, _FLAGS_AT, _PRODUCER_AT = 24, 27, 56  # in a batch; of the flags the low byte
@@ -65,89 +68,68 @@ class _Announcement(NamedTuple):
     epoch: int
 
 
-class _End(NamedTuple):
-    """One batch of a request: the leadership that appended it, and the offset to commit."""
-
-    place: int
-    replica: Replica
-    leading: LeaderReplication | None
-    offset: int
-
-
 class _Pending:
-    """A request in progress: its appended batches, and its deadline for waiting on storage."""
+    """A request in progress. Most keep the defaults below: they are appended in one go.
 
-    __slots__ = (
-        "call",
-        "deadline_s",
-        "ends",
-        "has_stalled",
-        "later",
-        "refused",
-        "request",
-        "results",
-        "stalled",
-    )
+    Attributes:
+        results: The outcomes of the batches so far.
+        ends: For each appended batch, its place in the request, its replica, the leadership that
+            appended it, and the offset to commit.
+        later: The response, once it is deferred.
+        refused: The refusals of transaction coordinators, by place.
+        stalled: The next batch has hit a write stall.
+        stall_ends_s: When the request stops waiting for storage; None until its first stall.
+            After a stall, the request is abandoned when its connection closes.
+    """
+
+    later: Later | None = None
+    refused: Mapping[int, PartitionAnswer] = MappingProxyType({})
+    stalled = False
+    stall_ends_s: float | None = None
 
     def __init__(self, call: Call, request: ProduceRequest) -> None:
         self.call = call
         self.request = request
         self.results: list[_Result] = []
-        self.ends: list[_End] = []
-        self.later: Later | None = None
-        self.refused: dict[int, PartitionAnswer] = {}  # by the coordinators of transactions
-        self.stalled = False  # the next batch has hit a write stall
-        self.has_stalled = False  # if so, the request is abandoned when its connection closes
-        timeout_ms = min(request.timeout_ms, _TIMEOUT_MS)
-        self.deadline_s = call.connection.server.loop.time() + timeout_ms / 1000
+        self.ends: list[tuple[int, Replica, LeaderReplication | None, int]] = []
 
 
 class _Commit:
-    """A request that waits until its batches are committed in all its partitions."""
+    """A request that waits until its batches are committed. It holds none of their records."""
 
-    __slots__ = ("_later", "_missing", "_results", "_timer", "_waits")
+    __slots__ = ("_deadlines", "_later", "_missing", "_results")
 
     def __init__(
-        self, node: Node, later: Later, timeout_ms: int, results: list[_Result], ends: list[_End]
+        self, deadlines: Deadlines, later: Later, timeout_ms: int, results: list[_Result]
     ) -> None:
+        self._deadlines = deadlines
         self._later = later
         self._results = results
-        self._missing = {end.place for end in ends}
-        self._timer = node.loop.call_later(timeout_ms / 1000, self._expire)
-        self._waits: list[tuple[Replica, Waiting]] = [
-            (
-                end.replica,
-                call_when_committed(
-                    node, end.replica, end.offset, partial(self._settle, end.place)
-                ),
-            )
-            for end in ends
-        ]
+        self._missing: dict[int, tuple[Replica, Waiting]] = {}
+        deadlines.add(self, timeout_ms / 1000)
+
+    def wait_for(self, node: Node, place: int, replica: Replica, end: int) -> None:
+        """Delay the response until a replica has committed the offsets before ``end``."""
+        waiting = call_when_committed(node, replica, end, partial(self._settle, place))
+        self._missing[place] = replica, waiting
 
     def _settle(self, place: int, problem: str | None) -> None:
         """Record one partition's result: committed, or an unknown outcome."""
-        if place not in self._missing:
-            return
-        self._missing.discard(place)
+        del self._missing[place]
         if problem is not None:
             self._results[place] = (ErrorCode.NOT_LEADER, problem, -1, -1, -1)
         if not self._missing:
-            self._respond()
+            self._deadlines.remove(self)
+            self._later.respond(self._results)
 
-    def _expire(self) -> None:
-        """Time out a request; its written batches may still be committed."""
-        for place in self._missing:
-            code = ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND
-            detail = "the batch was written, but timed out before reaching enough replicas"
+    def expire(self) -> None:
+        """Time out the request; its written batches may still be committed."""
+        code = ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND
+        detail = "the batch was written, but timed out before reaching enough replicas"
+        for place, (replica, waiting) in self._missing.items():
+            replica.forget(waiting)
             self._results[place] = (code, detail, -1, -1, -1)
         self._missing.clear()
-        for replica, waiting in self._waits:
-            replica.forget(waiting)
-        self._respond()
-
-    def _respond(self) -> None:
-        self._timer.cancel()
-        self._waits = []  # ends a reference cycle, which would keep the request's records in memory
         self._later.respond(self._results)
 
 
@@ -169,6 +151,7 @@ class ProduceApi:
         self.batches = self.records = self.record_bytes = self.stalled = 0
         self.rejected: dict[int, int] = {}
         self._node = node
+        self._deadlines = Deadlines(node.loop)
         self._tasks: set[asyncio.Task[None]] = set()
 
     def handle(self, call: Call, request: ProduceRequest) -> list[_Result] | None:
@@ -177,7 +160,7 @@ class ProduceApi:
         Raises:
             InvalidAcksError: ``acks`` is not 0, 1 or -1.
         """
-        if request.acks not in (ACKS_LEADER, ACKS_ALL, ACKS_NONE):
+        if request.acks not in _ACKS:
             raise InvalidAcksError(request.acks)
         pending = _Pending(call, request)
         unannounced = self._unannounced(request)
@@ -193,8 +176,8 @@ class ProduceApi:
             call.connection.hold_requests()
             self._resume_later(pending)
             return None
-        if len(pending.results) == len(pending.ends) == 1:
-            remember_produce(call, request, pending.ends[0].replica)
+        if call.body and len(pending.results) == len(pending.ends) == 1:
+            remember_produce(call, request, pending.ends[0][1])
         return self._acknowledge(pending)
 
     def fast_path(self, serve: Callable[..., bytes | None]) -> Callable[..., bytes | None]:
@@ -233,8 +216,8 @@ class ProduceApi:
             if fast_path.acks == ACKS_ALL:
                 call = Call(connection, _PRODUCE, version, correlation_id, b"", encode_produced)
                 results: list[_Result] = [(0, None, offset, -1, log.log_start_offset)]
-                ends = [_End(0, replica, replica.leading, end)]
-                _Commit(node, Later(call), fast_path.timeout_ms, results, ends)
+                commit = _Commit(self._deadlines, Later(call), fast_path.timeout_ms, results)
+                commit.wait_for(node, 0, replica, end)
             return None
 
         return quick
@@ -273,13 +256,15 @@ class ProduceApi:
                 )
             )  # fmt: skip
         responses = await self._node.add_to_transaction(requested)
+        refused: dict[int, PartitionAnswer] = {}
+        pending.refused = refused
         for one, number, response in zip(several, numbers, responses, strict=True):
             if one.replica.lingering is not None:
                 one.replica.lingering.write()
             accepted = not response.error
             one.leading.announced.answered(one.transaction_id, number, one.epoch, accepted=accepted)
             if not accepted:
-                pending.refused[one.place] = response
+                refused[one.place] = response
             if response.error == ErrorCode.NOT_ALLOWED:
                 pending.call.note_refusal(f"transaction {one.transaction_id}")
         self._try_again(pending)
@@ -292,45 +277,44 @@ class ProduceApi:
         There are two reasons to continue later. The storage is behind with flushing; or the request
         is so large or costly that other requests get a turn in between.
         """
-        results = pending.results
-        size_bytes, steady_s = 0, self._node.steady_s
-        stop_s = steady_s() + TURN_S
-        for topic, partition, batch in pending.request.partitions[len(results) :]:
-            if size_bytes >= _TURN_BYTES or (size_bytes and steady_s() >= stop_s):
+        node, results, request = self._node, pending.results, pending.request
+        turn_bytes, stop_s = 0, node.steady_s() + TURN_S
+        for topic, partition, batch in request.partitions[len(results) :]:
+            if turn_bytes and (turn_bytes >= _TURN_BYTES or node.steady_s() >= stop_s):
                 return False
-            size_bytes += len(batch)
+            turn_bytes += len(batch)
+            log = node.logs.get((topic, partition))
             try:
-                result = self._append(pending, topic, partition, batch)
-            except WriteStallError as error:
-                if self._node.loop.time() < pending.deadline_s and not self._node.closing:
-                    pending.stalled = True
-                    return False
-                result = self._refused(error)
+                if log is None:
+                    raise RefusedError(*node.why_not(topic, partition))
+                if topic == COORDINATION_TOPIC:
+                    refuse_clients(topic)
+                if pending.refused and (refused := pending.refused.get(len(results))):
+                    raise RefusedError(ErrorCode(refused.error), refused.detail or "")
+                replica = node.replicas[log.partition_id]
+                offset, end, time_ms, count, size_bytes = append(node, replica, batch, request.acks)
             except (ProtocolError, StorageError, RefusedError) as error:
-                result = self._refused(error)
-            results.append(result)
+                if isinstance(error, WriteStallError) and self._waits_for_storage(pending):
+                    return False
+                results.append(self._refused(error))
+                continue
+            if count:  # else it was a duplicate
+                self.batches += 1
+                self.records += count
+                self.record_bytes += size_bytes
+            pending.ends.append((len(results), replica, replica.leading, end))
+            results.append((0, None, offset, time_ms, log.log_start_offset))
         return True
 
-    def _append(self, pending: _Pending, topic: str, partition: int, batch: bytes) -> _Result:
-        """Append the next batch of a request; an error concerns this batch alone."""
-        node = self._node
-        log = node.logs.get((topic, partition))
-        replica = None if log is None else node.replicas.get(log.partition_id)
-        if log is None or replica is None:
-            raise RefusedError(*node.why_not(topic, partition))
-        if topic == COORDINATION_TOPIC:
-            refuse_clients(topic)
-        refused = pending.refused.get(len(pending.results))
-        if refused is not None:
-            raise RefusedError(ErrorCode(refused.error), refused.detail or "")
-        done = append(node, replica, batch, pending.request.acks)
-        if done.record_count:
-            self.batches += 1
-            self.records += done.record_count
-            self.record_bytes += done.size_bytes
-        end = _End(len(pending.results), replica, replica.leading, done.end_offset)
-        pending.ends.append(end)
-        return (0, None, done.base_offset, done.append_time_ms, log.log_start_offset)
+    def _waits_for_storage(self, pending: _Pending) -> bool:
+        """Record a write stall; return whether the request still has time to wait."""
+        now_s = self._node.loop.time()
+        ends_s = pending.stall_ends_s or now_s + min(pending.request.timeout_ms, _TIMEOUT_MS) / 1000
+        pending.stalled = now_s < ends_s and not self._node.closing
+        if pending.stalled:
+            self.stalled += pending.stall_ends_s is None
+            pending.stall_ends_s = ends_s
+        return pending.stalled
 
     def _refused(self, error: Exception) -> _Result:
         if isinstance(error, StorageError):
@@ -350,16 +334,14 @@ class ProduceApi:
         loop = self._node.loop
         if pending.stalled:
             pending.stalled = False
-            self.stalled += not pending.has_stalled
-            pending.has_stalled = True
             loop.call_later(_STALL_RETRY_S, self._try_again, pending)
         else:
             loop.call_soon(self._try_again, pending)
 
     def _try_again(self, pending: _Pending) -> None:
         connection = pending.call.connection
-        closing = connection.transport.is_closing()
-        if not (closing and pending.has_stalled) and not self._append_all(pending):
+        is_abandoned = pending.stall_ends_s is not None and connection.transport.is_closing()
+        if not is_abandoned and not self._append_all(pending):
             self._resume_later(pending)
             return
         response = self._acknowledge(pending)
@@ -378,21 +360,20 @@ class ProduceApi:
         acks, results = pending.request.acks, pending.results
         if acks == ACKS_NONE:
             return None
-        waiting = []
-        for end in pending.ends:
-            leading = end.leading
-            if leading is None or end.replica.leading is not leading:  # since it was appended
+        commit = None
+        for place, replica, leading, end in pending.ends:
+            if leading is None or replica.leading is not leading:  # since it was appended
                 detail = (
                     "the leader changed after the append; the batch may or may not be committed"
                 )
-                results[end.place] = (ErrorCode.NOT_LEADER, detail, -1, -1, -1)
-            elif acks == ACKS_ALL and not _is_committed(end.replica, end.offset):
-                waiting.append(end)
-        if waiting:
-            later = pending.later or Later(pending.call)
-            _Commit(self._node, later, pending.request.timeout_ms, results, waiting)
-            return None
-        return results
+                results[place] = (ErrorCode.NOT_LEADER, detail, -1, -1, -1)
+            elif acks == ACKS_ALL and not _is_committed(replica, end):
+                if commit is None:
+                    pending.call.body = b""
+                    later = pending.later or Later(pending.call)
+                    commit = _Commit(self._deadlines, later, pending.request.timeout_ms, results)
+                commit.wait_for(self._node, place, replica, end)
+        return results if commit is None else None
 
 
 def _is_committed(replica: Replica, end: int) -> bool:

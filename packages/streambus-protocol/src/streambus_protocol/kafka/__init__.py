@@ -32,6 +32,7 @@ from streambus_protocol.kafka._frames import (
     read_request_header,
 )
 from streambus_protocol.kafka._messages import ENTRIES_MAX, decode_message, encode_message
+from streambus_protocol.kafka._produce import ProduceCodec
 from streambus_protocol.kafka._record_batch import (
     RECORD_BATCH_HEADER_BYTES,
     RecordBatchHeader,
@@ -58,6 +59,7 @@ __all__ = [
     "Api",
     "FrameDecoder",
     "KafkaErrorCode",
+    "ProduceCodec",
     "RecordBatchHeader",
     "RecordColumns",
     "RequestHeader",

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from functools import cached_property
+from functools import cache, cached_property
 from importlib import import_module
 from typing import Any
 
@@ -87,6 +87,7 @@ def find_api(key: int, version: int) -> Api:
     return api
 
 
+@cache
 def api_of_message(message: type[tuple[Any, ...]]) -> Api:
     """Find the API that a message class belongs to.
 

@@ -31,6 +31,7 @@ from streambus_protocol.kafka._batches import UNKNOWN_MARKER_KEY, seal_record_ba
 from streambus_protocol.kafka._compression import decompress_records
 from streambus_protocol.kafka._record_batch import (
     APPEND_TIME,
+    CODEC_BITS,
     LENGTH_FROM,
     MAGIC,
     RECORD_BATCH_HEADER_BYTES,
@@ -51,6 +52,7 @@ if TYPE_CHECKING:
 SEAL = struct.Struct(">HI")
 """Kafka's attributes and CRC32C, between header and records."""
 RECORDS_FROM = BATCH_HEADER_BYTES + SEAL.size
+_SEALED_HEADER = struct.Struct(CHECKED_HEADER.format + SEAL.format[1:])
 
 
 def wrap_record_batch(batch: bytes | memoryview) -> bytes:
@@ -102,7 +104,10 @@ def wrap_produced_batch(
         return header, stored
     if header.last_offset_delta != header.record_count - 1:
         raise CorruptBatchError("the offsets of a produced batch have gaps")
-    records = decompress_records(header.codec, section, decompressed_bytes_max)
+    if header.attributes & CODEC_BITS or len(section) > decompressed_bytes_max:
+        records = decompress_records(header.codec, section, decompressed_bytes_max)
+    else:
+        records = stored[RECORDS_FROM:]
     largest_ms = header.base_timestamp_ms + check_records(records, header.record_count)
     if largest_ms == header.max_timestamp_ms or header.attributes & APPEND_TIME:
         return header, stored
@@ -142,27 +147,20 @@ def detach_record_batch(batch: bytes | memoryview) -> bytes:
 
 def _wrapped(header: RecordBatchHeader, section: memoryview) -> bytes:
     """Put StreamBus's header before Kafka's records."""
-    if not header.record_count:
+    (
+        base_offset, _, leader_epoch, _, crc, attributes, last_delta, base_ms, max_ms,
+        producer_id, producer_epoch, base_sequence, count,
+    ) = header  # fmt: skip
+    if not count:
         raise CorruptBatchError("a batch without records is not stored")
-    head = CHECKED_HEADER.pack(
-        RECORDS_FROM + len(section),
-        KAFKA_MAGIC,
-        header.codec,
-        header.flags,
-        header.record_count,
-        header.last_offset_delta,
-        0,
-        header.base_timestamp_ms,
-        header.max_timestamp_ms,
-        header.producer_id,
-        header.base_sequence,
-        header.producer_epoch,
-        0,
-    )
-    head += SEAL.pack(header.attributes, header.crc)
+    head = _SEALED_HEADER.pack(
+        RECORDS_FROM + len(section), KAFKA_MAGIC, attributes & CODEC_BITS, header.flags, count,
+        last_delta, 0, base_ms, max_ms, producer_id, base_sequence, producer_epoch, 0,
+        attributes, crc,
+    )  # fmt: skip
     checksum = xxh3_64(head)
     checksum.update(section)
-    prefix = PREFIX.pack(header.base_offset, header.leader_epoch, checksum.intdigest())
+    prefix = PREFIX.pack(base_offset, leader_epoch, checksum.intdigest())
     return b"".join((prefix, head, section))
 
 

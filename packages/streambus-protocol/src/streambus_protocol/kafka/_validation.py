@@ -1,7 +1,8 @@
 """Checks the records of a produced batch without copying a key or a value.
 
 Records of one size have their lengths at the same places. A run of them is checked a column at a
-time: one slice holds the same byte of each record. Other records are walked one by one.
+time: one slice holds the same byte of each record. Other records are walked one by one. Headers
+that repeat those of the record before are only compared.
 """
 
 from __future__ import annotations
@@ -59,7 +60,8 @@ def _walk(data: bytes, count: int) -> int | None:
     On None or an error, the caller falls back to ``decode_any``.
     """
     at = done = 0
-    largest, counted = _BELOW_ALL_DELTAS, -1  # counted: the latest delta of one byte, as it is sent
+    largest, counted = _BELOW_ALL_DELTAS, -1  # counted: the latest delta, as a zigzag number
+    headers = b"\0"  # the latest valid headers, with their count
     while count - done >= _RUN_MIN and (run := _run_at(data, at, done, count)):
         at, done, delta = run
         largest = max(largest, delta)
@@ -75,11 +77,15 @@ def _walk(data: bytes, count: int) -> int | None:
         stop = at + _LENGTHS[size]  # the record's last byte
         at += 3
         delta = data[at - 1]
-        if delta != counted:
-            if delta > 127:
+        if delta > 127:
+            if data[at] > 127:
                 delta, at = read_zigzag(data, at - 1)
+                delta = 2 * delta if delta >= 0 else ~(2 * delta)
             else:
-                counted, delta = delta, delta >> 1 ^ -(delta & 1)
+                delta += data[at] * 128 - 128
+                at += 1
+        if delta != counted:
+            counted, delta = delta, delta >> 1 ^ -(delta & 1)
             largest = delta if delta > largest else largest  # faster than a call of max
         size = data[at]
         if size > 127:
@@ -100,12 +106,30 @@ def _walk(data: bytes, count: int) -> int | None:
             at += 1
             size += data[at] * 128 - 128
         at += 1 + _LENGTHS[size]
-        if data[at]:
-            at = read_headers(data, at)[1] - 1
-        if at != stop:
-            return None
-        at += 1
+        if (at != stop or data[at]) and data[at : stop + 1] != headers:
+            if _skip_headers(data, at) != stop + 1:
+                return None
+            headers = data[at : stop + 1]
+        at = stop + 1
     return largest if at == len(data) else None
+
+
+def _skip_headers(data: bytes, at: int) -> int:
+    """Walk over a record's headers; return the position after them. Raises as `read_headers`."""
+    start, left = at, data[at]
+    at += 1
+    while left:
+        size = data[at]
+        if (left | size) & 129:  # negative, or 64 and more
+            return read_headers(data, start)[1]
+        at += 1 + (size >> 1)
+        size = data[at]
+        if size > 127:
+            at += 1
+            size += data[at] * 128 - 128
+        at += 1 + _LENGTHS[size]
+        left -= 2
+    return at
 
 
 def _skip_long_record(data: bytes, at: int, offset: int) -> tuple[int, int]:

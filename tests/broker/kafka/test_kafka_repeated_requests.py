@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from streambus_broker.embedded import EmbeddedBroker
-from streambus_broker.kafka.connection import KafkaConnection
 from streambus_broker.kafka.table import SERVED
 from streambus_client import Admin, Producer
 from streambus_protocol import Codec, ProducerStamp, kafka
@@ -48,17 +47,6 @@ class Setup:
         if isinstance(request, FetchRequest):
             return request._replace(topics=request.topics * 2)
         return request._replace(timeout_ms=request.timeout_ms - next(self._changes))
-
-    def fast_paths(self) -> list[Any]:
-        """The fast paths of the connected client. The general path replaces them."""
-        mine = self.client.socket.getsockname()
-        [found] = (
-            each
-            for each in list(self.broker.node.server.connections)
-            if isinstance(each, KafkaConnection)
-            and each.transport.get_extra_info("peername") == mine
-        )
-        return [path for path in list(found.fast_paths.values()) if path is not None]
 
     def producing(self, records: bytes, topic: str = "t", acks: int = 1) -> ProduceRequest:
         data = (PartitionProduceData(0, records),)
@@ -115,7 +103,7 @@ def fetched(response: Any) -> Any:
 
 
 @pytest.mark.parametrize("version", PRODUCE)
-def test_good_and_bad_batches_have_the_same_outcome_on_the_fast_path(
+def test_good_and_bad_batches_have_the_same_outcome_when_repeated(
     setup: Setup, other: KafkaClient, rng: random.Random, version: int
 ) -> None:
     setup.admin.create_topic("twin", partitions=1)
@@ -156,20 +144,6 @@ def test_repeated_fetches_are_answered_as_new_ones(
                 assert fetched(again) == fetched(other.ask(setup.unlike_any(request), version))
 
 
-@pytest.mark.parametrize(("produce", "fetch"), [(7, 11), (PRODUCE[-1], FETCH[-1])])
-def test_repeated_requests_stay_on_the_fast_path(setup: Setup, produce: int, fetch: int) -> None:
-    seen = []
-    for offset in range(6):
-        value = b"v" * 6**offset
-        answer = produced(setup.client.ask(setup.producing(batch(value)), produce))
-        records = fetched(setup.client.ask(setup.fetching(offset), fetch)).records
-        assert answer.base_offset == offset
-        assert kafka.decode_record_batch(records).values == [value]
-        seen.append(setup.fast_paths())
-    assert len(seen[1]) == 1
-    assert seen[1:] == [seen[1]] * 5
-
-
 def test_a_waiting_fetch_and_its_produce_are_answered_in_order(setup: Setup) -> None:
     for offset in range(4):
         setup.client.send(setup.fetching(offset, wait_ms=30_000), 12)
@@ -187,7 +161,6 @@ def test_recreated_topic_is_not_reached_by_its_old_id(setup: Setup) -> None:
     setup.admin.create_topic("t", partitions=1)
     for request, version, outcome in asked:
         assert outcome(setup.client.ask(request, version)).error_code == Code.UNKNOWN_TOPIC_ID
-    assert not setup.fast_paths()
 
 
 def test_a_topic_that_has_become_compacted_names_the_records_without_keys(setup: Setup) -> None:

@@ -1,0 +1,32 @@
+"""A request of a Kafka client, whose response waits for those of earlier requests."""
+
+from __future__ import annotations
+
+from streambus_broker.network.calls import Call
+
+
+class OrderedCall(Call):
+    """A request and its place in the order of responses.
+
+    Attributes:
+        frame: The response frame, once it is ready; empty if the client expects no response.
+        request_bytes: The size of the request.
+    """
+
+    __slots__ = ("frame", "request_bytes")
+    frame: bytes | None
+    request_bytes: int
+
+    @property
+    def size_bytes(self) -> int:
+        """Length of the request."""
+        return self.request_bytes
+
+    def deliver(self, frame: bytes) -> None:
+        """Queue the response; it is sent after those of earlier requests."""
+        self.frame = frame
+        connection = self.connection
+        connection.pending -= 1
+        dirty = connection.server.dirty
+        if not dirty or dirty[-1] is not connection:
+            dirty.append(connection)

@@ -1,0 +1,55 @@
+"""One timer for the timeouts of many requests, nearly all of which complete in time."""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING, Protocol
+
+if TYPE_CHECKING:
+    import asyncio
+
+_LATE_S_MAX = 0.02
+"""The least time between two searches for expired requests, and so the most that one is late."""
+
+
+class Expiring(Protocol):
+    """A request with a timeout."""
+
+    def expire(self) -> None:
+        """Complete the request, because its time is up."""
+
+
+class Deadlines:
+    """The deadlines of waiting requests. A timer for each would cost more than its append."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._due_s: dict[Expiring, float] = {}
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_s = math.inf
+
+    def add(self, request: Expiring, timeout_s: float) -> None:
+        """Expire a request after ``timeout_s``, unless it is removed first."""
+        due_s = self._due_s[request] = self._loop.time() + timeout_s
+        if due_s + _LATE_S_MAX < self._timer_s:
+            self._wake_at(due_s)
+
+    def remove(self, request: Expiring) -> None:
+        """Forget a request; do nothing if it has expired."""
+        self._due_s.pop(request, None)
+
+    def _wake_at(self, due_s: float) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer, self._timer_s = self._loop.call_at(due_s, self._expire), due_s
+
+    def _expire(self) -> None:
+        now_s = max(self._loop.time(), self._timer_s)  # timers are rounded
+        self._timer, self._timer_s = None, math.inf
+        try:
+            for request in [each for each, due_s in self._due_s.items() if due_s <= now_s]:
+                if self._due_s.pop(request, None) is not None:
+                    request.expire()
+        finally:
+            if self._due_s:
+                self._wake_at(max(min(self._due_s.values()), now_s + _LATE_S_MAX))
