@@ -33,7 +33,7 @@ _NOTES = {
     "AlterPartitionReassignments": "Requests are atomic.",
     "DescribeLogDirs": "One directory for each broker.",
     "ListConfigResources": "Topics and brokers.",
-    "Fetch": "Sessions (KIP-227) are declined, so each request names its partitions. Consumers"
+    "Fetch": "A fetch session (KIP-227) belongs to its connection. Consumers"
     " read from a replica in their rack (KIP-392).",
     "Metadata": "By name or by id. Each broker names itself as the controller: it accepts"
     " administrative requests.",

@@ -202,10 +202,8 @@ class KafkaSession(ConsumerSession):
         tags = wire.tags if leader is None else wire.leader_tags(leader)
         return b"".join((head, wire.length(len(records)), records, tags)), head + wire.no_records
 
-    def response(self, found: dict[Entry, Any], updates: dict[Entry, FetchResult]) -> bytes:
+    def response(self, found: dict[Entry, Any]) -> bytes:
         """Join the response, from its topics on."""
-        for entry, result in updates.items():
-            found[entry] = self.convert(entry, result)
         pieces, endpoints = self._arrange(found), self._converter.hints.endpoints
         pieces.append(
             self._wire.endpoint_tags(endpoints.values()) if endpoints else self._wire.tags

@@ -84,7 +84,7 @@ class ConsumerSession(WaitingSubscriber):
         self.committed = committed
         self.epoch = 0
         self.entries: dict[Entry, None] = {}
-        self.updates: dict[Entry, FetchResult] = {}
+        self.updates: dict[Entry, Any] = {}
         self.poll: Any = None
         self.timer: asyncio.TimerHandle | None = None
         self.timer_s = self.used_s = self.recheck_s = 0.0
@@ -98,11 +98,11 @@ class ConsumerSession(WaitingSubscriber):
         """Prepare for the `convert` calls of one response."""
 
     def convert(self, entry: Entry, result: FetchResult) -> Any:
-        """Put records or an error into the protocol's form; None if the response has no room."""
+        """Put a result into the protocol's form; None if its records do not fit."""
         raise NotImplementedError
 
-    def response(self, found: dict[Entry, Any], updates: dict[Entry, FetchResult]) -> Any:
-        """Build the message for the call's encoder, from converted results and new offsets."""
+    def response(self, found: dict[Entry, Any]) -> Any:
+        """Build the message for the call's encoder, from converted results."""
         raise NotImplementedError
 
     def begin_request(self, now_s: float) -> None:

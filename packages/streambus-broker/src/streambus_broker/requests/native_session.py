@@ -108,13 +108,13 @@ class NativeSession(ConsumerSession):
         """Results are already in the native form."""
         return result
 
-    def response(self, found: dict[Entry, Any], updates: dict[Entry, FetchResult]) -> FetchResponse:
+    def response(self, found: dict[Entry, Any]) -> FetchResponse:
         """Build the response, and remove the partitions that are not served here."""
         for entry in found:
             if entry.offsets is None:
                 self.remove(entry)
-        if updates or self.duplicates:
-            found.update(updates | self.duplicates)
+        if self.duplicates:
+            found.update(self.duplicates)
             self.duplicates.clear()
         if not self._is_kept:
             self.close()

@@ -22,7 +22,7 @@ from streambus_broker.partitions.consumer_sessions import NO_REPLICA
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Sequence
 
     from streambus_broker.network.calls import Call
     from streambus_broker.network.connection import Connection
@@ -37,6 +37,7 @@ if TYPE_CHECKING:
 
 _SLICE_S_MIN = 0.002
 _PAUSE_S = 0.003
+_NO_ROOM = -1  # not even for the first batch, which may exceed the limits
 _RESPONSE_BYTES = 4 * 1024 * 1024
 """Limits a response, unless the consumer's minimum needs more: it is copied without yielding."""
 _SHARE_BYTES_MIN = 128 * 1024
@@ -83,7 +84,7 @@ class Poll:
     )  # fmt: skip
     _found: dict[Entry, Any]
     _left_out: dict[Entry, None]
-    _unread: Iterator[Entry]
+    _unread: list[Entry]  # the next one is last
 
     def __init__(
         self,
@@ -115,14 +116,14 @@ class Poll:
         """End the wait: enough has arrived, a partition has moved, or the time is up."""
         if self._session.poll is self and self._session.wait is not None:
             self._end_wait()
-            self._deliver(self._proceed(_SLICE_S_MIN))
+            self._continue(_SLICE_S_MIN)
 
     def interrupt(self) -> None:
         """Respond now, without reading more records."""
         if self._session.wait is not None:
             self._end_wait()
-        self._room_bytes, self._is_final = -1, True
-        self._deliver(self._proceed(float("inf")))
+        self._room_bytes, self._is_final = _NO_ROOM, True
+        self._continue(float("inf"))
 
     def _begin(self, now_s: float, *, is_final: bool) -> None:
         """Take the due partitions. Later changes make them due again."""
@@ -135,23 +136,24 @@ class Poll:
         self._room_bytes = self._share_bytes = bytes_max
         if bytes_min <= 1 < len(session.due):  # shares might keep a backlog below the minimum
             self._share_bytes = max(bytes_max // len(session.due), _SHARE_BYTES_MIN)
-        self._unread, session.due = iter(session.due), {}
+        self._unread, session.due = [*reversed(session.due)], {}
         self._found, self._left_out, self._size_bytes = {}, {}, 0
         if self._call.withholds_records:
-            self._room_bytes = -1  # not even the first batch
+            self._room_bytes = _NO_ROOM
         self._is_final = is_final or node.closing
         session.begin_response()
 
     def _proceed(self, slice_s: float) -> Any:
         """Read for one slice; then yield, wait, or return the response's message."""
         node, session, found = self._node, self._session, self._found
-        tree_reads = node.store.tree_reads
-        if not self._read(slice_s):
-            now_s = node.steady_s()
-            has_writes = session.cache.has_recent_writes(node.store.tree.last_sequence, now_s)
-            pause_s = _PAUSE_S if has_writes and node.store.tree_reads > tree_reads else 0
-            node.loop.call_later(pause_s, self._resume, now_s + pause_s)
-            return None
+        if unread := self._unread:
+            tree_reads, stop_s = node.store.tree_reads, node.steady_s() + slice_s
+            self._read(unread.pop())
+            while unread:
+                if node.steady_s() >= stop_s:
+                    self._yield(has_read_tree=node.store.tree_reads > tree_reads)
+                    return None
+                self._read(unread.pop())
         missing_bytes = self._request.bytes_min - self._size_bytes
         # A wait would miss the changes that came between the slices.
         waits = missing_bytes > 0 and self._room_bytes > 0 and not (self._is_final or session.due)
@@ -164,51 +166,51 @@ class Poll:
             self._wait(missing_bytes)
             return None
         self._reader.record_bytes += self._size_bytes
-        updates, session.updates, session.poll = session.updates, {}, None
+        session.poll = None
         for entry in found:
             session.suspend(entry)
-            updates.pop(entry, None)
-        return session.response(found, updates)
+        for entry, update in session.updates.items():
+            found.setdefault(entry, update)
+        session.updates.clear()
+        return session.response(found)
 
-    def _read(self, slice_s: float) -> bool:
-        """Read partitions until the slice is over; return whether all are read."""
-        session, logs, steady_s = self._session, self._node.logs, self._node.steady_s
-        read_one, stop_s = self._reader.read_one, steady_s() + slice_s
-        for entry in self._unread:
-            wanted, room_bytes = entry.wanted, self._room_bytes
-            read_bytes = room_bytes if room_bytes < self._share_bytes else self._share_bytes
-            result = read_one(wanted, read_bytes, session, room_bytes >= 0)
-            error, _, end, start, batches, replica, next_offset = result
-            if error or replica != NO_REPLICA:
-                entry.offsets, self._is_final = None, True
-                self._found[entry] = session.convert(entry, result)
-                continue
-            log = logs[wanted[:2]]
-            if log is not entry.log:
-                session.subscribe(entry, log)
-            known, entry.offsets = entry.offsets, (end, start, log.high_watermark)
-            size_bytes = len(batches)
-            fits = not self._size_bytes or room_bytes >= size_bytes <= wanted[4]
-            if (
-                fits
-                and (batches or next_offset >= 0)
-                and (converted := session.convert(entry, result))
-            ):
-                self._found[entry] = converted
-                self._size_bytes += size_bytes
-                self._room_bytes -= size_bytes
-                if next_offset >= 0 or size_bytes >= wanted[4]:
-                    self._is_final = True
-            else:
-                if known != entry.offsets:
-                    session.updates[entry] = (0, None, end, start, b"", NO_REPLICA, -1)
-                if wanted[2] < end:
-                    self._left_out[entry] = None
-                    if batches:
-                        self._room_bytes = -1  # the response is full
-            if steady_s() >= stop_s:
-                return False
-        return True
+    def _read(self, entry: Entry) -> None:
+        """Read a partition, and file it as found, left out or idle."""
+        session, wanted, room_bytes = self._session, entry.wanted, self._room_bytes
+        read_bytes = room_bytes if room_bytes < self._share_bytes else self._share_bytes
+        result = self._reader.read_one(wanted, read_bytes, session, room_bytes >= 0)
+        error, _, end, start, batches, replica, next_offset = result
+        if error or replica != NO_REPLICA:
+            entry.offsets, self._is_final = None, True
+            self._found[entry] = session.convert(entry, result)
+            return
+        topic, partition, offset, _, bytes_max = wanted
+        log = self._node.logs[topic, partition]
+        if log is not entry.log:
+            session.subscribe(entry, log)
+        known, entry.offsets = entry.offsets, (end, start, log.high_watermark)
+        size_bytes = len(batches)
+        fits = not self._size_bytes or room_bytes >= size_bytes <= bytes_max
+        if fits and (batches or next_offset >= 0) and (converted := session.convert(entry, result)):
+            self._found[entry] = converted
+            self._size_bytes += size_bytes
+            self._room_bytes -= size_bytes
+            if next_offset >= 0 or size_bytes >= bytes_max:
+                self._is_final = True
+            return
+        if known != entry.offsets:
+            result = (0, None, end, start, b"", NO_REPLICA, -1)
+            session.updates[entry] = session.convert(entry, result)
+        if offset < end:
+            self._left_out[entry] = None
+            if batches:
+                self._room_bytes = _NO_ROOM
+
+    def _yield(self, *, has_read_tree: bool) -> None:
+        node, now_s = self._node, self._node.steady_s()
+        has_writes = self._session.cache.has_recent_writes(node.store.tree.last_sequence, now_s)
+        pause_s = _PAUSE_S if has_writes and has_read_tree else 0
+        node.loop.call_later(pause_s, self._resume, now_s + pause_s)
 
     def _resume(self, due_s: float) -> None:
         node, session = self._node, self._session
@@ -218,7 +220,7 @@ class Poll:
             self.interrupt()
         else:
             slice_s = min(max(node.steady_s() - due_s, _SLICE_S_MIN), TURN_S)
-            self._deliver(self._proceed(slice_s))
+            self._continue(slice_s)
         node.server.flush_dirty()
 
     def _wait(self, missing_bytes: int) -> None:
@@ -236,10 +238,20 @@ class Poll:
         session.wait = None
         self._begin(node.loop.time(), is_final=True)
 
-    def _deliver(self, response: Any) -> None:
-        assert self._later is not None
-        if response is not None:
-            self._later.respond(response)
+    def _continue(self, slice_s: float) -> None:
+        """Proceed with a deferred request, and send its response once that is ready."""
+        later = self._later
+        assert later is not None
+        try:
+            if not later.is_gone:
+                if (response := self._proceed(slice_s)) is not None:
+                    later.respond(response)
+                return
+        except Exception as error:  # noqa: BLE001 - one bad response must not affect others
+            self._node.server.unexpected(self._call.api, error)
+            self._call.connection.abort()
+        self._session.poll = None
+        later.drop()
 
 
 def _set_timer(node: Node, session: ConsumerSession, when_s: float) -> None:

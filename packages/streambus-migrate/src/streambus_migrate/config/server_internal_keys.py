@@ -150,7 +150,7 @@ def _replication() -> Rows:
         socket.connection.setup.timeout.max.ms""",
     )
     yield from not_needed(
-        "there are no fetch sessions; each fetch carries its offsets",
+        "fetch sessions are limited by their partitions: fetch_session_partitions_max",
         "max.incremental.fetch.session.cache.slots max.request.partition.size.limit",
     )
 
