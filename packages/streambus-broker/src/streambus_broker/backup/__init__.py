@@ -5,6 +5,7 @@
                ── then ──────────► manifest N: objects and restore points     `ledger`, `format`
 
     manifests ──► plan ──► IMPORT into an empty cluster, byte for byte        `plan`, `restore`
+    controller ── every day ─────► rewrite objects with expired records       `expiry`, `repack`
     controller ── every hour ────► restore into a scratch broker              `restore_test`
 
 Rules:

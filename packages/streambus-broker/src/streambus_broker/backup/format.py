@@ -24,7 +24,9 @@ OWNER = "owner"
 MANIFESTS = "manifests"
 VOLUMES = "volumes"
 HORIZONS = "horizons"
+PASSES = "passes"
 DATA = "data"
+REPACKED = "repacked"
 HEAD_BYTES = 24
 KEY_BYTES = 32
 _MAGIC = b"SBB1"
@@ -246,7 +248,7 @@ class Mark(NamedTuple):
 
     Attributes:
         number: The number of the first manifest.
-        time_ms: The newest restore point before it; 0 for none.
+        time_ms: The newest restore point before it; 0 for none. Each edition of a volume adds 1.
     """
 
     number: int
@@ -255,6 +257,10 @@ class Mark(NamedTuple):
     def name(self, folder: str) -> str:
         """The name of the object for this point."""
         return f"{folder}/{self.number:012}-{self.time_ms:014}"
+
+    def next_edition(self) -> Mark:
+        """The mark of the volume that replaces this one."""
+        return Mark(self.number, self.time_ms + 1)
 
     @classmethod
     def of(cls, name: str) -> Mark:
@@ -270,6 +276,19 @@ class Mark(NamedTuple):
         return cls(number, time_ms)
 
 
+def repacked_name(edition: Mark, unique: int) -> str:
+    """The name of a data object that is written for an edition of a volume."""
+    return f"{edition.name(REPACKED)}-{unique:016x}"
+
+
+def edition_of(name: str) -> Mark | None:
+    """The edition in a `repacked_name`; None for a foreign file."""
+    try:
+        return Mark.of(name.rpartition("-")[0])
+    except DamagedObjectError:
+        return None
+
+
 def manifest_name(number: int) -> str:
     """The name of a manifest's object."""
     return f"{MANIFESTS}/{number:012}"
@@ -282,8 +301,9 @@ def encode_manifest(manifest: Manifest) -> bytes:
 
 def encode_volume(manifests: Sequence[tuple[Manifest, bytes]]) -> bytes:
     """The body of a volume: manifests, each with its digest."""
-    rows = [[digest, *_row(manifest)] for manifest, digest in manifests]
-    return zlib.compress(msgpack.packb(rows), 1)
+    packer = msgpack.Packer()  # one call for all rows would hold the interpreter lock for long
+    rows = [packer.pack([digest, *_row(manifest)]) for manifest, digest in manifests]
+    return zlib.compress(packer.pack_array_header(len(rows)) + b"".join(rows), 1)
 
 
 def decode_volume(name: str, body: bytes | memoryview) -> list[tuple[Manifest, bytes]]:
@@ -293,7 +313,10 @@ def decode_volume(name: str, body: bytes | memoryview) -> list[tuple[Manifest, b
         DamagedObjectError: The body is malformed, or was written by a later release.
     """
     try:
-        rows = msgpack.unpackb(zlib.decompress(body), strict_map_key=False)
+        packed = zlib.decompress(body)
+        unpacker = msgpack.Unpacker(strict_map_key=False, max_buffer_size=len(packed))
+        unpacker.feed(packed)
+        rows = (unpacker.unpack() for _ in range(unpacker.read_array_header()))
         return [(_manifest(name, row), digest) for digest, *row in rows]
     except (TypeError, ValueError, zlib.error, msgpack.UnpackException) as exc:
         raise DamagedObjectError(name, f"is not a valid volume: {exc}") from exc

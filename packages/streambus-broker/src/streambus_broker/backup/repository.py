@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 import re
 from typing import TYPE_CHECKING
@@ -20,6 +21,7 @@ from streambus_broker.backup.format import (
     decode_volume,
     digest_of,
     encode_manifest,
+    encode_volume,
     manifest_name,
     unseal,
 )
@@ -27,7 +29,7 @@ from streambus_broker.errors import BackupError
 from streambus_client.inputs.text import read_text
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
     from streambus_broker.environment import ObjectStore
 
@@ -184,13 +186,20 @@ class Repository:
     # --- manifests -----------------------------------------------------------------------------
 
     async def marks(self, folder: str) -> list[Mark]:
-        """List the volumes or horizons, in order.
+        """List the newest mark of each number in a folder, in order; raises as `editions` does."""
+        return [each[-1] for each in (await self.editions(folder)).values()]
+
+    async def editions(self, folder: str) -> dict[int, list[Mark]]:
+        """List all marks in a folder by their numbers, in order.
 
         Raises:
             DamagedObjectError: The folder contains a foreign object.
             OSError: The store fails.
         """
-        return [Mark.of(name) for name in await self.store.names(folder)]
+        found: dict[int, list[Mark]] = {}
+        for mark in map(Mark.of, await self.store.names(folder)):
+            found.setdefault(mark.number, []).append(mark)
+        return found
 
     async def manifest_numbers(self, first: int) -> list[int]:
         """List the numbers of single manifests, starting at ``first``.
@@ -212,7 +221,16 @@ class Repository:
             OSError: The object is missing, or the store fails.
         """
         name = mark.name(VOLUMES)
-        return decode_volume(name, await self.read(name))
+        return await asyncio.to_thread(decode_volume, name, await self.read(name))
+
+    async def create_volume(self, mark: Mark, manifests: Sequence[tuple[Manifest, bytes]]) -> None:
+        """Store a volume, unless an earlier attempt or another controller has stored it.
+
+        Raises:
+            OSError: The store fails.
+        """
+        with contextlib.suppress(FileExistsError):
+            await self.create(mark.name(VOLUMES), await asyncio.to_thread(encode_volume, manifests))
 
     async def read_manifest(self, number: int) -> tuple[Manifest, bytes]:
         """Return a manifest and its digest.

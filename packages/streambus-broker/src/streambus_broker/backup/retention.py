@@ -9,6 +9,8 @@ Every step may be interrupted and is repeated by the next round:
 3. An object is deleted if no restore point from the horizon on needs any of its pieces. Each piece
    is then below the log's start, or its partition is gone. A volume is deleted after all of its
    objects, unless it voids pieces of an earlier volume.
+4. A pass of `repack` replaces the objects that are needed only in part, and leaves a marker when it
+   ends. A day later the replaced objects are deleted, then the marker, and the next pass begins.
 """
 
 from __future__ import annotations
@@ -18,18 +20,20 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.backup.format import (
     HORIZONS,
+    PASSES,
+    REPACKED,
     STANDING_EVERY,
     VOLUMES,
     Checkpoint,
     Mark,
-    encode_volume,
+    edition_of,
     manifest_name,
 )
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
     from streambus_broker.backup.repository import Repository
-    from streambus_protocol import SavedObject
+    from streambus_protocol import SavedObject, SavedPiece
 
 GRACE_MS = 24 * 60 * 60 * 1000
 """How long a restore that is in progress has to finish before expired data is deleted."""
@@ -40,16 +44,19 @@ _SWEPT = 50
 
 
 def is_needed(saved: SavedObject, standing: Checkpoint) -> bool:
-    """Whether a restore point after a checkpoint needs a piece of an object.
+    """Whether a restore point after a checkpoint needs a piece of an object."""
+    return any(is_piece_needed(piece, standing) for piece in saved.pieces)
+
+
+def is_piece_needed(piece: SavedPiece, standing: Checkpoint) -> bool:
+    """Whether a restore point after a checkpoint needs a piece.
 
     A new partition has saved pieces before a restore point names it. All of them are needed.
     """
-    return any(
-        piece.next_offset > standing.ends[piece.partition_id].start_offset
-        if piece.partition_id in standing.ends
-        else piece.partition_id in standing.saved
-        for piece in saved.pieces
-    )
+    end = standing.ends.get(piece.partition_id)
+    if end is None:
+        return piece.partition_id in standing.saved
+    return piece.next_offset > end.start_offset
 
 
 async def fold(repository: Repository) -> None:
@@ -66,8 +73,7 @@ async def fold(repository: Repository) -> None:
         found = [await repository.read_manifest(first + each) for each in range(STANDING_EVERY)]
         standing = found[0][0].standing
         mark = Mark(first, max(0, standing.last_ms) if standing else 0)
-        with contextlib.suppress(FileExistsError):  # an earlier attempt created this volume
-            await repository.create(mark.name(VOLUMES), encode_volume(found))
+        await repository.create_volume(mark, found)
         volumes.append(mark)
         first += STANDING_EVERY
     if len(volumes) > _SINGLE_VOLUMES:
@@ -100,12 +106,13 @@ async def let_go(repository: Repository, before_ms: int, swept: int = 0) -> Rete
         DamagedObjectError: A volume is corrupt.
         OSError: The store fails.
     """
-    volumes = await repository.marks(VOLUMES)
+    editions = await repository.editions(VOLUMES)
+    volumes = [each[-1] for each in editions.values()]
     old = [each for each in volumes if 0 < each.time_ms <= before_ms - GRACE_MS]
     if not old:
         return RetentionResult(0, -1)
-    horizon = old[-1]
     known = await repository.marks(HORIZONS)
+    horizon = max([old[-1], *known])  # a longer retention period brings nothing back
     if not known or known[-1].number < horizon.number:
         with contextlib.suppress(FileExistsError):  # an earlier attempt created this marker
             await repository.create(horizon.name(HORIZONS), b"")
@@ -122,6 +129,50 @@ async def let_go(repository: Repository, before_ms: int, swept: int = 0) -> Rete
         dead = [each.name for each in objects if not is_needed(each, standing)]
         await repository.store.delete(dead)
         voids = volume != volumes[0] and any(each.anew for each in manifests)
-        if len(dead) == len(objects) and not voids:
+        if len(dead) == len(objects) and not voids and editions[volume.number] == [volume]:
             await repository.store.delete([volume.name(VOLUMES)])
     return RetentionResult(chosen[-1].number if chosen else 0, first_ms)
+
+
+async def delete_superseded(repository: Repository, now_ms: int) -> Mark | None:
+    """Delete old editions and their objects, `GRACE_MS` after the pass that has replaced them.
+
+    Returns:
+        The horizon if the next pass is due, otherwise None.
+
+    Raises:
+        DamagedObjectError: A volume is corrupt.
+        OSError: The store fails.
+    """
+    passes = await repository.store.names(PASSES)
+    if any(now_ms < Mark.of(each).time_ms + GRACE_MS for each in passes):
+        return None
+    if passes:
+        copies: dict[int, dict[str, Mark]] = {}
+        for name in await repository.store.names(REPACKED):
+            if edition := edition_of(name):
+                copies.setdefault(edition.number, {})[name] = edition
+        editions = await repository.editions(VOLUMES)
+        for number, its_editions in editions.items():
+            if len(its_editions) > 1 or number in copies:
+                await _delete_unlisted(repository, its_editions, copies.pop(number, {}))
+        await repository.store.delete([name for each in copies.values() for name in each])
+        await repository.store.delete(passes)
+    return max(await repository.marks(HORIZONS), default=None)
+
+
+async def _delete_unlisted(
+    repository: Repository, editions: list[Mark], copies: dict[str, Mark]
+) -> None:
+    """Delete all of a volume but its newest edition, and the copies for an unfinished edition."""
+
+    async def names_in(edition: Mark) -> set[str]:
+        manifests = await repository.read_volume(edition)
+        return {saved.name for each, _ in manifests for saved in each.objects}
+
+    *old, newest = editions
+    names = {name for name, edition in copies.items() if edition <= newest}
+    for edition in old:
+        names |= await names_in(edition)
+    await repository.store.delete(sorted(names - await names_in(newest)))
+    await repository.store.delete([each.name(VOLUMES) for each in old])

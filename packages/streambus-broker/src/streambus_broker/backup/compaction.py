@@ -1,0 +1,144 @@
+"""Applies to saved logs the compaction that the cluster had ordered before the horizon.
+
+The saved logs hold the cluster's own compaction marks (`log.compaction`). A restored cluster would
+apply the newest one at once, so no restore point needs the records that it removes.
+
+Each log is read three times, in order: for its marks and transactions, for its keys, and to remove
+records. A tombstone stays until an earlier pass has removed all older records of its key. So no
+mixture of the editions before and after a pass resurrects a key.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+import threading
+from typing import TYPE_CHECKING
+
+from streambus_broker.log.compaction import NO_MARK, is_control, read_mark
+from streambus_broker.log.compaction_filter import thinned
+from streambus_broker.log.transactions import TRANSACTIONAL, PartitionTransactions, is_marker
+from streambus_protocol import decode_columns, iterate_batches
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from streambus_protocol import BatchHeader
+
+_CREATE = """
+    PRAGMA journal_mode = OFF;
+    PRAGMA synchronous = OFF;
+    CREATE TABLE keys (log, key, first, last, PRIMARY KEY (log, key)) WITHOUT ROWID;
+"""
+_ADD = (
+    "INSERT INTO keys VALUES (?, ?, ?, ?)"
+    " ON CONFLICT (log, key) DO UPDATE SET last = max(last, excluded.last)"
+)
+_FIND = "SELECT first, last FROM keys WHERE log = ? AND key = ?"
+
+
+class KeyIndex:
+    """The first and last offset of each key, in a scratch file: all keys may not fit into memory.
+
+    Thread-safe. SQLite releases the interpreter lock for each row, so the event loop keeps running.
+
+    Args:
+        path: A file that does not exist, or ``:memory:``.
+    """
+
+    def __init__(self, path: str) -> None:
+        self._lock = threading.Lock()
+        self._database = sqlite3.connect(path, check_same_thread=False)
+        self._database.executescript(_CREATE)
+
+    def add(self, partition_id: int, records: Iterable[tuple[bytes | None, int]]) -> None:
+        """Add keys with their offsets, in log order."""
+        rows = ((partition_id, key, offset, offset) for key, offset in records if key is not None)
+        with self._lock:
+            self._database.executemany(_ADD, rows)
+
+    def offsets(self, partition_id: int, key: bytes) -> tuple[int, int]:
+        """The first and last offset of a key that was added."""
+        with self._lock:
+            first, last = self._database.execute(_FIND, (partition_id, key)).fetchone()
+        return first, last
+
+    def close(self) -> None:
+        """Close the file."""
+        with self._lock:
+            self._database.close()
+
+
+class SavedLog:
+    """The compaction of one partition. Each method raises `BatchError` for a corrupt batch.
+
+    Args:
+        partition_id: The partition.
+        end_offset: Its end at the horizon; some restore points lack the later marks.
+        index: Stores its keys.
+    """
+
+    def __init__(self, partition_id: int, end_offset: int, index: KeyIndex) -> None:
+        self._partition_id = partition_id
+        self._end_offset = end_offset
+        self._index = index
+        self._mark = NO_MARK
+        self._transactions = PartitionTransactions()
+        self._needed_markers: set[int] = set()
+
+    @property
+    def clean_to(self) -> int:
+        """The offset below which records may be removed; final after `find_marks`."""
+        return min(self._mark.clean_to, self._transactions.stable_offset(self._end_offset))
+
+    def find_marks(self, batches: memoryview) -> None:
+        """Note the marks and transactions of the next piece."""
+        for header, batch in iterate_batches(batches):
+            if header.next_offset > self._end_offset:
+                break
+            if is_marker(header):
+                if header.producer_id in self._transactions.open:
+                    self._needed_markers.add(header.base_offset)
+                self._transactions.ended(header, header.base_offset)
+            elif is_control(header):
+                self._mark = found[0] if (found := read_mark(batch)) else self._mark
+            elif header.flags & TRANSACTIONAL:
+                self._transactions.wrote(header.producer_id, header.base_offset)
+
+    def find_keys(self, batches: memoryview) -> None:
+        """Index the committed records of the next piece."""
+        for header, batch in iterate_batches(batches):
+            if header.next_offset > self.clean_to:
+                break
+            if not is_control(header) and not self._is_aborted(header):
+                columns = decode_columns(batch)
+                if columns.keys is not None:
+                    records = zip(columns.keys, columns.offsets, strict=True)
+                    self._index.add(self._partition_id, records)
+
+    def compacted(self, batches: memoryview) -> bytes:
+        """Return a piece without its obsolete records."""
+        return b"".join(self._compacted(*each) for each in iterate_batches(batches))
+
+    def _compacted(self, header: BatchHeader, batch: memoryview) -> bytes | memoryview:
+        if header.next_offset > self.clean_to or header.base_offset in self._needed_markers:
+            return batch
+        if is_control(header) or self._is_aborted(header):
+            return b""
+        columns = decode_columns(batch)
+        kept = list(map(self._stays, columns.keys or (), columns.values, columns.offsets))
+        if all(kept):
+            return batch
+        plain = header._replace(flags=header.flags & ~TRANSACTIONAL)
+        return thinned(columns._replace(header=plain), kept) or b""
+
+    def _stays(self, key: bytes | None, value: object, offset: int) -> bool:
+        if key is None:
+            return True
+        first, last = self._index.offsets(self._partition_id, key)
+        is_spent = value is None and offset == first and offset < self._mark.forget_to
+        return offset == last and not is_spent
+
+    def _is_aborted(self, header: BatchHeader) -> bool:
+        return bool(header.flags & TRANSACTIONAL) and self._transactions.is_aborted(
+            header.producer_id, header.base_offset
+        )

@@ -1,0 +1,85 @@
+"""The controller's job that removes expired data from a backup."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from typing import TYPE_CHECKING
+
+from streambus_broker.backup.format import PASSES, Mark
+from streambus_broker.backup.retention import delete_superseded, let_go
+from streambus_broker.errors import BackupError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from streambus_broker.backup.repository import Repository
+    from streambus_broker.partitions.node import Node
+
+
+class _StoppedError(Exception):
+    """This broker is no longer the controller, or the backup's settings have changed."""
+
+
+class Expiry:
+    """Deletes and repacks the objects of a backup that has a retention period.
+
+    Args:
+        node: This broker.
+        is_controller: Whether this broker is the controller now.
+        is_real: Whether the data directory is on a real disk.
+    """
+
+    def __init__(self, node: Node, is_controller: Callable[[], bool], *, is_real: bool) -> None:
+        self._node = node
+        self._is_controller = is_controller
+        self._scratch = os.path.join(node.config.data_dir, "backup-keys") if is_real else None
+        self._swept = 0
+
+    def clear(self) -> None:
+        """Delete the scratch file: after a pass, and at startup in case of a crash."""
+        if self._scratch is not None:
+            with contextlib.suppress(FileNotFoundError):
+                os.unlink(self._scratch)
+
+    async def delete(self, repository: Repository, before_ms: int) -> int:
+        """Run a round of `let_go`; return the first restore point that is kept, or -1."""
+        self._swept, first_ms = await let_go(repository, before_ms, self._swept)
+        return first_ms
+
+    async def repack_if_due(self, repository: Repository, now_ms: int) -> None:
+        """Delete the objects that the last pass has replaced, and run the next pass.
+
+        Raises:
+            BackupError: Some objects are damaged; all others were repacked.
+            DamagedObjectError, OSError: The pass has failed; the next call repeats it.
+        """
+        horizon = await delete_superseded(repository, now_ms)
+        if horizon is None:
+            return
+        from streambus_broker.backup.compaction import KeyIndex  # loads SQLite
+        from streambus_broker.backup.repack import Repacker
+
+        node, backup, began_s = self._node, self._node.state.backup, self._node.steady_s()
+
+        async def pace(size_bytes: int) -> None:
+            if backup is None or node.state.backup != backup or not self._is_controller():
+                raise _StoppedError
+            limit = backup.throttle_bytes_per_s
+            await asyncio.sleep(size_bytes / limit if limit > 0 else 0)
+
+        repacker = Repacker(repository, node.random, pace)
+        try:
+            with contextlib.closing(KeyIndex(self._scratch or ":memory:")) as index:
+                await repacker.run(horizon, lambda each: node.topic_settings(each).compacts, index)
+        except _StoppedError:
+            return
+        finally:
+            self.clear()
+        ended = Mark(horizon.number, now_ms + int((node.steady_s() - began_s) * 1000))
+        await repository.create(ended.name(PASSES), b"")
+        if repacker.damage:
+            name, problem = min(repacker.damage.items())
+            remedy = "`streambus backup verify` lists all damaged objects"
+            raise BackupError(repository.url, f"cannot repack {name}: {problem}", remedy)

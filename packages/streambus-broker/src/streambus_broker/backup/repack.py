@@ -1,0 +1,239 @@
+"""Rewrites the objects before the horizon that mix needed records with obsolete ones.
+
+A *pass* copies the needed records of such objects into new ones, and lists these in a new *edition*
+of their volume. Readers use the newest edition. `retention.delete_superseded` deletes the others.
+
+Rules:
+    1. An edition is created after its objects, and only if its name is free. So a crash or a second
+       controller leaves at most unlisted objects.
+    2. Each edition serves every restore point from the horizon on.
+    3. The pieces of a partition keep their order, and stay contiguous even if they become empty.
+    4. Compacted partitions get objects of their own, because every pass reads them.
+    5. A damaged object stays listed, and delays only the compaction of its own partitions.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from typing import TYPE_CHECKING
+
+from streambus_broker.backup.compaction import SavedLog
+from streambus_broker.backup.format import VOLUMES, DamagedObjectError, repacked_name
+from streambus_broker.backup.retention import is_piece_needed
+from streambus_broker.controller.state import ClusterState
+from streambus_protocol import SavedObject, iterate_batches
+from streambus_protocol.errors import ProtocolError
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Iterator
+    from random import Random
+
+    from streambus_broker.backup.compaction import KeyIndex
+    from streambus_broker.backup.format import Checkpoint, Manifest, Mark
+    from streambus_broker.backup.repository import Repository
+    from streambus_broker.controller.records import TopicRecord
+    from streambus_protocol import SavedPiece
+
+    Content = tuple[SavedPiece, bytes]
+
+_OBJECT_BYTES = 4 * 1024 * 1024
+"""A new object is stored once it has reached this size."""
+
+
+class Repacker:
+    """One pass over the volumes before the horizon.
+
+    Args:
+        repository: The backup repository.
+        random: Names the new objects.
+        pace: Awaited with the size of each object before it is read; may raise to end the pass.
+
+    Attributes:
+        damage: A message for each object that could not be read, by name.
+    """
+
+    def __init__(
+        self, repository: Repository, random: Random, pace: Callable[[int], Awaitable[None]]
+    ) -> None:
+        self.damage: dict[str, str] = {}
+        self._repository = repository
+        self._random = random
+        self._pace = pace
+        self._standing: Checkpoint
+        self._void_before: dict[int, int] = {}  # by partition: the number of a manifest
+        self._compacted: dict[int, SavedLog] = {}
+
+    async def run(
+        self, horizon: Mark, compacts: Callable[[TopicRecord], bool], index: KeyIndex
+    ) -> None:
+        """Create a new edition of each volume that lists obsolete records.
+
+        Raises:
+            DamagedObjectError: A volume is corrupt.
+            OSError: The store fails.
+        """
+        standing = (await self._repository.read_volume(horizon))[0][0].standing
+        assert standing is not None, "a volume begins with a checkpoint"
+        self._standing = standing
+        volumes = [each for each in await self._repository.marks(VOLUMES) if each < horizon]
+        for volume in volumes:
+            for manifest, _ in await self._repository.read_volume(volume):
+                self._void_before.update(dict.fromkeys(manifest.anew, manifest.number))
+        state = ClusterState()
+        state.load(standing.state)
+        unlisted = dict(standing.ends)
+        for topic in state.topics.values():
+            is_compacted = compacts(topic)
+            for key in (each.partition_id for each in topic.partitions):
+                if (end := unlisted.pop(key, None)) and is_compacted:
+                    self._compacted[key] = SavedLog(key, end.end_offset, index)
+        # The checkpoints of a backup that is never idle still name deleted partitions.
+        deleted = filter(state.cluster.gave_out, unlisted)
+        self._void_before.update(dict.fromkeys(deleted, horizon.number))
+        for visit in (SavedLog.find_marks, SavedLog.find_keys):
+            for volume in volumes if self._compacted else ():
+                await self._scan(volume, visit)
+        for volume in volumes:
+            await self._repack(volume)
+
+    def _needed(self, manifest: Manifest) -> Iterator[SavedObject]:
+        """A manifest's needed objects, each with only its needed pieces."""
+        for saved in manifest.objects:
+            pieces = tuple(
+                piece
+                for piece in saved.pieces
+                if manifest.number >= self._void_before.get(piece.partition_id, 0)
+                and is_piece_needed(piece, self._standing)
+            )
+            if pieces:
+                yield saved._replace(pieces=pieces)
+
+    async def _read(self, saved: SavedObject) -> list[tuple[SavedPiece, memoryview]]:
+        await self._pace(saved.size_bytes)
+        body = memoryview(await self._repository.read(saved.name, saved.digest))
+        return [(each, body[each.position :][: each.length]) for each in saved.pieces]
+
+    @contextlib.contextmanager
+    def _noting_damage(self, saved: SavedObject) -> Iterator[None]:
+        try:
+            yield
+        except (DamagedObjectError, FileNotFoundError, ProtocolError) as error:
+            self.damage[saved.name] = str(error)
+            for piece in saved.pieces:
+                self._compacted.pop(piece.partition_id, None)
+
+    async def _scan(self, volume: Mark, visit: Callable[[SavedLog, memoryview], None]) -> None:
+        """Visit the pieces of compacted partitions."""
+        for manifest, _ in await self._repository.read_volume(volume):
+            await self._pace(0)
+            for saved in filter(self._has_compacted, self._needed(manifest)):
+                with self._noting_damage(saved):
+                    for piece, batches in await self._read(saved):
+                        if log := self._compacted.get(piece.partition_id):
+                            await asyncio.to_thread(visit, log, batches)
+
+    def _has_compacted(self, saved: SavedObject) -> bool:
+        return any(each.length and each.partition_id in self._compacted for each in saved.pieces)
+
+    async def _repack(self, volume: Mark) -> None:
+        manifests = await self._repository.read_volume(volume)
+        edition = _Edition(self._repository, volume.next_edition(), self._random)
+        for manifest, _ in manifests:
+            await self._pace(0)
+            for saved in self._needed(manifest):
+                contents = None
+                with self._noting_damage(saved):
+                    contents = await self._remainder(saved)
+                if contents is None:
+                    await edition.keep(saved)
+                for piece, batches in contents or ():
+                    is_compacted = piece.partition_id in self._compacted
+                    await edition.add(piece, batches, is_compacted=is_compacted)
+        await edition.finish(manifests)
+
+    async def _remainder(self, saved: SavedObject) -> list[Content] | None:
+        """The needed batches of an object; None if it can stay as it is."""
+        is_mixed = sum(each.length for each in saved.pieces) < saved.size_bytes or (
+            len({each.partition_id in self._compacted for each in saved.pieces}) > 1
+        )
+        is_cut = any(each.base_offset < self._start_of(each) for each in saved.pieces)
+        if not (is_mixed or is_cut or self._has_compacted(saved)):
+            return None
+        before = await self._read(saved)
+        after = await asyncio.to_thread(lambda: [self._reduced(*each) for each in before])
+        is_same = all(old[1].tobytes() == new[1] for old, new in zip(before, after, strict=True))
+        return None if is_same and not is_mixed else after
+
+    def _start_of(self, piece: SavedPiece) -> int:
+        end = self._standing.ends.get(piece.partition_id)
+        return 0 if end is None else end.start_offset
+
+    def _reduced(self, piece: SavedPiece, batches: memoryview) -> Content:
+        """Remove the batches below the log's start, and the records that were compacted away."""
+        start, position = self._start_of(piece), 0
+        for header, batch in iterate_batches(batches):
+            if header.next_offset > start:
+                break
+            piece, position = piece._replace(base_offset=header.next_offset), position + len(batch)
+        log = self._compacted.get(piece.partition_id)
+        return piece, log.compacted(batches[position:]) if log else bytes(batches[position:])
+
+
+class _Edition:
+    """Builds the next edition of a volume from unchanged objects and copied pieces."""
+
+    def __init__(self, repository: Repository, mark: Mark, random: Random) -> None:
+        self._repository = repository
+        self._mark = mark
+        self._random = random
+        self._objects: list[SavedObject] = []
+        # The pieces that are not stored yet, by partition; the outer key is `is_compacted`.
+        self._waiting: dict[bool, dict[int, tuple[SavedPiece, bytearray]]] = {True: {}, False: {}}
+        self._waiting_bytes = 0
+
+    async def keep(self, saved: SavedObject) -> None:
+        """List an existing object."""
+        keys = {each.partition_id for each in saved.pieces}
+        if any(keys & pieces.keys() for pieces in self._waiting.values()):
+            await self._flush()
+        self._objects.append(saved)
+
+    async def add(self, piece: SavedPiece, batches: bytes, *, is_compacted: bool) -> None:
+        """Copy a piece; it is joined to the piece before it if possible."""
+        key, pieces = piece.partition_id, self._waiting[is_compacted]
+        is_apart = key in pieces and pieces[key][0].next_offset != piece.base_offset
+        is_full = self._waiting_bytes >= _OBJECT_BYTES
+        if is_apart or is_full or key in self._waiting[not is_compacted]:
+            await self._flush()
+        first, joined = pieces.get(key, (piece, bytearray()))
+        joined += batches
+        pieces[key] = piece._replace(base_offset=first.base_offset), joined
+        self._waiting_bytes += len(batches)
+
+    async def _flush(self) -> None:
+        for pieces in filter(None, self._waiting.values()):
+            placed, size_bytes = [], 0
+            for piece, batches in pieces.values():
+                placed.append(piece._replace(position=size_bytes, length=len(batches)))
+                size_bytes += len(batches)
+            name = repacked_name(self._mark, self._random.getrandbits(64))
+            body = b"".join(batches for _, batches in pieces.values())
+            pieces.clear()
+            digest = await self._repository.create(name, body)
+            self._objects.append(SavedObject(name, size_bytes, digest, tuple(placed)))
+        self._waiting_bytes = 0
+
+    async def finish(self, manifests: list[tuple[Manifest, bytes]]) -> None:
+        """Store the edition, unless it equals the one with these manifests.
+
+        Its last manifest lists all objects, so that the volume voids none of them.
+        """
+        await self._flush()
+        if self._objects == [saved for each, _ in manifests for saved in each.objects]:
+            return
+        *rest, (last, digest) = (
+            (each._replace(objects=(), moments=()), its_digest) for each, its_digest in manifests
+        )
+        last = last._replace(objects=tuple(self._objects))
+        await self._repository.create_volume(self._mark, [*rest, (last, digest)])

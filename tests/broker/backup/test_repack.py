@@ -1,0 +1,214 @@
+"""Obsolete records leave shared objects, and each kept restore point stays restorable."""
+
+import asyncio
+import contextlib
+from random import Random
+
+import pytest
+
+from streambus_broker.backup.compaction import KeyIndex
+from streambus_broker.backup.format import (
+    DATA,
+    PASSES,
+    REPACKED,
+    STANDING_EVERY,
+    VOLUMES,
+    Mark,
+)
+from streambus_broker.backup.ledger import Leader, Ledger
+from streambus_broker.backup.reader import read_planner, verify
+from streambus_broker.backup.repack import Repacker
+from streambus_broker.backup.repository import Repository
+from streambus_broker.backup.retention import GRACE_MS, delete_superseded, fold, let_go
+from streambus_broker.controller.records import PartitionRecord, TopicRecord
+from streambus_broker.controller.state import ClusterState
+from streambus_broker.log import compaction
+from streambus_broker.log.transactions import TRANSACTIONAL, encode_marker
+from streambus_broker.testing import SimulatedBucket
+from streambus_protocol import (
+    EpochStart,
+    PartitionEnds,
+    ProducerStamp,
+    SavedObject,
+    SavedPiece,
+    decode_columns,
+    encode_batch,
+    iterate_batches,
+    read_batch_header,
+    stamp_batch,
+)
+
+KEPT, EXPIRING, DELETED, TRUNCATED, TABLE = range(1, 6)
+HORIZON, STEPS = 2 * STANDING_EVERY, 3 * STANDING_EVERY
+
+
+def batch(*records, transaction=None):
+    keys, values = map(list, zip(*records, strict=True))
+    if transaction is None:
+        return encode_batch(values, keys, base_timestamp_ms=0)
+    stamp = ProducerStamp(transaction, 0, 0)
+    return encode_batch(values, keys, base_timestamp_ms=0, flags=TRANSACTIONAL, producer=stamp)
+
+
+def plain(*values):
+    return [batch((None, value)) for value in values]
+
+
+def mark(clean_to, forget_to):
+    return compaction.encode_mark(compaction.Mark(-1, clean_to, forget_to, ()), b"", 0)
+
+
+WRITES = {
+    1: {
+        KEPT: plain(b"kept 1"),
+        EXPIRING: plain(b"OBSOLETE expired"),
+        DELETED: plain(b"OBSOLETE deleted"),
+        TRUNCATED: plain(b"OBSOLETE truncated"),
+        TABLE: [batch((b"a", b"OBSOLETE a"), (b"b", b"b"), (b"OBSOLETE key", b"x"), (b"d", b"y"))],
+    },
+    2: {KEPT: plain(b"kept 2")},
+    3: {KEPT: plain(b"kept 3"), EXPIRING: plain(b"OBSOLETE expired", b"young")},
+    4: {TABLE: [batch((b"b", b"OBSOLETE aborted"), transaction=7)]},
+    5: {TABLE: [batch((b"a", b"a"), (b"c", b"OBSOLETE c"), transaction=8)]},
+    130: {TABLE: [encode_marker(each, 0, 0, commit=each == 8, reused=False) for each in (7, 8)]},
+    131: {TABLE: [batch((b"OBSOLETE key", None), (b"c", b"c"), (b"d", None))]},
+    132: {TABLE: [batch((b"c", b"dirty c")), mark(12, 10)], KEPT: plain(b"kept 4")},
+    140: {TRUNCATED: plain(b"rewritten")},
+    300: {TABLE: [batch((b"a", b"late a")), mark(15, 15)]},
+}
+AT_HORIZON = {
+    KEPT: [b"kept 1", b"kept 2", b"kept 3", b"kept 4"],
+    EXPIRING: [b"young"],
+    TRUNCATED: [b"rewritten"],
+    TABLE: [b"b", b"a", b"c", None, b"dirty c"],
+}
+
+
+async def write(place):
+    """Save a manifest with one restore point for each step."""
+    ledger, ends = Ledger(), dict.fromkeys(range(1, 6), 0)
+    for step in range(STEPS):
+        if step == 140:
+            ends[TRUNCATED] = 0
+            del ends[DELETED]
+        epochs = {key: int(key == TRUNCATED and step >= 140) for key in ends}
+        body, pieces = b"", []
+        for key, batches in WRITES.get(step, {}).items():
+            first, at = ends[key], len(body)
+            for each in batches:
+                body += stamp_batch(each, ends[key], epochs[key])
+                ends[key] += read_batch_header(each).record_count
+            pieces.append(SavedPiece(key, first, ends[key], at, len(body) - at, epochs[key]))
+        for key, end in ends.items():
+            start, epoch = 2 * (key == EXPIRING and step >= 140), epochs[key]
+            ledger.observe([PartitionEnds(key, epoch, start, end, end, (EpochStart(epoch, 0),))])
+        topics = {
+            str(key): TopicRecord(str(key), bytes(16), (PartitionRecord(key, (1,), 1, 0, (1,)),))
+            for key in ends
+        }
+        leaders = {key: Leader(1, epoch) for key, epoch in epochs.items()}
+        assert ledger.note(time_of(step), ClusterState(topics=topics).encode(), leaders)
+        objects, name = (), f"{DATA}/{step}"
+        if pieces:
+            objects = (SavedObject(name, len(body), await place.create(name, body), tuple(pieces)),)
+        manifest = ledger.draft(objects)
+        ledger.created(manifest, await place.create_manifest(manifest))
+    await fold(place)
+    await let_go(place, time_of(STEPS) + GRACE_MS)
+
+
+def time_of(step):
+    return (step + 1) * 60_000
+
+
+def repository(objects, seed=0):
+    bucket = SimulatedBucket(Random(seed))
+    bucket.answers_s, bucket.objects = 0, objects
+    return Repository("s3://b", bucket, None)
+
+
+@pytest.fixture(scope="module")
+def written():
+    objects = {}
+    asyncio.run(write(repository(objects)))
+    return objects
+
+
+async def run_pass(place, day, random):
+    horizon = await delete_superseded(place, int(day * GRACE_MS))
+    repacker = Repacker(place, random, lambda _: asyncio.sleep(0))
+    if horizon is not None:
+        with contextlib.closing(KeyIndex(":memory:")) as index:
+            await repacker.run(horizon, lambda topic: topic.name == str(TABLE), index)
+        await place.create(Mark(horizon.number, day * GRACE_MS).name(PASSES), b"")
+    return repacker.damage
+
+
+async def plan_at(place, step):
+    return (await read_planner(place, time_of(step))).plan()
+
+
+async def values(place, plan):
+    found = {}
+    for saved in plan.objects:
+        body = await place.read(saved.name, saved.digest)
+        for piece in saved.pieces:
+            for header, each in iterate_batches(body[piece.position :][: piece.length]):
+                if not compaction.is_control(header):
+                    found.setdefault(piece.partition_id, []).extend(decode_columns(each).values)
+    return found
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_obsolete_records_go_despite_failures_and_a_second_controller(written, seed):
+    objects, random = dict(written), Random(seed)
+    place, failing = repository(objects), repository(objects, seed)
+    failing.store.failing = 0.04
+
+    async def attempt(store, day):
+        with contextlib.suppress(OSError):
+            await run_pass(store, day, random)
+
+    async def live():
+        for day in (1, 2, 3):
+            await asyncio.gather(attempt(failing, day), attempt(failing, day))
+            found = await values(place, await plan_at(place, HORIZON))
+            for key, wanted in AT_HORIZON.items():
+                rest = iter(found[key])
+                assert all(each in rest for each in wanted)
+            assert not await run_pass(place, day, random)
+        assert await values(place, await plan_at(place, HORIZON)) == AT_HORIZON
+        newest = await plan_at(place, STEPS - 1)
+        assert (await values(place, newest))[TABLE] == [*AT_HORIZON[TABLE], b"late a"]
+        assert not [name for name, data in objects.items() if b"OBSOLETE" in data]
+        assert {name for name in objects if name.startswith((DATA, REPACKED))} == {
+            each.name for each in newest.objects
+        }
+        assert sum(name.startswith(VOLUMES) for name in objects) == 3
+        assert (await verify(place, 1.0, random, lambda _: None)).problems == []
+
+    asyncio.run(live())
+
+
+def test_a_running_restore_keeps_its_objects_for_a_day(written):
+    place, random = repository(dict(written)), Random(1)
+
+    async def live():
+        plan = await plan_at(place, HORIZON)
+        before = await values(place, plan)
+        await run_pass(place, 1, random)
+        await run_pass(place, 1.99, random)
+        await let_go(place, time_of(STEPS) + GRACE_MS)
+        assert await values(place, plan) == before
+
+    asyncio.run(live())
+
+
+def test_a_damaged_object_stops_only_the_compaction_of_its_partitions(written):
+    objects = written | {f"{DATA}/130": b"damaged"}
+    place, random = repository(objects), Random(1)
+    for day in (1, 2):
+        assert list(asyncio.run(run_pass(place, day, random))) == [f"{DATA}/130"]
+    left = b"".join(objects.values())
+    assert b"OBSOLETE c" in left
+    assert b"OBSOLETE deleted" not in left
