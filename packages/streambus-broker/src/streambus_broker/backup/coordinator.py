@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Any
 
+from streambus_broker.backup.expiry import Expiry
 from streambus_broker.backup.fencing import Writer
 from streambus_broker.backup.format import (
     HORIZONS,
@@ -21,7 +22,7 @@ from streambus_broker.backup.format import (
 from streambus_broker.backup.ledger import Leader, Ledger
 from streambus_broker.backup.repository import opener
 from streambus_broker.backup.restore_test import CHECK_INTERVAL_S, RestoreTests, clear
-from streambus_broker.backup.retention import fold, let_go
+from streambus_broker.backup.retention import fold
 from streambus_broker.backup.upload import Uploader
 from streambus_broker.errors import BackupError
 from streambus_broker.network.peers import PeerError
@@ -106,7 +107,6 @@ class BackupCoordinator:
         self._state = b""
         self._index = -1
         self._inexact_s: float | None = None  # since when restore points have been inexact
-        self._swept = 0
         self._url = ""
         self._unchecked: list[SavedObject] = []
         self._failed: dict[SavedObject, str] = {}  # checked again until they pass
@@ -114,6 +114,7 @@ class BackupCoordinator:
         self._is_started = False  # an operator has started the backup since the last round
         self._restore_tests = RestoreTests(node, "")
         self._is_real = open_store is None  # no other process can open a simulated store
+        self._expiry = Expiry(node, lambda: quorum.is_controller, is_real=self._is_real)
 
     @property
     def problem(self) -> str | None:
@@ -164,6 +165,8 @@ class BackupCoordinator:
         jobs.every(SAVE_S, "backup", self.save)
         jobs.every(CHECK_S, "backup_check", self.check)
         jobs.every(RETENTION_INTERVAL_S, "backup_tidy", self.tidy)
+        jobs.every(RETENTION_INTERVAL_S, "backup_expiry", self.expire)
+        self._expiry.clear()
         interval_ms = self._node.config.backup_rehearsal_ms
         if self._is_real:
             jobs.begin(clear(self._node))
@@ -417,7 +420,16 @@ class BackupCoordinator:
         return found
 
     async def tidy(self) -> None:
-        """Periodically merge manifests, and delete the data that is past its retention.
+        """Periodically merge manifests into volumes.
+
+        Raises:
+            BrokerError, OSError: The merge failed; the next run retries.
+        """
+        if self._is_active() and self._place is not None and self.ledger is not None:
+            await fold(self._place)
+
+    async def expire(self) -> None:
+        """Periodically remove the data that is past its retention.
 
         Raises:
             BrokerError, OSError: The cleanup failed; the next run retries.
@@ -425,11 +437,11 @@ class BackupCoordinator:
         backup, repository, ledger = self._node.state.backup, self._place, self.ledger
         if not self._is_active() or backup is None or repository is None or ledger is None:
             return
-        await fold(repository)
         now_ms = self._node.retention_now_ms()
         if backup.keep_ms >= 0 and now_ms is not None:
-            self._swept, first_ms = await let_go(repository, now_ms - backup.keep_ms, self._swept)
+            first_ms = await self._expiry.delete(repository, now_ms - backup.keep_ms)
             ledger.first_ms = max(ledger.first_ms, first_ms)
+            await self._expiry.repack_if_due(repository, now_ms)
 
     # --- testing -------------------------------------------------------------------------------
 

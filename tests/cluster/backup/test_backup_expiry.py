@@ -1,0 +1,67 @@
+"""A running controller removes obsolete records from its backup, which stays restorable."""
+
+import asyncio
+
+from streambus_broker.backup import coordinator, retention
+from streambus_broker.backup.plan import NEWEST_MS
+from streambus_broker.backup.repository import Repository
+from streambus_broker.backup.topics import restore_cluster
+from streambus_broker.testing import SimulatedCluster
+from streambus_client import AsyncAdmin, AsyncConsumer, AsyncImporter, AsyncProducer
+from tests.cluster.backup.test_backup import URL, planned
+
+
+def test_deleted_and_overwritten_records_leave_shared_objects(monkeypatch):
+    monkeypatch.setattr(retention, "GRACE_MS", 0)
+    for name, seconds in (("NOTE_S", 0.4), ("SAVE_S", 0.4), ("RETENTION_INTERVAL_S", 5)):
+        monkeypatch.setattr(coordinator, name, seconds)
+    source = SimulatedCluster(1, brokers=1, backup_compaction_lag_ms=5_000, retention_check_ms=1000)
+
+    def obsolete_count():
+        return b"".join(source.bucket.objects.values()).count(b"OBSOLETE")
+
+    async def write():
+        async with (
+            AsyncAdmin(source.address, random=source.random) as admin,
+            AsyncProducer(source.address, random=source.random) as producer,
+        ):
+            await admin.create_topic("table", config={"cleanup_policy": "compact"})
+            await admin.create_topic("deleted")
+            await admin.create_topic("audit")
+            await admin.start_backup(URL, keep_ms=60_000)
+            await producer.send("table", b"OBSOLETE" + bytes(20_000), key=b"a")
+            await producer.send("table", b"new", key=b"a")
+            await producer.send("deleted", b"OBSOLETE")
+            for number in range(340):
+                await producer.send("audit", b"%d" % number)
+                await asyncio.sleep(0.4)
+                if number == 8:
+                    assert obsolete_count() == 2
+                    await admin.delete_topic("deleted")
+            await asyncio.sleep(20)
+
+    source.run(write)
+    assert obsolete_count() == 0
+    target = SimulatedCluster(2, brokers=1, bucket=source.bucket)
+
+    async def read(topic, count):
+        found = []
+        async with AsyncConsumer(
+            target.address, topic, start="earliest", random=target.random
+        ) as c:
+            while len(found) < count:
+                found += [(each.offset, each.value) for each in await c.poll(timeout=1)]
+        return found
+
+    async def restore():
+        place = Repository(URL, source.bucket, None)
+        async with (
+            AsyncAdmin(target.address, random=target.random) as admin,
+            AsyncImporter(target.address, random=target.random) as importer,
+        ):
+            plan = await planned(place, NEWEST_MS)
+            await restore_cluster(place, plan, admin, importer, lambda _: None)
+        assert await read("table", 1) == [(1, b"new")]
+        assert await read("audit", 340) == [(n, b"%d" % n) for n in range(340)]
+
+    target.run(restore)
