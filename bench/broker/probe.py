@@ -19,7 +19,7 @@ import time
 from typing import Any
 
 from streambus_broker import Broker, BrokerConfig
-from streambus_broker.commands.serve import tune_collector
+from streambus_broker.commands.collector import tune_collector
 from streambus_broker.environment import event_loop
 
 _TICK_S = 0.001

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.coordinators.end_offsets import ASK_S
 from streambus_broker.http.metrics.groups import group_metrics
+from streambus_broker.network.steps import at_once
 from streambus_client import TopicPartition
 from tests.links.sites import TOPIC, Site
 
@@ -24,7 +25,7 @@ def lags(site: Site) -> dict[str, float]:
     return {
         sample.name.removeprefix("kafka_consumergroup_"): sample.value
         for broker in running(site).values()
-        for family in group_metrics(broker)
+        for family in at_once(group_metrics(broker))
         for sample in family.samples
         if "lag" in sample.name
     }

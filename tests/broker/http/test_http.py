@@ -15,6 +15,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from streambus_broker.embedded import EmbeddedBroker
 from streambus_broker.http.metrics.broker import Metrics
+from streambus_client import Admin
 from tests.broker.conftest import config_for
 from tests.broker.raw import RawClient
 
@@ -180,7 +181,11 @@ def test_a_broker_serves_its_clients_while_metrics_are_written(serving: Embedded
         while not page.done():
             count += 1
             await asyncio.sleep(0)
-        assert b"streambus_partition_high_watermark" in page.result()
+        assert page.result().count(b"streambus_partition_high_watermark{partition") >= 2_000
+        assert page.result().count(b"# TYPE streambus_partition_high_watermark") == 1
         return count
 
-    assert asyncio.run(turns()) > 3
+    with Admin(serving.address) as admin:
+        admin.create_topic("wide", partitions=2_000)
+        assert asyncio.run(turns()) > 3
+        admin.delete_topic("wide")

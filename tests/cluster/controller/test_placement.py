@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections import Counter
+from dataclasses import astuple
+from random import Random
 
 from hypothesis import given
 from hypothesis import strategies as st
 
-from streambus_broker.controller.placement import extend, measure, place, reduce
+from streambus_broker.controller.placement import Load, extend, measure, place, reduce
 
 
 @given(
@@ -47,3 +49,23 @@ def test_replicas_are_added_on_new_racks_and_taken_without_the_leader() -> None:
     assert extend((1,), 2, loads) == (1, 3)
     assert reduce((1, 2, 3), 2, leader=3) == (1, 3)
     assert reduce((1, 2, 3), 2, leader=1) == (1, 2)
+
+
+def test_many_partitions_are_placed_as_one_after_the_other() -> None:
+    """All releases must agree on placements, so the shortcut for cycles must change nothing."""
+    random = Random(1)
+    for _ in range(200):
+        rows = [
+            (
+                number,
+                random.choice([None, None, "a", "b"]),
+                random.random() < 0.9,
+                *random.choices(range(4), k=2),
+            )
+            for number in range(random.randint(1, 5))
+        ]
+        ours, theirs = ([Load(*row) for row in rows] for _ in range(2))
+        factor, turn = random.randint(1, len(rows)), random.randrange(9)
+        one_by_one = [extend((), factor, theirs, turn + index) for index in range(47)]
+        assert place(47, factor, ours, turn) == one_by_one
+        assert list(map(astuple, ours)) == list(map(astuple, theirs))

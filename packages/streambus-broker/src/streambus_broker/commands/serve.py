@@ -15,6 +15,7 @@ import sys
 from typing import TYPE_CHECKING, TextIO
 
 from streambus_broker._compat import RENAMED_SETTINGS
+from streambus_broker.commands.collector import CHECK_S, FullCollections, tune_collector
 from streambus_broker.commands.flags import FlagParser
 from streambus_broker.commands.supervision import notify, reexec, stop_on_signals
 from streambus_broker.config.broker import BrokerConfig
@@ -29,10 +30,11 @@ from streambus_broker.telemetry.logs import LibraryMessages, Logger, LogSink, op
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from streambus_broker.broker import Broker
+
 EXIT_OK, EXIT_FAILED, EXIT_USAGE = 0, 1, 2
 SETTINGS = [*settings_of(BrokerConfig), *RENAMED_SETTINGS]
 """The settings that this command reads from the environment; other commands do not warn of them."""
-_GC_THRESHOLDS = (20_000, 20, 100)
 
 
 def run_arguments(arguments: Sequence[str]) -> int:
@@ -123,6 +125,8 @@ async def _serve(config: BrokerConfig, log_stream: TextIO) -> bool:
         broker.node.restart = restart.set
         notify("READY=1")
         tune_collector()
+        collections = FullCollections(lambda: _count_items(broker))
+        broker.jobs.every(CHECK_S, "collect_garbage", collections.check)
         ends = {loop.create_task(one.wait()) for one in (stop, restart, broker.failed)}
         await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
         for task in ends:
@@ -134,14 +138,11 @@ async def _serve(config: BrokerConfig, log_stream: TextIO) -> bool:
     return not stop.is_set()
 
 
-def tune_collector() -> None:
-    """Keep garbage collection short: exclude the objects that exist after the start.
-
-    Hardly any of them is garbage, and collecting first would cost the first clients 20 ms.
-    """
-    gc.freeze()
-    gc.set_threshold(*_GC_THRESHOLDS)
-    gc.enable()
+def _count_items(broker: Broker) -> int:
+    """The number of things for which a broker needs memory."""
+    node = broker.node
+    offsets = broker.coordinators.entry_count()
+    return node.state.partition_count + len(node.server.connections) + offsets
 
 
 def _parser() -> FlagParser:

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from streambus_broker.controller.brokers import BrokerRecord
-    from streambus_broker.controller.records import PartitionRecord
+    from streambus_broker.controller.records import PartitionRecord, TopicRecord
     from streambus_broker.controller.state import ClusterState
 
 ANSWERING = ("alive", "maintenance", "read_only")
@@ -40,13 +40,27 @@ def problem_of(record: PartitionRecord, alive: set[int], min_in_sync: int) -> st
     )
 
 
+def placement_key(record: PartitionRecord, topic: TopicRecord) -> object:
+    """A value that is equal for partitions whose health is equal."""
+    return (
+        record.leader, record.replicas, record.in_sync, record.unproven, record.adding,
+        record.removing, topic.overrides.get("min_insync_replicas"),
+    )  # fmt: skip
+
+
 def troubles(state: ClusterState) -> Iterator[PartitionTrouble]:
     """Every partition that needs attention. Reassignments come last: responses are truncated."""
     alive, moves = state.live_brokers, []
+    sound: set[object] = set()  # most partitions share their placement with many others
     for topic in state.topics.values():
         for number, record in enumerate(topic.partitions):
+            key = placement_key(record, topic)
+            if key in sound:
+                continue
             problem = problem_of(record, alive, min_in_sync_of(record, topic.overrides))
-            if problem is not None:
+            if problem is None:
+                sound.add(key)
+            else:
                 in_sync = tuple(each for each in record.proven if each in alive)
                 found = PartitionTrouble(
                     topic.name, number, problem, record.leader, record.replicas, in_sync,

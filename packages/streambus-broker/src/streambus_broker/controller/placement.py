@@ -6,7 +6,9 @@ partition, so that equal brokers take turns.
 
 from __future__ import annotations
 
+from collections import Counter
 from dataclasses import dataclass
+from itertools import cycle, islice
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -48,13 +50,17 @@ def measure(
     """
     ordered = sorted(brokers, key=lambda each: each[0])
     loads = {broker_id: Load(broker_id, rack, able) for broker_id, rack, able in ordered}
-    for replicas in assignments:
+    _add(loads, assignments)
+    return list(loads.values())
+
+
+def _add(loads: dict[int, Load], assignments: Iterable[Sequence[int]]) -> None:
+    for replicas, count in Counter(map(tuple, assignments)).items():
         for place, broker_id in enumerate(replicas):
             load = loads.get(broker_id)
             if load is not None:
-                load.replicas += 1
-                load.leaders += not place
-    return list(loads.values())
+                load.replicas += count
+                load.leaders += 0 if place else count
 
 
 def place(count: int, factor: int, loads: Sequence[Load], turn: int = 0) -> list[tuple[int, ...]]:
@@ -66,7 +72,19 @@ def place(count: int, factor: int, loads: Sequence[Load], turn: int = 0) -> list
         loads: The brokers to choose from.
         turn: The starting point of the rotation that breaks ties.
     """
-    return [extend((), factor, loads, turn + index) for index in range(count)]
+    placed: list[tuple[int, ...]] = []
+    # Choices depend only on the differences between loads. Once these recur, so do the choices.
+    seen: dict[object, int] = {}
+    while (index := len(placed)) < count:
+        if not index % len(loads):
+            base = loads[0]
+            key = tuple((e.leaders - base.leaders, e.replicas - base.replicas) for e in loads)
+            if (first := seen.setdefault(key, index)) < index:
+                rest = list(islice(cycle(placed[first:]), count - index))
+                _add({each.broker_id: each for each in loads}, rest)
+                return placed + rest
+        placed.append(extend((), factor, loads, turn + index))
+    return placed
 
 
 def extend(

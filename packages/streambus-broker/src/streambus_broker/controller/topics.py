@@ -170,11 +170,12 @@ def _new_partitions(
     able = {load.broker_id for load in loads if load.able}
     first_id = state.cluster.next_partition_id
     epoch = min(state.cluster.epochs_from + state.index, _FIRST_EPOCH_MAX)
-    made = []
-    for place, replicas in enumerate(placement.place(count, factor, loads, first_id)):
-        in_sync = tuple(each for each in replicas if each in able)
-        made.append(PartitionRecord(first_id + place, replicas, replicas[0], epoch, in_sync))
-    return tuple(made)
+    placed = placement.place(count, factor, loads, first_id)
+    in_sync = {replicas: tuple(e for e in replicas if e in able) for replicas in set(placed)}
+    return tuple(
+        PartitionRecord(partition_id, replicas, replicas[0], epoch, in_sync[replicas])
+        for partition_id, replicas in enumerate(placed, first_id)
+    )
 
 
 def _after(state: ClusterState, added: int) -> ClusterRecord:

@@ -58,6 +58,7 @@ if TYPE_CHECKING:
     from streambus_broker.coordinators.txn.markers import Markers
     from streambus_broker.network.calls import Call
     from streambus_broker.network.connection import Connection
+    from streambus_broker.network.steps import Steps
     from streambus_broker.partitions.node import Node
     from streambus_broker.partitions.replica import Replica
     from streambus_protocol import CommitOffsetsRequest, GroupHeartbeatRequest
@@ -343,12 +344,15 @@ class Coordinator:
 
     # --- time ----------------------------------------------------------------------------------
 
-    def check(self, now_s: float) -> None:
+    def check(self) -> Steps[None]:
         """Rebalance the groups whose topics may have changed, or whose rebalance is pending.
 
         Raises:
             RefusedError: A decision could not be stored; the next call retries.
         """
+        if not self.is_leader:
+            return
+        now_s = self.now_s()
         self._detect_pause(now_s)
         self._checked_s = now_s
         self.handle_truncations()
@@ -360,8 +364,12 @@ class Coordinator:
             for sessions in self._sessions.values():
                 sessions.settled = False
         for name in [name for name, each in self._sessions.items() if not each.settled]:
-            if self._sessions[name].paused_until_s <= now_s:
-                self._settle(name, now_s)
+            yield
+            if not self.is_leader:
+                return
+            self.handle_truncations()
+            if self._sessions_of(name).paused_until_s <= now_s:
+                self._settle(name, self.now_s())
 
     def closed(self, connection: Connection) -> None:
         """Shorten the timeout of the members whose connection has closed."""
@@ -403,11 +411,13 @@ class Coordinator:
         with contextlib.suppress(RefusedError):  # the next `check` retries
             self._settle(name, now_s)
 
-    def expire(self, retention_ms: int) -> None:
+    def expire(self, retention_ms: int) -> Steps[None]:
         """Expire the offsets of groups that have been empty for ``retention_ms``."""
         now_ms = self._node.own_time_ms()
-        for group in list(self.shard.groups.values()):
-            self._write(claims.expire(group, retention_ms, now_ms))
+        for name in list(self.shard.groups):
+            yield
+            if self.is_leader and (group := self.shard.groups.get(name)):
+                self._write(claims.expire(group, retention_ms, now_ms))
 
     def refresh(self) -> None:
         """If the log is too long, rewrite its oldest live entries and delete its head."""

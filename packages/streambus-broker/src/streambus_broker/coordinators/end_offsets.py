@@ -5,7 +5,9 @@ from __future__ import annotations
 import contextlib
 from typing import TYPE_CHECKING
 
+from streambus_broker.network.calls import Turn
 from streambus_broker.network.peers import PeerError
+from streambus_broker.network.steps import collected
 from streambus_broker.partitions.marker_counts import count_markers, known_markers
 from streambus_protocol import (
     LATEST,
@@ -84,9 +86,11 @@ class Ends:
         node = self._node
         local: list[MarkerQuery] = []
         remote: dict[int, list[tuple[str, ClaimValue]]] = {}
+        turn = Turn(node.server, node.steady_s)
         for coordinator in await self._coordinators.all():
-            for group in coordinator.shard.groups.values():
-                for claim in group.claims.values():
+            for group in list(coordinator.shard.groups.values()):
+                for claim in list(group.claims.values()):
+                    await turn.wait_if_over()
                     where, topic = (
                         (claim.topic, claim.partition),
                         node.state.topics.get(claim.topic),
@@ -102,16 +106,16 @@ class Ends:
         for leader, claims in remote.items():
             if (link := self._transport.link(leader)) is not None:
                 with contextlib.suppress(PeerError, TimeoutError):
-                    await _query_leader(link, claims, sample)
+                    await _query_leader(link, claims, sample, turn)
         self._elsewhere = sample
 
 
 async def _query_leader(
-    link: PeerConnection, claims: list[tuple[str, ClaimValue]], sample: _Sample
+    link: PeerConnection, claims: list[tuple[str, ClaimValue]], sample: _Sample, turn: Turn
 ) -> None:
     """Add a leader's end offsets to a sample, then the lags; earlier releases refuse the latter."""
     wanted = (OffsetQuery(claim.topic, claim.partition, LATEST) for _, claim in claims)
-    requested = tuple(dict.fromkeys(wanted))[:_PARTITIONS_MAX]
+    requested = tuple(dict.fromkeys(await turn.run(collected(wanted))))[:_PARTITIONS_MAX]
     ends = await link.request(ListOffsetsRequest(requested), ListOffsetsResponse, _TIMEOUT_S)
     for query, one in zip(requested, ends.partitions, strict=True):
         if not one.error:
@@ -131,7 +135,8 @@ async def _query_leader(
 
 
 def _offsets_left(claim: ClaimValue, end: int) -> int:
-    return max(0, end - claim.offset - sum(stop - start for start, stop in claim.finished))
+    finished = sum(stop - start for start, stop in claim.finished) if claim.finished else 0
+    return max(0, end - claim.offset - finished)
 
 
 def _query(claim: ClaimValue, end: int) -> MarkerQuery:

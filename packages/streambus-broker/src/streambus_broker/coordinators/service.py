@@ -13,7 +13,13 @@ from streambus_broker.coordinators.group.assignor import Placed
 from streambus_broker.coordinators.group.membership import Catalogue
 from streambus_broker.coordinators.replay import Replay
 from streambus_broker.errors import RefusedError
-from streambus_protocol import COORDINATION_TOPIC, ErrorCode, coordination_partition
+from streambus_broker.network.calls import Turn
+from streambus_protocol import (
+    COORDINATION_PARTITIONS,
+    COORDINATION_TOPIC,
+    ErrorCode,
+    coordination_partition,
+)
 from streambus_storage import StorageError
 
 if TYPE_CHECKING:
@@ -140,7 +146,12 @@ class Coordinators:
         """The groups of every coordinator here that has loaded its log."""
         for coordinator in list(self._by_partition.values()):
             if coordinator.loaded and coordinator.is_leader:
-                yield from coordinator.shard.groups.values()
+                yield from list(coordinator.shard.groups.values())
+
+    def entry_count(self) -> int:
+        """The number of live entries in all coordination logs that this broker holds."""
+        led = sum(each.shard.entry_count for each in self._by_partition.values())
+        return led + sum(each.shard.entry_count for each in self._played.values())
 
     def transactions(self) -> Iterator[TransactionValue]:
         """Open transactions, and ended transactions with markers outstanding."""
@@ -225,8 +236,9 @@ class Coordinators:
 
     async def _follow(self) -> None:
         """Replay the committed part of the logs that others lead, to be ready for a failover."""
-        for (topic, number), log in list(self._node.logs.items()):
-            if topic != COORDINATION_TOPIC or log.leads:
+        for number in range(COORDINATION_PARTITIONS):
+            log = self._node.logs.get((COORDINATION_TOPIC, number))
+            if log is None or log.leads:
                 continue
             replay = self._replay(number, log)
             try:
@@ -246,13 +258,15 @@ class Coordinators:
         Returns:
             Seconds until the next call is needed; None while there is a coordination log.
         """
+        turn = Turn(self._node.server, self._node.steady_s)
         for number in sorted({*self._led(), *self._by_partition}):
             coordinator = self._begun(number)
             if coordinator is not None and coordinator.loaded:
                 with contextlib.suppress(RefusedError):  # too few replicas: retried next time
-                    coordinator.check(self._node.loop.time())
-                    coordinator.transactor.check(self._node.loop.time())
-                    coordinator.refresh()
+                    await turn.run(coordinator.check())
+                    if coordinator.is_leader:
+                        coordinator.transactor.check(self._node.loop.time())
+                        coordinator.refresh()
                 await asyncio.sleep(0)
         await self._follow()
         if self._by_partition or COORDINATION_TOPIC in self._node.state.topics:
@@ -261,10 +275,12 @@ class Coordinators:
 
     async def expire(self) -> None:
         """Expire the offsets of unused groups, and old transactions."""
+        turn = Turn(self._node.server, self._node.steady_s)
         for coordinator in await self.all():
             with contextlib.suppress(RefusedError):
-                coordinator.expire(int(self._node.defaults["group_retention_ms"]))
-                coordinator.transactor.forget()
+                await turn.run(coordinator.expire(int(self._node.defaults["group_retention_ms"])))
+                if coordinator.is_leader:
+                    coordinator.transactor.forget()
 
     def catalogue(self) -> Catalogue:
         """The current topics; a new object is returned after each change."""

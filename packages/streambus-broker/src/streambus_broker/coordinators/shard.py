@@ -170,6 +170,11 @@ class Shard:
             del self.groups[name]
 
     @property
+    def entry_count(self) -> int:
+        """The number of live entries."""
+        return len(self._written)
+
+    @property
     def first_needed(self) -> int:
         """The oldest offset still needed; all earlier entries were rewritten or deleted."""
         oldest = next(iter(self._written.values()), None)

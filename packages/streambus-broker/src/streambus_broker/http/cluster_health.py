@@ -10,6 +10,7 @@ from prometheus_client.metrics_core import GaugeMetricFamily
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.http.local_connection import LocalConnection
+from streambus_broker.network.calls import Turn
 from streambus_broker.network.peers import PeerError
 from streambus_broker.status.reporter import redact_topics
 from streambus_client import ClusterFacts, assess_cluster
@@ -47,7 +48,11 @@ async def cluster_health(
         may_describe: Whether findings may name a topic.
         topics: The only topics to assess; None for all.
     """
-    own = redact_topics(broker.status.report(BrokerStatusRequest(with_layout=True)), may_describe)
+    turn = Turn(broker.node.server, broker.node.steady_s)
+    own = broker.status.report(BrokerStatusRequest(with_layout=True))
+    await turn.wait_if_over()
+    own = redact_topics(own, may_describe)
+    await turn.wait_if_over()
     layout = own.layout
     assert layout is not None
     statuses: dict[int, BrokerStatusResponse | HealthResponse] = {own.health.broker_id: own}

@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Protocol
 
+from streambus_broker.network.calls import Turn
+from streambus_broker.network.steps import Steps, at_once, collected
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
@@ -79,10 +81,17 @@ class History:
         self.samples: deque[Sample] = deque(maxlen=_SAMPLES)
         self._broker = broker
         self._before = self._totals()
-        jobs.every(STEP_S, "history", self.take)
+        jobs.every(STEP_S, "history", self._take_in_turns)
 
     def take(self) -> None:
-        """Take a sample."""
+        """Take a sample now."""
+        at_once(self._take())
+
+    async def _take_in_turns(self) -> None:
+        node = self._broker.node
+        await Turn(node.server, node.steady_s).run(self._take())
+
+    def _take(self) -> Steps[None]:
         before, now = self._before, self._totals()
         took_s = now.at_s - before.at_s
         if took_s <= 0:
@@ -95,16 +104,17 @@ class History:
                 (now.in_bytes - before.in_bytes) / took_s,
                 (now.out_bytes - before.out_bytes) / took_s,
                 percentile_ms(counts, 0.99),
-                self._lag(),
+                (yield from self._lag()),
             )
         )
 
-    def _lag(self) -> int:
-        ends = self._broker.ends
-        groups = self._broker.coordinators.groups()
-        return sum(
-            ends.lag(each.name, claim) or 0 for each in groups for claim in each.claims.values()
+    def _lag(self) -> Steps[int]:
+        lags = yield from collected(
+            self._broker.ends.lag(group.name, claim) or 0
+            for group in self._broker.coordinators.groups()
+            for claim in list(group.claims.values())
         )
+        return sum(lags)
 
     def _totals(self) -> _Totals:
         produce, fetch = self._broker.handlers

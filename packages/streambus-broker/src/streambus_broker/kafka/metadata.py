@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller.topics import check_topic_name
 from streambus_broker.errors import RefusedError
+from streambus_broker.kafka.large_responses import SlicedTranslation
 from streambus_broker.kafka.topic_ids import NO_ID, names_by_id
 from streambus_broker.kafka.translation import Translation, kafka_code
 from streambus_protocol import (
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from streambus_broker.controller.brokers import BrokerRecord
+    from streambus_broker.network.steps import Steps
     from streambus_broker.partitions.node import Node
 
 
@@ -34,7 +36,7 @@ def _reachable(node: Node) -> Iterator[BrokerRecord]:
             yield broker
 
 
-class MetadataTranslation(Translation):
+class MetadataTranslation(SlicedTranslation):
     """A metadata request: by names, by ids, or for all topics."""
 
     api = ApiKey.METADATA
@@ -56,19 +58,18 @@ class MetadataTranslation(Translation):
         create = request.allow_auto_topic_creation
         self.native = MetadataRequest(tuple(wanted), create)
 
-    def to_response(self, found: Any, throttle_ms: int) -> metadata.MetadataResponse:
+    def steps(self, found: Any, throttle_ms: int) -> Steps[metadata.MetadataResponse]:
         """Report the partitions' leaders, and the brokers' addresses for Kafka clients."""
         brokers = {one.broker_id: one for one in _reachable(self.node)}
         topics = {one.name: one for one in found.topics}
-        if self.native.topics is None:
-            responses = [self._topic(one, set(brokers)) for one in found.topics]
-        else:
-            responses = [
-                self._topic(topics[name], set(brokers))
-                if name in topics
-                else _missing(name, topic_id)
-                for name, topic_id in self._names
-            ]
+        names = [(name, NO_ID) for name in topics] if self.native.topics is None else self._names
+        responses = []
+        for name, topic_id in names:
+            if name in topics:
+                responses.append((yield from self._topic(topics[name], set(brokers))))
+            else:
+                responses.append(_missing(name, topic_id))
+            yield
         return metadata.MetadataResponse(
             throttle_ms,
             tuple(
@@ -83,10 +84,13 @@ class MetadataTranslation(Translation):
             self.operations("cluster", asked=self.request.include_cluster_authorized_operations),
         )
 
-    def _topic(self, topic: TopicInfo, reachable: set[int]) -> metadata.MetadataResponseTopic:
+    def _topic(
+        self, topic: TopicInfo, reachable: set[int]
+    ) -> Steps[metadata.MetadataResponseTopic]:
         alive = self.node.state.live_brokers
         partitions = []
         for error, number, leader, epoch, replicas, in_sync in topic.partitions:
+            yield
             code = kafka_code(error) if error else KafkaErrorCode.NONE
             if not error and leader not in reachable:
                 code = KafkaErrorCode.LISTENER_NOT_FOUND

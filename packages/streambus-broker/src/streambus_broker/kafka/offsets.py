@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller.backup import is_restoring
-from streambus_broker.kafka.translation import READ_COMMITTED, Translation, kafka_code
+from streambus_broker.kafka.large_responses import SlicedTranslation
+from streambus_broker.kafka.translation import READ_COMMITTED, kafka_code
 from streambus_protocol import (
     ApiKey,
     EpochEndOffset,
@@ -21,6 +22,7 @@ from streambus_protocol import (
 from streambus_protocol.kafka.messages import list_offsets, offset_for_leader_epoch
 
 if TYPE_CHECKING:
+    from streambus_broker.network.steps import Steps
     from streambus_broker.partitions.node import Node
 
 _EPOCHS_FROM = 4
@@ -29,7 +31,7 @@ _ELSEWHERE = (-5, -6)
 """Tiered storage queries: the latest remote offset, and the earliest not yet uploaded."""
 
 
-class ListOffsetsTranslation(Translation):
+class ListOffsetsTranslation(SlicedTranslation):
     """Looks up offsets by timestamp. Both protocols use the same special timestamps.
 
     Kafka's newer special values concern tiered storage (KIP-405); here all data is local.
@@ -52,7 +54,7 @@ class ListOffsetsTranslation(Translation):
             committed=request.isolation_level == READ_COMMITTED,
         )
 
-    def to_response(self, found: Any, throttle_ms: int) -> list_offsets.ListOffsetsResponse:
+    def steps(self, found: Any, throttle_ms: int) -> Steps[list_offsets.ListOffsetsResponse]:
         """Put the offsets into the request's order."""
         outcomes = iter(found.partitions)
         with_epoch = self.version >= _EPOCHS_FROM
@@ -60,6 +62,7 @@ class ListOffsetsTranslation(Translation):
         for topic in self.request.topics:
             responses = []
             for one in topic.partitions:
+                yield
                 error, _, offset, timestamp_ms, epoch = next(outcomes)
                 if error == ErrorCode.INVALID_REQUEST and one.timestamp in _ELSEWHERE:
                     error = 0  # there is no remote storage
@@ -81,7 +84,7 @@ class ListOffsetsTranslation(Translation):
         return ListOffsetsResponse((failed,) * len(self.native.partitions))
 
 
-class EpochEndsTranslation(Translation):
+class EpochEndsTranslation(SlicedTranslation):
     """Looks up the end offsets of leader epochs (KIP-320)."""
 
     api = ApiKey.OFFSET_FOR_LEADER_EPOCH
@@ -96,17 +99,19 @@ class EpochEndsTranslation(Translation):
             )
         )
 
-    def to_response(
+    def steps(
         self, found: Any, throttle_ms: int
-    ) -> offset_for_leader_epoch.OffsetForLeaderEpochResponse:
+    ) -> Steps[offset_for_leader_epoch.OffsetForLeaderEpochResponse]:
         """Put the end offsets into the request's order."""
         outcomes = iter(found.partitions)
         topics = []
         for topic in self.request.topics:
             responses = []
             for one in topic.partitions:
+                yield
                 error, _, epoch, end_offset = next(outcomes)
-                if not error and is_restoring(self.node.state):
+                log = self.node.logs.get((topic.topic, one.partition))  # may change in a pause
+                if not error and (log is None or not log.leads or is_restoring(self.node.state)):
                     error, epoch, end_offset = ErrorCode.NOT_LEADER, -1, -1
                 if not error and epoch < 0 <= one.leader_epoch:
                     epoch, end_offset = one.leader_epoch, self._start(topic.topic, one.partition)

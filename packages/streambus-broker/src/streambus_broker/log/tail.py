@@ -42,6 +42,7 @@ class TailCache:
         self.held_bytes = 0
         self._tails: dict[int, _Tail] = {}
         self._order: deque[tuple[_Tail, int]] = deque()
+        self._stale_count = 0  # slots of forgotten partitions since the last sweep
 
     def add(self, partition_id: int, base_offset: int, next_offset: int, value: bytes) -> None:
         """Cache a batch that was just appended, and evict the oldest entries if necessary."""
@@ -113,9 +114,9 @@ class TailCache:
         touched: dict[int, _Tail] = {}
         while held_bytes > target_bytes and order:
             tail, size_bytes = order.popleft()
-            held_bytes -= size_bytes
             head = tail.head
             if head < len(tail.values):
+                held_bytes -= size_bytes
                 tail.values[head] = b""
                 tail.head = head + 1
                 touched[id(tail)] = tail
@@ -127,7 +128,13 @@ class TailCache:
                 tail.head = 0
 
     def _forget_all(self, tail: _Tail) -> None:
-        """Free the values, and their slots in the eviction order."""
-        kept = deque(entry for entry in self._order if entry[0] is not tail)
-        self.held_bytes = sum(size_bytes for _, size_bytes in kept)
-        self._order = kept
+        """Free the values; sweep the eviction order only when half of its slots are stale."""
+        self.held_bytes -= sum(
+            len(each) + _ENTRY_OVERHEAD_BYTES for each in tail.values[tail.head :]
+        )
+        self._stale_count += len(tail.values) - tail.head
+        tail.values.clear()
+        tail.next_offsets.clear()
+        if 2 * self._stale_count > len(self._order):
+            self._order = deque(entry for entry in self._order if entry[0].values)
+            self._stale_count = 0

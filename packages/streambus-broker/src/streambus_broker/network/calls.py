@@ -3,23 +3,39 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Any, Protocol
+import os
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from functools import cache
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from streambus_broker.network.connection import error_frame, response_frame
 from streambus_protocol import encode_message
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Coroutine
 
     from streambus_broker.network.connection import Connection
-    from streambus_broker.network.server import DataServer
+    from streambus_broker.network.steps import Steps
     from streambus_protocol import ApiKey
 
 
-TURN_S = 0.01
+_ResultT = TypeVar("_ResultT")
+
+_SWITCH_S = 0.000_2
+"""The longest wait of the event loop for the interpreter lock during `in_thread`."""
+_REST_S = 0.001
+"""The sleep between two turns. A loop that never sleeps starves the thread that syncs the log."""
+TURN_S = 0.005
 """A long-running handler yields to other requests after this time."""
 PAUSE_MS_MAX = 1_000
 """The longest pause in reading from a throttled client; its group session must not expire."""
+
+
+class HasTurnQueue(Protocol):
+    """The owner of the lock at which long requests wait for their next time slices."""
+
+    turn_queue: asyncio.Lock
 
 
 class Turn:
@@ -34,7 +50,7 @@ class Turn:
 
     __slots__ = ("_ends_s", "_queue", "_steady_s")
 
-    def __init__(self, server: DataServer, steady_s: Callable[[], float]) -> None:
+    def __init__(self, server: HasTurnQueue, steady_s: Callable[[], float]) -> None:
         self._queue = server.turn_queue
         self._steady_s = steady_s
         self._ends_s = steady_s() + TURN_S
@@ -47,9 +63,59 @@ class Turn:
     async def wait_if_over(self) -> None:
         """Yield if the time slice is used up; call it before each entry."""
         if self.is_over:
-            async with self._queue:
-                await asyncio.sleep(0)
-            self._ends_s = self._steady_s() + TURN_S
+            await self.wait()
+
+    async def wait(self) -> None:
+        """Let other requests run, and begin the next time slice."""
+        async with self._queue:
+            await asyncio.sleep(_REST_S)
+        self._ends_s = self._steady_s() + TURN_S
+
+    async def run(self, steps: Steps[_ResultT]) -> _ResultT:
+        """Compute a result in as many time slices as it needs."""
+        try:
+            while True:
+                if self._steady_s() >= self._ends_s:
+                    await self.wait()
+                next(steps)
+        except StopIteration as done:
+            result: _ResultT = done.value
+            return result
+
+    def start(self, steps: Steps[_ResultT]) -> _ResultT | Coroutine[Any, Any, _ResultT]:
+        """Like `run`, for handlers: a result that takes only one time slice needs no task."""
+        try:
+            next(steps)
+            while not self.is_over:
+                next(steps)
+        except StopIteration as done:
+            result: _ResultT = done.value
+            return result
+        return self.run(steps)
+
+
+async def in_thread(work: Callable[..., _ResultT], *arguments: Any) -> _ResultT:
+    """Run a computation that cannot yield, such as a codec, on data that does not change.
+
+    One runs at a time. The event loop releases the interpreter lock for each system call, and by
+    default would wait 5 ms to get it back; so the switch interval is shortened meanwhile.
+    """
+
+    def run() -> _ResultT:
+        before_s = sys.getswitchinterval()
+        sys.setswitchinterval(_SWITCH_S)
+        try:
+            return work(*arguments)
+        finally:
+            sys.setswitchinterval(before_s)
+
+    return await asyncio.get_running_loop().run_in_executor(_worker(os.getpid()), run)
+
+
+@cache
+def _worker(process_id: int) -> ThreadPoolExecutor:
+    """The thread of `in_thread`; a forked process needs its own."""
+    return ThreadPoolExecutor(1, f"streambus-compute-{process_id}")
 
 
 class Meter(Protocol):
@@ -139,14 +205,22 @@ class Call:
         not wait, the broker reads nothing from it for that time.
         """
         frame = self.encode(message, self)
-        if self.meter is not None:
-            now_s = self.connection.server.loop.time()
-            self.throttle_ms = self.meter.answered(len(frame), now_s)
-            if self.throttle_ms:
-                frame = self.encode(message, self)
-                self.connection.server.quota_pauses += 1
-                self.connection.pause_for(min(self.throttle_ms, self.pause_ms_max))
+        if self.meter is not None and self._is_throttled(self.meter, frame):
+            frame = self.encode(message, self)
         return frame
+
+    def _is_throttled(self, meter: Meter, frame: bytes) -> bool:
+        """Charge a response to the quota; return whether it has to carry a throttle time."""
+        self.throttle_ms = meter.answered(len(frame), self.connection.server.loop.time())
+        if self.throttle_ms:
+            self.connection.server.quota_pauses += 1
+            self.connection.pause_for(min(self.throttle_ms, self.pause_ms_max))
+        return bool(self.throttle_ms)
+
+    def defer(self, message: Any) -> bool:
+        """Take over a response that `finish` would take long to build; return whether it did."""
+        del message
+        return False
 
     def deliver(self, frame: bytes) -> None:
         """Send a deferred response."""
@@ -197,6 +271,9 @@ class Later:
     def respond(self, message: Any) -> None:
         """Send the response."""
         call = self._call
+        if call.defer(message):
+            self.drop()
+            return
         call.deliver(call.finish(message))
         call.connection.server.flush_soon()
 

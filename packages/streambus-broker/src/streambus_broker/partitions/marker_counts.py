@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from streambus_broker.log.compaction import is_control
 from streambus_broker.log.marker_index import unfinished
 from streambus_broker.network.calls import Turn
+from streambus_broker.network.steps import collected, ordered
 from streambus_protocol import CountMarkersResponse, ProtocolError
 from streambus_storage import StorageError
 
@@ -33,7 +34,9 @@ async def count_markers(node: Node, request: CountMarkersRequest) -> CountMarker
     turn, left_bytes = Turn(node.server, node.steady_s), _REQUEST_BYTES
     counts = [0] * len(request.partitions)
     # Short ranges come first, so that one long backlog does not use up the limit for all.
-    for index, query in sorted(enumerate(request.partitions), key=lambda e: e[1].stop - e[1].start):
+    queries = await turn.run(collected(enumerate(request.partitions)))
+    for index, query in await turn.run(ordered(queries, lambda e: e[1].stop - e[1].start)):
+        await turn.wait_if_over()
         log = node.logs.get((query.topic, query.partition))
         if log is None:
             continue

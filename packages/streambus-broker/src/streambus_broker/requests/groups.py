@@ -6,6 +6,7 @@ The coordinator serves them (`streambus_broker.coordinators`); other brokers ret
 from __future__ import annotations
 
 from functools import partial
+from operator import attrgetter
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller.acl_checks import is_allowed
@@ -15,6 +16,7 @@ from streambus_broker.coordinators.group.membership import check_name
 from streambus_broker.coordinators.group.offsets import NewOffset
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.calls import Turn
+from streambus_broker.network.steps import Steps, collected, ordered
 from streambus_broker.requests.fast_path import heartbeat_fast_path
 from streambus_protocol import (
     NO_OFFSET,
@@ -81,8 +83,8 @@ class GroupsApi:
             for coordinator in await self._coordinators.all():
                 await coordinator.committed()
                 groups = list(coordinator.shard.groups.values())
-                found += [describe(coordinator, each) for each in groups]
-            found.sort(key=lambda each: each.group)
+                found += [await turn.run(describe(coordinator, each)) for each in groups]
+            found = await turn.run(ordered(found, attrgetter("group")))
         for name in request.groups or ():
             await turn.wait_if_over()
             coordinator = self._coordinators.of(name)
@@ -91,7 +93,7 @@ class GroupsApi:
             if group is None:
                 found.append(_missing(name))
             else:
-                found.append(describe(coordinator, group))
+                found.append(await turn.run(describe(coordinator, group)))
         return DescribeGroupsResponse(0, None, tuple(found))
 
     async def alter(self, call: Call, request: AlterGroupRequest) -> AlterGroupResponse:
@@ -101,7 +103,9 @@ class GroupsApi:
         if request.delete:
             coordinator.delete(request.group, dry_run=request.validate_only)
         else:
-            offsets = [self._placed(call, each) for each in request.offsets]
+            placing = collected(self._placed(call, each) for each in request.offsets)
+            offsets = await Turn(self._node.server, self._node.steady_s).run(placing)
+            coordinator = self._coordinators.of(request.group)  # it may have changed meanwhile
             coordinator.reset(request.group, offsets, dry_run=request.validate_only)
         await coordinator.committed()
         return AlterGroupResponse(0, None)
@@ -138,6 +142,8 @@ def without_hidden_topics(
     would wrongly appear to cause the delay. Hidden unclaimed partitions are not counted, or a
     member could probe for topics by assignments.
     """
+    if not group.members and all(is_shown(one.topic) for one in group.partitions):
+        return group
     members = tuple(
         member._replace(
             topics=tuple(filter(is_shown, member.topics)),
@@ -158,19 +164,21 @@ def _missing(name: str) -> GroupDescription:
 
 def _described(
     state: ClusterState, coordinator: Coordinator, group: Group, *, details: bool
-) -> GroupDescription:
-    value = group.value
+) -> Steps[GroupDescription]:
+    value, is_classic = group.value, bool(group.classic)
+    member_count = len(group.members) + len(classic_members(group))
     members: tuple[GroupMember, ...] = ()
     partitions: tuple[GroupPartition, ...] = ()
     if details:
-        members, partitions = _members(coordinator, group), _partitions(state, coordinator, group)
+        members = _members(coordinator, group)
+        partitions = yield from _partitions(state, coordinator, group)
     return GroupDescription(
         error=0,
         detail=None,
         group=group.name,
         kind="" if value is None else value.kind,
-        empty_since_ms=-1 if value is None or group.classic else value.emptied_ms,
-        member_count=len(group.members) + len(classic_members(group)),
+        empty_since_ms=-1 if value is None or is_classic else value.emptied_ms,
+        member_count=member_count,
         partition_count=len(partitions if details else coordinator.current_claims(group)),
         members=members,
         partitions=partitions,
@@ -198,7 +206,7 @@ def _members(coordinator: Coordinator, group: Group) -> tuple[GroupMember, ...]:
 
 def _partitions(
     state: ClusterState, coordinator: Coordinator, group: Group
-) -> tuple[GroupPartition, ...]:
+) -> Steps[tuple[GroupPartition, ...]]:
     asked_back = coordinator.sessions(group.name).asked_back
     claims = coordinator.current_claims(group)
     owners = {
@@ -209,7 +217,7 @@ def _partitions(
     owners |= {
         (one.topic, one.partition): one.owner for one in claims if one.owner in group.members
     }
-    found = [
+    found = yield from collected(
         GroupPartition(
             topic=claim.topic,
             partition=claim.partition,
@@ -223,7 +231,7 @@ def _partitions(
             finished=tuple(map(OffsetRange._make, claim.finished)),
         )
         for claim in claims
-    ]
+    )
     # A member of a classic group has no claim before its first commit.
     for topic, number in owners.keys() - {(one.topic, one.partition) for one in claims}:
         if topic in state.topics and 0 <= number < len(state.topics[topic].partitions):
@@ -231,4 +239,4 @@ def _partitions(
             found.append(
                 GroupPartition(topic, number, owner, _UNCLAIMED, NO_OFFSET, -1, 0, -1, moving=False)
             )
-    return tuple(sorted(found))
+    return tuple((yield from ordered(found, attrgetter("topic", "partition"))))

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-import asyncio
+from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker._version import __version__
 from streambus_broker.controller.acl_checks import is_allowed
 from streambus_broker.errors import RefusedError
+from streambus_broker.network.calls import Turn
 from streambus_broker.network.duplicate_entries import refuse_repeats
 from streambus_broker.network.lineage import succeeds
 from streambus_broker.network.peers import BROKER_NAME
+from streambus_broker.network.steps import Steps, collected
 from streambus_broker.security.principal import BROKER
 from streambus_protocol import (
     COORDINATION_TOPIC,
@@ -55,7 +57,6 @@ class MetadataApi:
         self._quorum = quorum
         self._topics = topics
         self._ranges: tuple[ApiRange, ...] = ()
-        self._listing = asyncio.Lock()
 
     def handshake(self, call: Call, request: HandshakeRequest) -> HandshakeResponse:
         """Identify this broker; afterwards the client may log in and send requests.
@@ -131,16 +132,18 @@ class MetadataApi:
         else:
             topics = self._node.state.topics
             known = all(name in topics for name in request.topics)
-        return self._describe(request) if known else self._fresh(call, request)
+        if not known:
+            return self._fresh(call, request)
+        return Turn(self._node.server, self._node.steady_s).start(self._describe(request))
 
     async def _fresh(self, call: Call, request: MetadataRequest) -> MetadataResponse:
         """Catch up with all acknowledged metadata changes, then respond."""
         node = self._node
         fresh = await self._quorum.catch_up(LISTED_S if request.topics is None else FRESH_S)
+        turn = Turn(node.server, node.steady_s)
         if request.topics is None:
-            async with self._listing:  # one per loop iteration: each scans all partitions
-                await asyncio.sleep(0)
-                return self._describe(request)
+            await turn.wait()  # many listings may have caught up at once
+            return await turn.run(self._describe(request))
         missing = [name for name in request.topics if name not in node.state.topics]
         if COORDINATION_TOPIC in missing and not node.closing:
             missing.remove(COORDINATION_TOPIC)
@@ -153,33 +156,39 @@ class MetadataApi:
             )
         # A stale copy cannot tell that a topic does not exist.
         unknown = ErrorCode.UNKNOWN_TOPIC if fresh else ErrorCode.LEADER_NOT_AVAILABLE
-        return self._describe(request, unknown)
+        return await turn.run(self._describe(request, unknown))
 
     def _describe(
         self, request: MetadataRequest, unknown: ErrorCode = ErrorCode.UNKNOWN_TOPIC
-    ) -> MetadataResponse:
+    ) -> Steps[MetadataResponse]:
         state = self._node.state
         names = sorted(state.topics) if request.topics is None else request.topics
         refuse_repeats([name for name in request.topics or () if name in state.topics])
-        topics = tuple(
-            self._topic(state.topics[name])
-            if name in state.topics
-            else TopicInfo(unknown, name, b"", ())
-            for name in names
-        )
+        records, alive = list(map(state.topics.get, names)), set(state.live_brokers)
         brokers = tuple(
             BrokerInfo(each.broker_id, each.host, each.port, each.rack)
             for each in state.brokers.values()
             if not each.fenced
         )
         controller = self._quorum.controller
+        topics = []
+        for name, record in zip(names, records, strict=True):
+            if topics:
+                yield
+            if record is None:
+                topics.append(TopicInfo(unknown, name, b"", ()))
+            else:
+                topics.append((yield from self._topic(record, alive)))
         return MetadataResponse(
-            state.cluster.cluster_id, -1 if controller is None else controller, brokers, topics
+            state.cluster.cluster_id,
+            -1 if controller is None else controller,
+            brokers,
+            tuple(topics),
         )
 
-    def _topic(self, topic: TopicRecord) -> TopicInfo:
-        alive = self._node.state.live_brokers
-        partitions = tuple(
+    @staticmethod
+    def _topic(topic: TopicRecord, alive: set[int]) -> Steps[TopicInfo]:
+        partitions = yield from collected(
             PartitionInfo(
                 0 if record.leader >= 0 else ErrorCode.LEADER_NOT_AVAILABLE,
                 number,
@@ -190,4 +199,4 @@ class MetadataApi:
             )
             for number, record in enumerate(topic.partitions)
         )
-        return TopicInfo(0, topic.name, topic.topic_id, partitions)
+        return TopicInfo(0, topic.name, topic.topic_id, tuple(partitions))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.errors import RefusedError
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
     from collections.abc import Coroutine
 
     from streambus_broker.network.calls import Call
+    from streambus_broker.network.steps import Steps
     from streambus_broker.partitions.node import Node
     from streambus_broker.partitions.replica import Replica
     from streambus_protocol import OffsetQuery
@@ -72,11 +74,17 @@ class OffsetsApi:
 
     def epoch_ends(
         self, call: Call, request: OffsetForLeaderEpochRequest
-    ) -> OffsetForLeaderEpochResponse:
+    ) -> OffsetForLeaderEpochResponse | Coroutine[Any, Any, OffsetForLeaderEpochResponse]:
         """OFFSET_FOR_LEADER_EPOCH: where the records of a leader epoch end (KIP-101)."""
         del call
+        return Turn(self._node.server, self._node.steady_s).start(self._epoch_ends(request))
+
+    def _epoch_ends(
+        self, request: OffsetForLeaderEpochRequest
+    ) -> Steps[OffsetForLeaderEpochResponse]:
         found = []
         for topic, partition, epoch in request.partitions:
+            yield
             replica = self._led(topic, partition)
             if replica is None:
                 found.append(EpochEndOffset(*self._node.why_not(topic, partition), -1, -1))

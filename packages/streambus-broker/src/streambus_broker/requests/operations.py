@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from typing import TYPE_CHECKING
 
 from streambus_broker.controller import broker_replacement, replication_growth, state_machine
@@ -17,6 +18,7 @@ from streambus_broker.controller.settings import (
 )
 from streambus_broker.controller.truncations import TRUNCATIONS_LEVEL
 from streambus_broker.errors import RefusedError
+from streambus_broker.network.calls import in_thread
 from streambus_broker.network.peers import PeerError
 from streambus_broker.partitions.catch_up import is_copied, progress_of
 from streambus_broker.partitions.digest import PIECE_BYTES, digest_of
@@ -53,6 +55,7 @@ from streambus_raft.errors import RaftError
 from streambus_storage import StorageError
 
 if TYPE_CHECKING:
+    from streambus_broker.controller.state import ClusterState
     from streambus_broker.network.calls import Call
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
@@ -63,6 +66,16 @@ _RESTART_S = 5.0
 _PROBE_S = 1.0
 """The timeout for a broker to respond to a liveness probe."""
 _RANKING_LEVEL = level_of_field(c.ElectLeaders, "fullest")
+
+
+def _settled(state: ClusterState) -> dict[tuple[str, int], tuple[int, ...]]:
+    """The replicas of each partition that is not being reassigned."""
+    return {
+        (topic.name, number): record.replicas
+        for topic in state.topics.values()
+        for number, record in enumerate(topic.partitions)
+        if not record.adding and not record.removing
+    }
 
 
 class OperationsApi:
@@ -264,14 +277,14 @@ class OperationsApi:
         """REBALANCE."""
         del call
         state, elected = self._node.state, 0
-        settled = {
-            (topic.name, number): record.replicas
-            for topic in state.topics.values()
-            for number, record in enumerate(topic.partitions)
-            if not record.adding and not record.removing
-        }
+        settled = _settled(state)
         loads = [each for each in state.loads() if each.able]
-        plan = rebalance(loads, settled, leaders_only=request.leaders_only)
+        planning = partial(rebalance, loads, settled, leaders_only=request.leaders_only)
+        index = state.changed_index
+        plan = await in_thread(planning)
+        if state.changed_index != index:  # leave out the partitions that have moved meanwhile
+            now = _settled(state)
+            plan = {at: after for at, after in plan.items() if now.get(at) == settled[at]}
         moves = tuple(PlannedMove(*at, settled[at], after) for at, after in plan.items())
         try:
             if moves and not request.dry_run:

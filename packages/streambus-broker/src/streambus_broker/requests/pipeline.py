@@ -202,7 +202,7 @@ class Pipeline:
         if type(response) is CoroutineType:
             self.find(call, response)
             return None
-        return call.finish(response)
+        return None if call.defer(response) else call.finish(response)
 
     def _handle(self, row: Row, call: Call, message: Any) -> Any:
         """Call the handler, within a span if there is a tracer."""

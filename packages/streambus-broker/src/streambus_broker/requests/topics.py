@@ -6,6 +6,7 @@ The topics of one request are changed one after the other. The metadata log orde
 from __future__ import annotations
 
 import math
+from collections.abc import Coroutine
 from contextlib import closing
 from typing import TYPE_CHECKING, Any
 
@@ -19,6 +20,7 @@ from streambus_broker.coordinators.topic import creation, refuse_clients
 from streambus_broker.errors import RefusedError, UncertainError
 from streambus_broker.network.calls import Turn
 from streambus_broker.network.duplicate_entries import refuse_repeats
+from streambus_broker.network.steps import Steps, collected
 from streambus_protocol import (
     AlterTopicsRequest,
     AlterTopicsResponse,
@@ -90,7 +92,9 @@ class TopicsApi:
         )
         return DeleteTopicsResponse(await self._outcomes(changes, request.timeout_ms))
 
-    def describe(self, call: Call, request: DescribeTopicsRequest) -> DescribeTopicsResponse:
+    def describe(
+        self, call: Call, request: DescribeTopicsRequest
+    ) -> DescribeTopicsResponse | Coroutine[Any, Any, DescribeTopicsResponse]:
         """Describe the effective settings of topics.
 
         Raises:
@@ -98,7 +102,12 @@ class TopicsApi:
         """
         del call
         refuse_repeats([name for name in request.topics if name in self._node.state.topics])
-        return DescribeTopicsResponse(tuple(self._describe(name) for name in request.topics))
+
+        def steps() -> Steps[DescribeTopicsResponse]:
+            topics = yield from collected(map(self._describe, request.topics))
+            return DescribeTopicsResponse(tuple(topics))
+
+        return Turn(self._node.server, self._node.steady_s).start(steps())
 
     async def create_coordination(self) -> None:
         """Create the coordination log's topic, unless it already exists."""

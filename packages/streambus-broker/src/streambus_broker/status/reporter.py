@@ -6,6 +6,7 @@ from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker._version import __version__
+from streambus_broker.controller.describe import placement_key
 from streambus_broker.controller.election import min_in_sync_of
 from streambus_broker.controller.topic_defaults import SETTING_NAMES
 from streambus_broker.quorum.describe import describe_cluster
@@ -108,13 +109,17 @@ class StatusReporter:
 
 def _placements(state: ClusterState) -> tuple[PartitionPlacement, ...]:
     grouped: dict[PartitionPlacement, list[PartitionName]] = {}
+    by_key: dict[object, list[PartitionName]] = {}
     for topic in state.topics.values():
         for number, each in enumerate(topic.partitions):
-            placement = PartitionPlacement(
-                each.leader, each.replicas, each.in_sync, each.unproven, each.adding, each.removing,
-                min_in_sync_of(each, topic.overrides), (),
-            )  # fmt: skip
-            grouped.setdefault(placement, []).append(PartitionName(topic.name, number))
+            names = by_key.get(key := placement_key(each, topic))
+            if names is None:
+                placement = PartitionPlacement(
+                    each.leader, each.replicas, each.in_sync, each.unproven, each.adding,
+                    each.removing, min_in_sync_of(each, topic.overrides), (),
+                )  # fmt: skip
+                names = by_key[key] = grouped.setdefault(placement, [])
+            names.append(PartitionName(topic.name, number))
     return tuple(each._replace(partitions=tuple(names)) for each, names in grouped.items())
 
 

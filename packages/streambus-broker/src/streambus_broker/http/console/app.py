@@ -95,12 +95,12 @@ class _Endpoints:
             chosen = part if part in _PARTS.get(template, ()) else template
             async with visit.reader:
                 try:
-                    text = self._console.render(chosen, visit, await view(visit))
+                    text = await self._console.render(chosen, visit, await view(visit))
                 except (NotFoundError, RefusedError, ProtocolError) as error:
                     code = getattr(error, "code", ErrorCode.UNKNOWN_TOPIC)
                     status = _STATUS.get(code, 503)
                     context = {"title": "Not available", "problem": str(error), "command": ""}
-                    text = self._console.render("problem", visit, context)
+                    text = await self._console.render("problem", visit, context)
             return HTMLResponse(text, status, {**_SAFE, "Cache-Control": "no-store"})
 
         return serve

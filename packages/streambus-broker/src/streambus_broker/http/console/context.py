@@ -11,6 +11,7 @@ import jinja2
 
 from streambus_broker.http.console import formatting
 from streambus_broker.http.console.page_request import PageRequest
+from streambus_broker.network.calls import in_thread
 
 if TYPE_CHECKING:
     from starlette.requests import Request
@@ -60,7 +61,7 @@ class Console:
         """Create the per-request state."""
         return PageRequest(self.broker, request, self.searching)
 
-    def render(self, template: str, visit: PageRequest, context: Context) -> str:
+    async def render(self, template: str, visit: PageRequest, context: Context) -> str:
         """Render a page or a page fragment."""
         node = self.broker.node
         took_s = node.loop.time() - visit.began_s - visit.reader.lost_s
@@ -75,7 +76,8 @@ class Console:
             "part": visit.text("only"),
             "pace": max(_REFRESH_S, round(took_s * _REST)),
         }
-        return self.templates.get_template(f"{template}.html").render(common | context)
+        name = f"{template}.html"
+        return await in_thread(lambda: self.templates.get_template(name).render(common | context))
 
     def _file(self, name: str) -> str:
         """A static file's URL, with a content hash for cache busting."""

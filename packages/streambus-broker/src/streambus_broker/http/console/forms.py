@@ -65,7 +65,7 @@ async def change(console: Console, request: Request, headers: Mapping[str, str])
         "secret": secret,
         "command": outcome.command if outcome else "",
     }
-    response = HTMLResponse(console.render("change", visit, context), status, dict(headers))
+    response = HTMLResponse(await console.render("change", visit, context), status, dict(headers))
     is_https = not is_open(console.broker)
     response.set_cookie(
         COOKIE, secret, path=None, secure=is_https, httponly=True, samesite="strict"

@@ -127,6 +127,7 @@ async def group_page(visit: PageRequest) -> Context:
         for topic, partition, start, stop in member.busy_at
         for offset in range(start, stop)[:_HELD_UP_MAX]
     ]
+    await visit.turn.wait_if_over()
     return {
         "title": name,
         "group": group,

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from streambus_broker.errors import RefusedError
 from streambus_broker.http.console.formatting import format_duration
 from streambus_broker.network.peers import PeerError
+from streambus_broker.network.steps import cleared, collected, ordered
 from streambus_broker.requests.groups import without_hidden_topics
 from streambus_protocol import (
     COORDINATION_TOPIC,
@@ -29,12 +30,14 @@ from streambus_protocol import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
 
     from streambus_broker.http.console.page_request import PageRequest
     from streambus_broker.http.console.partition_reader import Extent
     from streambus_protocol import GroupDescription, GroupMember, GroupPartition
 
+ROWS_MAX = 200
+"""The most topics or groups in a list."""
 STALLED_MS = 60_000
 """A member that spends this long on one record is reported as stalled."""
 SLOW_MS = 5_000
@@ -204,10 +207,46 @@ async def described(
         elif isinstance(response, BaseException):
             raise response
         else:
-            found += [
-                each for each in response.groups if visit.may("describe", "group", each.group)
-            ]
-    return sorted(found, key=lambda each: each.group), problems
+            for each in response.groups:
+                await visit.turn.wait_if_over()
+                if visit.may("describe", "group", each.group):
+                    found.append(each)
+    if len(leaders) > 1:  # each broker sorts its own groups
+        found = await visit.turn.run(ordered(found, lambda each: each.group))
+    return found, problems
+
+
+class Listing(NamedTuple):
+    """The groups that a page lists, the furthest behind first.
+
+    Attributes:
+        groups: The first `ROWS_MAX` matching groups.
+        total: The number of all matching groups.
+        stalled: The first `ROWS_MAX` stalled groups, matching or not.
+        problems: Why some coordinators could not be asked.
+    """
+
+    groups: list[Group]
+    total: int
+    stalled: list[Group]
+    problems: list[str]
+
+
+async def listed(visit: PageRequest, *, topic: str | None = None, find: str = "") -> Listing:
+    """List the groups of one topic or of all, whose lower-case names contain ``find``."""
+    known, problems = await described(visit)
+    groups = await with_progress(visit, known, topic)
+    groups = await visit.turn.run(ordered(groups, lambda each: -each.lag))
+    matching, stalled = [], []
+    for each in groups:
+        await visit.turn.wait_if_over()
+        if find in each.known.group.lower():
+            matching.append(each)
+        if each.is_stalled:
+            stalled.append(each)
+    listing = Listing(matching[:ROWS_MAX], len(matching), stalled[:ROWS_MAX], problems)
+    await visit.turn.run(cleared(known, groups, matching, stalled))
+    return listing
 
 
 async def with_progress(
@@ -222,13 +261,18 @@ async def with_progress(
     """
     is_shown = cache(partial(visit.may, "describe", "topic"))
     shown = (without_hidden_topics(group, is_shown) for group in groups)
-    chosen = [(group, [e for e in group.partitions if topic in (None, e.topic)]) for group in shown]
+    turn = visit.turn
+    chosen = await turn.run(
+        collected((one, [e for e in one.partitions if topic in (None, e.topic)]) for one in shown)
+    )
     wanted: dict[str, set[int]] = {}
     for _, partitions in chosen:
+        await turn.wait_if_over()
         for each in partitions:
             wanted.setdefault(each.topic, set()).add(each.partition)
     ends: dict[tuple[str, int], Extent] = {}
     for name, numbers in wanted.items():
+        await turn.wait_if_over()
         record = visit.broker.node.state.topics.get(name)
         if record is not None:
             for one in await visit.reader.extents(record, numbers):
@@ -238,12 +282,15 @@ async def with_progress(
     for group, partitions in chosen:
         if topic is None or partitions:
             members = {each.member_id: each for each in group.members}
-            rows = [
-                _progress(each, ends, markers, members, _unused_ms(visit, group, each.topic))
-                for each in partitions
-            ]
+            rows = await turn.run(
+                collected(
+                    _progress(each, ends, markers, members, _unused_ms(visit, group, each.topic))
+                    for each in partitions
+                )
+            )
             rows.sort(key=lambda row: (-(row.lag or 0), row.known.topic, row.known.partition))
             found.append(Group(group, tuple(rows)))
+    await turn.run(cleared(chosen))
     return await _with_ages(visit, found, ends)
 
 
@@ -251,7 +298,7 @@ def _marker_queries(known: GroupPartition, extent: Extent) -> tuple[MarkerQuery,
     """Count a group's remaining offsets, and those held back by an open transaction."""
     end = extent.stop + extent.held_count
     ahead = MarkerQuery(known.topic, known.partition, known.offset, end, known.finished)
-    return ahead, ahead._replace(start=extent.stop, finished=())
+    return ahead, MarkerQuery(known.topic, known.partition, extent.stop, end, ())
 
 
 async def _markers(
@@ -260,6 +307,7 @@ async def _markers(
     """Ask the leaders to count transaction markers; earlier releases do not support this."""
     by_leader: dict[int, list[MarkerQuery]] = {}
     for each in partitions:
+        await visit.turn.wait_if_over()
         extent = ends.get((each.topic, each.partition))
         if extent is None or extent.problem or (each.finished_count and not each.finished):
             continue
@@ -294,6 +342,8 @@ def _progress(
     if extent is None or extent.problem:
         return unknown
     end, offset = extent.stop + extent.held_count, max(known.offset, extent.start)
+    if offset >= end:
+        return Progress(known, end, 0, 0, unknown.holder, unused_ms=unused_ms)
     ahead, held = (markers.get(each, 0) for each in _marker_queries(known, extent))
     lag = max(0, end - offset - known.finished_count - ahead)
     if lag and known.offset == NO_OFFSET and unknown.holder is not None:
@@ -309,37 +359,35 @@ async def _with_ages(
     """Read the first waiting record of the partitions that are furthest behind."""
     firsts: dict[tuple[str, int, int], tuple[int, int] | None] = {}
 
-    async def read(partitions: Iterable[Progress]) -> None:
-        count_max = len(firsts) + _AGES_MAX
-        for each in sorted(partitions, key=lambda each: -(each.lag or 0)):
-            known = each.known
-            if (
-                (each.lag or each.is_uncommitted)
-                and _place(each) not in firsts
-                and len(firsts) < count_max
-            ):
-                extent = ends[known.topic, known.partition]
-                offset = max(known.offset, extent.start)
-                firsts[_place(each)] = await _first_record(visit, known.topic, extent, offset)
+    turn = visit.turn
 
-    def aged(group: Group) -> Group:
-        rows = (_aged(each, firsts.get(_place(each)), visit.now_ms) for each in group.partitions)
-        return group._replace(partitions=tuple(rows))
+    async def read(choose: Callable[[Group], Iterable[Progress]]) -> None:
+        """Read the records of the chosen partitions, and update the groups."""
+        waiting: list[Progress] = []
+        for group in groups:
+            await turn.wait_if_over()
+            waiting += (each for each in choose(group) if each.lag or each.is_uncommitted)
+        count = len(firsts)
+        for each in await turn.run(ordered(waiting, lambda each: -(each.lag or 0))):
+            await turn.wait_if_over()
+            if _place(each) not in firsts and len(firsts) < count + _AGES_MAX:
+                extent = ends[each.known.topic, each.known.partition]
+                offset = max(each.known.offset, extent.start)
+                firsts[_place(each)] = await _first_record(visit, each.known.topic, extent, offset)
+        for at, group in enumerate(groups if len(firsts) > count else ()):
+            await turn.wait_if_over()
+            rows = (_aged(e, firsts.get(_place(e)), visit.now_ms) for e in group.partitions)
+            groups[at] = Group(group.known, tuple(rows))
 
-    await read(each for group in groups for each in group.partitions)
-    groups, read_count = list(map(aged, groups)), len(firsts)
-    await read(  # partitions that stalled groups still commit in: members may only be slow
-        each
-        for group in groups
-        if group.is_stalled
-        for each in group.partitions
-        if _goes_on(each.known, visit.now_ms)
-    )
-    if len(firsts) > read_count:
-        groups = list(map(aged, groups))
-    return [
-        _without_false_stalls(each, visit.now_ms) if each.is_stalled else each for each in groups
-    ]
+    def still_committed(group: Group) -> Iterable[Progress]:
+        """The partitions that a stalled group still commits in: its members may only be slow."""
+        partitions = group.partitions if group.is_stalled else ()
+        return (each for each in partitions if _goes_on(each.known, visit.now_ms))
+
+    await read(lambda group: group.partitions)
+    await read(still_committed)
+    checked = (_without_false_stalls(e, visit.now_ms) if e.is_stalled else e for e in groups)
+    return await turn.run(collected(checked))
 
 
 def _aged(each: Progress, first: tuple[int, int] | None, now_ms: int) -> Progress:

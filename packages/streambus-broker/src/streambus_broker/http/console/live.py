@@ -198,7 +198,7 @@ async def _events(console: Console, visit: PageRequest) -> AsyncIterator[str]:
                 if records := await tail.poll(visit.reader, topic):
                     lines = await rows(visit, topic.name, search.text, records)
                     visit.now_ms = visit.broker.node.clock_ms()
-                    text = console.render("rows", visit, {"records": lines, "opened": ""})
+                    text = await console.render("rows", visit, {"records": lines, "opened": ""})
                     reported_s, place = loop.time(), tail.place
                     yield f"id: {place}\ndata: {json.dumps(text)}\n\n"
                 elif place != tail.place:  # or a reconnect would search the same records again

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.http.cluster_health import cluster_health
 from streambus_broker.http.console.group_page import group_command, verdict
-from streambus_broker.http.console.groups import described, with_progress
+from streambus_broker.http.console.groups import ROWS_MAX, listed
 from streambus_protocol import DescribeClusterRequest, DescribeClusterResponse, NamedTuple
 
 if TYPE_CHECKING:
@@ -16,8 +16,6 @@ if TYPE_CHECKING:
     from streambus_broker.http.console.page_request import Context, PageRequest
     from streambus_client import HealthProblem
     from streambus_protocol import ClusterMember
-
-ROWS_MAX = 200
 
 
 class Alert(NamedTuple):
@@ -73,6 +71,7 @@ async def overview(visit: PageRequest) -> Context:
     ]
     sees_cluster = visit.may("describe", "cluster")
     chosen = None if sees_cluster else {each.name for each in topics}
+    await visit.turn.wait_if_over()
     began_s = broker.node.loop.time()
     health = await cluster_health(broker, partial(visit.may, "describe", "topic"), chosen)
     if any(each.code == "broker_down" for each in health.problems) or not all(
@@ -80,16 +79,15 @@ async def overview(visit: PageRequest) -> Context:
     ):
         visit.reader.lost_s += broker.node.loop.time() - began_s  # waiting is no load
     names = {each.topic for each in health.troubles}
-    known, problems = await described(visit)
-    groups = await with_progress(visit, known)
-    groups.sort(key=lambda each: (-each.lag, each.known.group))
+    groups, _, stalled, problems = await listed(visit, find=wanted)
     alerts = [_alert(each) for each in health.problems if sees_cluster or each.partitions]
     alerts += map(Alert, problems)
-    alerts += [_stall(each) for each in groups if each.is_stalled]
+    alerts += map(_stall, stalled)
     members: tuple[ClusterMember, ...] = ()
     if sees_cluster:
         request = DescribeClusterRequest()
         members = (await visit.connection.ask(request, DescribeClusterResponse)).members
+    await visit.turn.wait_if_over()
     return {
         "title": "Overview",
         "worries": alerts,
@@ -103,7 +101,7 @@ async def overview(visit: PageRequest) -> Context:
         "topics": [_row(visit, each, each.name in names) for each in fitting[:ROWS_MAX]],
         "topic_count": len(fitting),
         "find": visit.text("find"),
-        "groups": [each for each in groups if wanted in each.known.group.lower()][:ROWS_MAX],
+        "groups": groups,
         "group_problems": problems,
         "members": members,
         "controller": broker.quorum.controller,

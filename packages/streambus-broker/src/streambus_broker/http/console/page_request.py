@@ -8,6 +8,7 @@ from streambus_broker.controller.acl_checks import is_allowed
 from streambus_broker.http.console.partition_reader import Reader
 from streambus_broker.http.local_connection import LocalConnection
 from streambus_broker.http.view import is_open
+from streambus_broker.network.calls import Turn
 
 if TYPE_CHECKING:
     from asyncio import Semaphore
@@ -42,6 +43,7 @@ class PageRequest:
         now_ms: The time.
         began_s: When the request came, by the loop's clock.
         searching: The semaphore that a search must hold.
+        turn: The time slice for building the page.
     """
 
     def __init__(self, broker: BrokerView, request: Request, searching: Semaphore) -> None:
@@ -54,6 +56,7 @@ class PageRequest:
         self.reader = Reader(broker, self.connection)
         self.now_ms = broker.node.clock_ms()
         self.began_s = broker.node.loop.time()
+        self.turn = Turn(broker.node.server, broker.node.steady_s)
 
     def text(self, name: str) -> str:
         """Return a query parameter; empty if absent."""

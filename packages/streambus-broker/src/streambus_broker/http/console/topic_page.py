@@ -11,7 +11,7 @@ from starlette.requests import ClientDisconnect
 from streambus_broker.errors import RefusedError
 from streambus_broker.http.console.consume_command import consume_command
 from streambus_broker.http.console.formatting import shell_word
-from streambus_broker.http.console.groups import described, with_progress
+from streambus_broker.http.console.groups import listed
 from streambus_broker.http.console.positions import (
     LENGTH_MAX,
     NAMED_MAX,
@@ -94,6 +94,7 @@ async def topic_page(visit: PageRequest) -> Context:
         "offset_count": _sum([None if e.problem else e.stop - e.start for e in extents]),
         "held_count": sum(each.held_count for each in extents),
         "groups": [],
+        "group_count": 0,
         "group_problems": [],
         "record": None,
         "here": "topic?" + urlencode({"name": topic.name, "q": search.text}),
@@ -118,8 +119,8 @@ async def topic_page(visit: PageRequest) -> Context:
     )
     context["is_partial"] = is_partial or bool(visit.text("from"))
     if part != "record":
-        known, context["group_problems"] = await described(visit)
-        context["groups"] = await with_progress(visit, known, topic.name)
+        groups, count, _, problems = await listed(visit, topic=topic.name)
+        context |= {"groups": groups, "group_count": count, "group_problems": problems}
     return context
 
 

@@ -9,11 +9,12 @@ kafka_exporter so that existing dashboards work.
 from __future__ import annotations
 
 import asyncio
+import io
 import platform
 import shutil
+from itertools import chain
 from typing import TYPE_CHECKING
 
-import anyio
 from prometheus_client import (
     CONTENT_TYPE_LATEST,
     CollectorRegistry,
@@ -39,16 +40,19 @@ from streambus_broker.http.metrics.groups import group_metrics
 from streambus_broker.http.metrics.links import link_metrics
 from streambus_broker.http.metrics.security import security_metrics
 from streambus_broker.http.metrics.transactions import transaction_metrics
+from streambus_broker.network.calls import Turn
 from streambus_protocol import ErrorCode
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
+    from collections.abc import Callable, Iterable, Iterator, Sequence
 
     from starlette.requests import Request
 
     from streambus_broker.http.view import BrokerView
     from streambus_broker.network.connection import ApiStats
+    from streambus_broker.network.steps import Steps
 
+_STEP_SAMPLES = 200
 _FIRST_BUCKET_BIT, _LAST_BUCKET_BIT = 12, 34  # 4 microseconds to 17 seconds, powers of two
 
 
@@ -57,6 +61,7 @@ class _Small:
 
     def __init__(self, broker: BrokerView) -> None:
         self._broker = broker
+        self._process = ProcessCollector(registry=None)
 
     def collect(self) -> Iterator[Metric]:
         """Read every counter."""
@@ -71,6 +76,7 @@ class _Small:
         yield from cluster_metrics(self._broker)
         yield from security_metrics(self._broker)
         yield from self._broker.more_metrics()
+        yield from self._process.collect()
 
 
 class _Detail:
@@ -79,7 +85,7 @@ class _Detail:
     def __init__(self, broker: BrokerView) -> None:
         self._broker = broker
 
-    def collect(self) -> Iterator[Metric]:
+    def collect(self) -> Iterator[Metric | None]:
         """Read every partition."""
         labels = ["topic", "partition"]
         gauges = {
@@ -92,7 +98,8 @@ class _Detail:
         }
         for name, text in gauges.items():
             family = GaugeMetricFamily(f"streambus_partition_{name}", text, labels=labels)
-            for (topic, partition), log in self._broker.node.logs.items():
+            for (topic, partition), log in dict(self._broker.node.logs).items():
+                yield None
                 family.add_metric([topic, str(partition)], getattr(log, name))
             yield family
         yield from partition_metrics(self._broker)
@@ -105,7 +112,7 @@ class _Kafka:
     def __init__(self, broker: BrokerView) -> None:
         self._broker = broker
 
-    def collect(self) -> Iterator[Metric]:
+    def collect(self) -> Iterator[Metric | None]:
         """Read this broker's share under kafka_exporter's names.
 
         Dashboards add series up, so only one broker reports each. A leader reports its partitions.
@@ -129,10 +136,11 @@ class _Kafka:
                 ("under_replicated_partition", "1 if the partition is under-replicated."),
             )
         }
-        for topic in node.state.topics.values():
+        for topic in list(node.state.topics.values()):
             if is_controller:
                 counts.add_metric([topic.name], len(topic.partitions))
             for number, record in enumerate(topic.partitions):
+                yield None
                 leads = record.leader == node.config.node_id
                 if not (leads or (is_controller and record.leader < 0)):
                     continue
@@ -149,7 +157,7 @@ class _Kafka:
                 families["under_replicated_partition"].add_metric(key, under)
         yield counts
         yield from families.values()
-        yield from group_metrics(self._broker)
+        yield from (yield from group_metrics(self._broker))
 
 
 class _Read:
@@ -168,28 +176,44 @@ class Metrics:
 
     def __init__(self, broker: BrokerView) -> None:
         self._writing = asyncio.Lock()
-        self._pages: dict[str, CollectorRegistry] = {}
-        for name, collector in (
-            ("small", _Small(broker)),
-            ("detail", _Detail(broker)),
-            ("kafka", _Kafka(broker)),
-        ):
-            registry = CollectorRegistry(auto_describe=False)
-            registry.register(collector)
-            self._pages[name] = registry
-        ProcessCollector(registry=self._pages["small"])
+        self.turn_queue = asyncio.Lock()  # a scrape does not wait behind other long requests
+        self._node = broker.node
+        # A collector yields None where it may pause.
+        self._pages: dict[str, Callable[[], Iterator[Metric | None]]] = {
+            "small": _Small(broker).collect,
+            "detail": _Detail(broker).collect,
+            "kafka": _Kafka(broker).collect,
+        }
 
     async def page(self, name: str, more: Iterable[Metric] = ()) -> bytes:
-        """Write one page: ``small``, ``detail`` or ``kafka``, followed by ``more``.
-
-        Counters are read on the event loop. Formatting takes several times as long, half a second
-        for 5,000 partitions, so it runs on a thread, one page at a time.
-        """
+        """Write one page at a time: ``small``, ``detail`` or ``kafka``, followed by ``more``."""
         async with self._writing:
-            read = CollectorRegistry(auto_describe=False)
-            families = list(self._pages[name].collect())
-            read.register(_Read([*families, *renamed_metrics(families), *more]))
-            return await anyio.to_thread.run_sync(generate_latest, read)
+            return await Turn(self, self._node.steady_s).run(self._write(name, more))
+
+    def _write(self, name: str, more: Iterable[Metric]) -> Steps[bytes]:
+        text = io.BytesIO()
+        for family in chain(self._pages[name](), more):
+            for each in () if family is None else (family, *renamed_metrics([family])):
+                for part in _formatted(each):
+                    text.write(part)
+                    yield
+            yield
+        return text.getvalue()
+
+
+def _formatted(family: Metric) -> Iterator[bytes]:
+    """Format a family; a large one in parts, and its samples are freed meanwhile."""
+    registry = CollectorRegistry(auto_describe=False)
+    registry.register(_Read([family]))
+    if len(family.samples) <= _STEP_SAMPLES:
+        yield generate_latest(registry)
+        return
+    left, family.samples = family.samples, []
+    yield (header := generate_latest(registry))
+    while left:
+        family.samples = left[:_STEP_SAMPLES]
+        del left[:_STEP_SAMPLES]
+        yield generate_latest(registry).removeprefix(header)
 
 
 def _counter(name: str, text: str, value: float) -> Metric:

@@ -146,14 +146,15 @@ def _reads(broker: BrokerView) -> Iterator[Metric]:
         yield CounterMetricFamily(f"streambus_{name}", text, value=value)
 
 
-def partition_metrics(broker: BrokerView) -> Iterator[Metric]:
+def partition_metrics(broker: BrokerView) -> Iterator[Metric | None]:
     """Yield the per-partition metrics for ``/metrics/detail``."""
     family = GaugeMetricFamily(
         "streambus_replica_lag_records",
         "Records that a follower has not yet synced.",
         labels=["topic", "partition", "follower"],
     )
-    for (topic, partition), follower, lag in _lags(broker):
+    for (topic, partition), follower, lag in list(_lags(broker)):
+        yield None
         family.add_metric([topic, str(partition), str(follower)], lag)
     yield family
     labels = ["topic", "partition", "follower"]

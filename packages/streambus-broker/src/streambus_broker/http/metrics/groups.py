@@ -7,14 +7,13 @@ from typing import TYPE_CHECKING
 from prometheus_client.metrics_core import GaugeMetricFamily, Metric
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
     from streambus_broker.http.view import BrokerView
+    from streambus_broker.network.steps import Steps
 
 _PREFIX = "kafka_consumergroup_"
 
 
-def group_metrics(broker: BrokerView) -> Iterator[Metric]:
+def group_metrics(broker: BrokerView) -> Steps[list[Metric]]:
     """Read every group. A topic has no lag sum while the end of one partition is unknown."""
     partition = ["consumergroup", "topic", "partition"]
     offsets = GaugeMetricFamily(
@@ -30,10 +29,12 @@ def group_metrics(broker: BrokerView) -> Iterator[Metric]:
     )
     members = GaugeMetricFamily(f"{_PREFIX}members", "Members.", None, ["consumergroup"])
     for group in broker.coordinators.groups():
+        yield
         members.add_metric([group.name], len(group.members))
         sums: dict[str, tuple[int, int]] = {}
         unknown: set[str] = set()
-        for claim in group.claims.values():
+        for claim in list(group.claims.values()):
+            yield
             if claim.offset < 0:
                 continue
             key = [group.name, claim.topic, str(claim.partition)]
@@ -46,7 +47,8 @@ def group_metrics(broker: BrokerView) -> Iterator[Metric]:
             offset_sum, lag_sum = sums.get(claim.topic, (0, 0))
             sums[claim.topic] = offset_sum + claim.offset, lag_sum + (lag or 0)
         for name, (offset_sum, lag_sum) in sums.items():
+            yield
             offset_sums.add_metric([group.name, name], offset_sum)
             if name not in unknown:  # a false zero would keep the alert silent for two hours
                 lag_sums.add_metric([group.name, name], lag_sum)
-    yield from (offsets, lags, offset_sums, lag_sums, members)
+    return [offsets, lags, offset_sums, lag_sums, members]

@@ -6,8 +6,10 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller.election import min_in_sync_of
 from streambus_broker.errors import RefusedError
+from streambus_broker.kafka.large_responses import SlicedTranslation
 from streambus_broker.kafka.settings import SHARED, ConfigType, KafkaSetting, to_kafka, to_native
 from streambus_broker.kafka.translation import Translation, kafka_code
+from streambus_broker.network.steps import Steps, collected
 from streambus_broker.requests.authorizer import Operation
 from streambus_protocol import (
     AlterTopicsRequest,
@@ -40,7 +42,7 @@ _AS_NOW = -1
 _UNSUPPORTED = "only topics and brokers have settings here"
 
 
-class DescribeConfigsTranslation(Translation):
+class DescribeConfigsTranslation(SlicedTranslation):
     """Describes the effective settings of topics and brokers."""
 
     api = ApiKey.DESCRIBE_TOPICS
@@ -52,16 +54,16 @@ class DescribeConfigsTranslation(Translation):
         self.native = DescribeTopicsRequest(tuple(topics))
         self._refusal: tuple[ErrorCode, str] | None = None
 
-    def to_response(self, found: Any, throttle_ms: int) -> describe_configs.DescribeConfigsResponse:
+    def steps(
+        self, found: Any, throttle_ms: int
+    ) -> Steps[describe_configs.DescribeConfigsResponse]:
         """List the settings of each resource, under Kafka's names."""
         topics = iter(found.topics)
-        return describe_configs.DescribeConfigsResponse(
-            throttle_ms,
-            tuple(
-                self._resource(one, next(topics) if one.resource_type == TOPIC else None)
-                for one in self.request.resources
-            ),
+        results = yield from collected(
+            self._resource(one, next(topics) if one.resource_type == TOPIC else None)
+            for one in self.request.resources
         )
+        return describe_configs.DescribeConfigsResponse(throttle_ms, tuple(results))
 
     def _resource(
         self, requested: Any, topic: TopicSettings | None

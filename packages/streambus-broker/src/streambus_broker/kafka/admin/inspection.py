@@ -12,8 +12,11 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_broker.kafka.admin.configs import BROKER, TOPIC
 from streambus_broker.kafka.group.classic_requests import GroupRequest
+from streambus_broker.kafka.large_responses import SlicedTranslation
 from streambus_broker.kafka.metadata import MetadataTranslation
 from streambus_broker.kafka.translation import Translation, kafka_code
+from streambus_broker.network.calls import Turn
+from streambus_broker.network.steps import Steps, collected
 from streambus_protocol import ApiKey, ErrorCode, MetadataRequest
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages import (
@@ -31,7 +34,7 @@ _PAGE_MAX = 2000
 """Partitions in one response; Kafka's own limit."""
 
 
-class DescribeTopicPartitions(Translation):
+class DescribeTopicPartitions(SlicedTranslation):
     """Describes the requested topics, or all topics, with pagination."""
 
     api = ApiKey.METADATA
@@ -44,16 +47,18 @@ class DescribeTopicPartitions(Translation):
         self._topics = MetadataTranslation(requested, 12, node)
         self.native, self.named = self._topics.native, self._topics.named
 
-    def to_response(
+    def steps(
         self, found: Any, throttle_ms: int
-    ) -> describe_topic_partitions.DescribeTopicPartitionsResponse:
+    ) -> Steps[describe_topic_partitions.DescribeTopicPartitionsResponse]:
         """Build one page of partitions, with the cursor for the next page."""
         cursor = self.request.cursor
         first, number = ("", 0) if cursor is None else cursor
         room = min(max(1, self.request.response_partition_limit), _PAGE_MAX)
-        topics = sorted(self._topics.to_response(found, 0).topics, key=lambda one: one.name or "")
+        described = yield from self._topics.steps(found, 0)
+        topics = sorted(described.topics, key=lambda one: one.name or "")
         page, behind = [], None
         for topic in topics:
+            yield
             if (topic.name or "") < first:
                 continue
             begins = number if topic.name == first else 0
@@ -99,23 +104,27 @@ class DescribeLogDirs(GroupRequest):
     def serve(self, call: Any) -> Any:
         """Report the size and lag of each requested replica."""
         del call
+        return Turn(self.node.server, self.node.steady_s).start(self._describe())
+
+    def _describe(self) -> Steps[Any]:
         node, wanted = self.node, self.request.topics
         chosen = None if wanted is None else {
             (topic.topic, number) for topic in wanted for number in topic.partitions
         }  # fmt: skip
         topics: dict[str, list[describe_log_dirs.DescribeLogDirsPartition]] = {}
-        for (name, number), log in node.logs.items():
+        for (name, number), log in dict(node.logs).items():
+            yield
             if chosen is None or (name, number) in chosen:
                 lag = max(0, log.high_watermark - log.next_offset)
                 row = describe_log_dirs.DescribeLogDirsPartition(number, log.size_bytes, lag)
                 topics.setdefault(name, []).append(row)
         folder = Path(node.config.data_dir).absolute()
         total, _, free = shutil.disk_usage(folder)
-        rows = tuple(
+        rows = yield from collected(
             describe_log_dirs.DescribeLogDirsTopic(name, tuple(several))
             for name, several in sorted(topics.items())
         )
-        result = describe_log_dirs.DescribeLogDirsResult(0, str(folder), rows, total, free)
+        result = describe_log_dirs.DescribeLogDirsResult(0, str(folder), tuple(rows), total, free)
         return describe_log_dirs.DescribeLogDirsResponse(results=(result,))
 
     def failed(self, code: KafkaErrorCode) -> Any:

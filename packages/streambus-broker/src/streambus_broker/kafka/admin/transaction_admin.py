@@ -18,6 +18,7 @@ from streambus_broker.kafka.group.service import group_code
 from streambus_broker.kafka.patterns import Pattern, PatternError
 from streambus_broker.kafka.translation import kafka_code
 from streambus_broker.network.calls import Turn
+from streambus_broker.network.steps import Steps, at_once
 from streambus_protocol import ApiKey, FetchPartition, FetchRequest, MetadataRequest
 from streambus_protocol.kafka import KafkaErrorCode
 from streambus_protocol.kafka.messages import (
@@ -158,20 +159,21 @@ class DescribeProducers(GroupRequest):
     def serve(self, call: Any) -> Any:
         """Describe each partition, or give its error."""
         del call
-        return self._response(None)
+        return Turn(self.node.server, self.node.steady_s).start(self._response(None))
 
     def refused(self, code: ErrorCode, detail: str) -> Any:
         """Refuse every partition."""
-        return self._response((code, detail))
+        return at_once(self._response((code, detail)))
 
-    def _response(self, refusal: tuple[ErrorCode, str] | None) -> Any:
-        topics = tuple(
-            describe_producers.TopicResponse(
-                name, tuple(self._partition(name, one, refusal) for one in dict.fromkeys(numbers))
-            )
-            for name, numbers in self.request.topics
-        )
-        return describe_producers.DescribeProducersResponse(0, topics)
+    def _response(self, refusal: tuple[ErrorCode, str] | None) -> Steps[Any]:
+        topics = []
+        for name, numbers in self.request.topics:
+            partitions = []
+            for number in dict.fromkeys(numbers):
+                partitions.append(self._partition(name, number, refusal))
+                yield
+            topics.append(describe_producers.TopicResponse(name, tuple(partitions)))
+        return describe_producers.DescribeProducersResponse(0, tuple(topics))
 
     def _partition(
         self, topic: str, number: int, refusal: tuple[ErrorCode, str] | None

@@ -25,6 +25,7 @@ from streambus_protocol.kafka.messages import (
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+    from streambus_broker.network.steps import Steps
     from streambus_broker.partitions.node import Node
 
 _CONSUMER = "consumer"
@@ -107,26 +108,32 @@ class ListGroups(GroupRequest):
     async def serve(self, call: Any) -> Any:
         """List the groups visible to the caller, including groups that only have offsets."""
         await self.groups.coordinators.all()  # wait until they have loaded their logs
+        return await Turn(self.node.server, self.node.steady_s).run(self._list(call))
+
+    def _list(self, call: Any) -> Steps[Any]:
         metadata, caller = self.node.state, call.connection.principal
         sees_all = is_allowed(metadata, caller, "describe", "cluster")
         found: dict[str, list_groups.ListedGroup] = {}
         for group in self.groups.coordinators.groups():
+            yield
             state, kind = (State.STABLE, _OWN) if group.members else (State.EMPTY, _CLASSIC)
             protocol = _CONSUMER if group.value is None else group.value.kind
             found[group.name] = list_groups.ListedGroup(group.name, protocol, state, kind)
         for name, classic in self.groups.all():
+            yield
             found[name] = list_groups.ListedGroup(name, classic.kind, classic.state, _CLASSIC)
         states = {one.lower() for one in self.request.states_filter}
         kinds = {one.lower() for one in self.request.types_filter}
-        return list_groups.ListGroupsResponse(
-            groups=tuple(
-                one
-                for one in found.values()
-                if (not states or one.group_state.lower() in states)
+        listed = []
+        for one in found.values():
+            yield
+            if (
+                (not states or one.group_state.lower() in states)
                 and (not kinds or one.group_type.lower() in kinds)
                 and (sees_all or is_allowed(metadata, caller, "describe", "group", one.group_id))
-            )
-        )
+            ):
+                listed.append(one)
+        return list_groups.ListGroupsResponse(groups=tuple(listed))
 
     def failed(self, code: KafkaErrorCode) -> Any:
         """Build the response for an error."""

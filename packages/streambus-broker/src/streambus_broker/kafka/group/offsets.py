@@ -13,9 +13,10 @@ from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.group.classic import State
 from streambus_broker.kafka.group.classic_requests import GroupRequest, NamedGroups
 from streambus_broker.kafka.group.consumer_requests import EPOCH_MAX
+from streambus_broker.kafka.large_responses import SlicedTranslation
 from streambus_broker.kafka.topic_ids import NO_ID
-from streambus_broker.kafka.translation import Translation
 from streambus_broker.network.calls import Later
+from streambus_broker.network.steps import Steps, collected
 from streambus_broker.requests.authorizer import Operation
 from streambus_protocol import (
     COORDINATION_TOPIC,
@@ -46,7 +47,7 @@ _EARLIEST = -2
 claim has no offset, and keeps this value as its leader epoch."""
 
 
-class FindCoordinator(Translation):
+class FindCoordinator(SlicedTranslation):
     """Finds a coordinator: the leader of the key's partition of the coordination log."""
 
     api = ApiKey.METADATA
@@ -55,11 +56,13 @@ class FindCoordinator(Translation):
         super().__init__(request, version, node)
         self.native = MetadataRequest((COORDINATION_TOPIC,))
 
-    def to_response(self, found: Any, throttle_ms: int) -> find_coordinator.FindCoordinatorResponse:
+    def steps(
+        self, found: Any, throttle_ms: int
+    ) -> Steps[find_coordinator.FindCoordinatorResponse]:
         """Return the coordinator of each key."""
         is_batch = self.version >= _BATCH_FROM
         keys = self.request.coordinator_keys if is_batch else (self.request.key,)
-        responses = tuple(self._one(key, found) for key in keys)
+        responses = tuple((yield from collected(self._one(key, found) for key in keys)))
         if is_batch:
             return find_coordinator.FindCoordinatorResponse(throttle_ms, coordinators=responses)
         _, node_id, host, port, code, detail = responses[0]
@@ -143,7 +146,9 @@ class OffsetCommit(GroupRequest):
                         metadata,
                     )
                 )
-        return codes, [surviving_offset(each, state.truncations) for each in kept]
+        if state.truncations:
+            kept = [surviving_offset(each, state.truncations) for each in kept]
+        return codes, kept
 
     def _is_stale(self, group: Group, partition_id: int) -> bool:
         """Whether the partition has changed its owner since the sender's epoch (KIP-1251)."""
@@ -284,7 +289,8 @@ class OffsetFetch(GroupRequest):
 
     def _reported_epoch(self, partition_id: int, epoch: int) -> int:
         """Hide an epoch from before a truncation: a client may repeat it in all later commits."""
-        return epoch if lost_from(self.node.state.truncations, partition_id, epoch) is None else -1
+        known = self.node.state.truncations
+        return -1 if known and lost_from(known, partition_id, epoch) is not None else epoch
 
     def _offsets(
         self, name: str, topics: Any

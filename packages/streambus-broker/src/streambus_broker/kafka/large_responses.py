@@ -1,0 +1,38 @@
+"""Responses that are too large to translate and encode in one step of the event loop."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from streambus_broker.kafka.translation import Translation
+from streambus_broker.network.steps import at_once
+
+if TYPE_CHECKING:
+    from streambus_broker.network.steps import Steps
+
+LARGE_REQUEST_BYTES = 16 * 1024
+_ENTRIES_MAX = 1_000
+
+
+class SlicedTranslation(Translation):
+    """A translation that can pause while it builds its response."""
+
+    def steps(self, found: Any, throttle_ms: int) -> Steps[Any]:
+        """Convert the native response into Kafka's response."""
+        raise NotImplementedError
+
+    def to_response(self, found: Any, throttle_ms: int) -> Any:
+        """Run `steps` without a pause."""
+        return at_once(self.steps(found, throttle_ms))
+
+
+def is_large(message: Any) -> bool:
+    """Whether the arrays of a message have more than `_ENTRIES_MAX` structures together."""
+    parts = [message] if isinstance(message, tuple) else []
+    for part in parts:
+        for field in part:
+            if type(field) is tuple and field and isinstance(field[0], tuple):
+                if len(parts) + len(field) > _ENTRIES_MAX:
+                    return True
+                parts += field  # a breadth-first search
+    return False

@@ -1,0 +1,62 @@
+"""Long computations that can be interrupted. Pure.
+
+Work that grows with the number of partitions or groups is a generator that yields wherever other
+requests may run. `calls.Turn` drives it, and decides by the clock which of these pauses to take.
+The broker's state may change in a pause, so iterate over a copy of any live collection.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Generator
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+_ItemT = TypeVar("_ItemT")
+_ResultT = TypeVar("_ResultT")
+Steps: TypeAlias = Generator[None, None, _ResultT]
+
+_STEP_ITEMS = 50
+_BULK_ITEMS = 1_000
+"""The items of a step that runs in C."""
+
+
+def collected(items: Iterable[_ItemT]) -> Steps[list[_ItemT]]:
+    """Like ``list(items)``, for a lazy iterable; a short one has no pause."""
+    found = []
+    for count, item in enumerate(items, 1):
+        found.append(item)
+        if not count % _STEP_ITEMS:
+            yield
+    return found
+
+
+def ordered(items: list[_ItemT], key: Callable[[_ItemT], Any]) -> Steps[list[_ItemT]]:
+    """Like ``sorted(items, key=key)``."""
+    if len(items) <= _BULK_ITEMS:
+        return sorted(items, key=key)
+    runs = []
+    for start in range(0, len(items), _BULK_ITEMS):
+        runs.append(sorted(items[start : start + _BULK_ITEMS], key=key))
+        yield
+    return (yield from collected(heapq.merge(*runs, key=key)))
+
+
+def cleared(*lists: list[Any]) -> Steps[None]:
+    """Empty lists: freeing many objects at once takes long, too."""
+    for items in lists:
+        while items:
+            del items[-_BULK_ITEMS:]
+            yield
+
+
+def at_once(steps: Steps[_ResultT]) -> _ResultT:
+    """Compute a result without any pause."""
+    try:
+        while True:
+            next(steps)
+    except StopIteration as done:
+        result: _ResultT = done.value
+        return result

@@ -1,0 +1,47 @@
+"""Spreads the local work for a very large metadata change over several turns of the event loop."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+SLICE_PARTITIONS = 250
+_REST_S = 0.001
+
+
+class Backlog:
+    """A queue of slices of work.
+
+    Attributes:
+        done: Set while the queue is empty.
+    """
+
+    def __init__(self) -> None:
+        self.done = asyncio.Event()
+        self.done.set()
+        self._slices: deque[Callable[[], object]] = deque()
+
+    def add(self, work: Callable[[], object]) -> None:
+        """Run a slice in a later turn."""
+        self._slices.append(work)
+        if self.done.is_set():
+            self.done.clear()
+            asyncio.get_running_loop().call_later(_REST_S, self._run_one)
+
+    def finish(self) -> None:
+        """Run all remaining slices now."""
+        while self._slices:
+            self._slices.popleft()()
+        self.done.set()
+
+    def _run_one(self) -> None:
+        if self._slices:
+            self._slices[0]()  # a slice that fails stays, so that `finish` raises its error
+            self._slices.popleft()
+            asyncio.get_running_loop().call_later(_REST_S, self._run_one)
+        else:
+            self.done.set()
