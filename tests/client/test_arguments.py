@@ -40,7 +40,7 @@ WRONG_RECORDS: list[tuple[dict[str, Any], str]] = [
     ({"headers": {1: b"b"}}, "header 1 has a name that is int, not str"),
     ({"headers": "ab"}, r'headers is \'ab\'; use pairs, as \[\("name", b"value"\)\]'),
     ({"headers": [("a",)]}, "headers .* use pairs"),
-    ({"value": bytearray(b"x")}, r"value is bytearray, not bytes; use bytes\(...\) of it"),
+    ({"value": bytearray(b"x")}, r"value is bytearray, not bytes; convert it with bytes\(...\)"),
     ({"value": 1}, "value is int, not bytes"),
     ({"topic": None}, "topic is None, not a name"),
     ({"topic": ["t"]}, "not a name"),

@@ -60,7 +60,7 @@ def test_resealed_entry_breaks_chain() -> None:
     del entry["hash"]
     forged, _ = seal_entry(entry | {"who": "nobody"}, json.loads(lines[4])["hash"])
     assert problems([*lines[:5], forged, *lines[6:]], head) == [
-        "entry 7 was changed, or the one before it"
+        "entry 7 was changed, or the entry before it was"
     ]
 
 

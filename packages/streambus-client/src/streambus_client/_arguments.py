@@ -31,7 +31,7 @@ _BYTES_OR_NONE = frozenset({bytes, type(None)})
 RECORD_OVERHEAD_BYTES = 16
 """A record's overhead beyond key and value: lengths, timestamp, its share of the batch header."""
 HEADER_ITEM_BYTES = 5
-"""The most that the encoding adds to a header's name or value."""
+"""The maximum number of bytes that encoding adds to a header's name or value."""
 
 
 def whole_number(argument: str, value: Any, low: int, high: int, advice: str = "") -> int:
@@ -187,7 +187,7 @@ def check_bytes(argument: str, value: Any) -> None:
     if isinstance(value, str):
         advice = "; encode it first"
     elif isinstance(value, bytes | bytearray | memoryview):
-        advice = "; use bytes(...) of it"
+        advice = "; convert it with bytes(...)"
     else:
         advice = ""
     raise InvalidArgumentError(argument, f"is {type(value).__name__}, not bytes{advice}")

@@ -18,8 +18,10 @@ if TYPE_CHECKING:
 
 
 FAILOVER_S = 3.0
-"""The longest time that a cluster needs to replace a silent leader. Retries are quick until their
-waits, before jitter, add up to this."""
+"""The longest time that a cluster needs to replace an unresponsive leader.
+
+Retry delays stay short until their sum, before jitter, reaches this time.
+"""
 QUICK_MAX_S = 0.15
 
 

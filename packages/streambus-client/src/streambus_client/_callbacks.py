@@ -20,14 +20,14 @@ def call_back(callbacks: Iterable[Callable[[], None]]) -> None:
         try:
             callback()
         except Exception:  # noqa: BLE001 - user code may raise anything
-            _log.exception("a done callback raised")
+            _log.exception("a done callback raised an exception")
 
 
 @contextmanager
 def renotify_if_interrupted(
     untold: list[TopicPartition], partitions: list[TopicPartition]
 ) -> Iterator[None]:
-    """Put partitions back on the list if a cancellation or Ctrl-C interrupts their callback.
+    """Requeue partitions in ``untold`` if cancellation or Ctrl-C interrupts a rebalance callback.
 
     A callback that raises an error of its own is not repeated: the program gets that error.
     """

@@ -1,8 +1,8 @@
 """A circuit breaker for each broker address. Pure.
 
-*Closed*: requests go there. After `FAILURES_MAX` failures in a row the circuit is *open*. Requests
-then fail at once, so the client tries other brokers. The circuit stays open longer each time. Then
-it is *half open*: one connection is tried, and a response closes the circuit.
+*Closed*: requests are sent to the broker. After `FAILURES_MAX` failures in a row the circuit is
+*open*. Requests then fail at once, so the client tries other brokers. The circuit stays open longer
+each time. Then it is *half open*: one connection is tried, and a response closes the circuit.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 FAILURES_MAX = 3
 TRIAL_S = 1.0
-"""A trial without a result after this time was interrupted or is slow; another may begin."""
+"""How long a half-open circuit waits for its trial connection before it allows another."""
 
 
 class _Circuit:
@@ -50,7 +50,7 @@ class Circuits:
     def refuses(self, address: Address, now: float) -> str | None:
         """Why a connection to this broker is not allowed now; None if it is allowed.
 
-        The caller connects and reports the result.
+        If it is allowed, the caller must connect, and report the result to this object.
         """
         circuit = self.troubled.get(address)
         if circuit is None or circuit.failures < FAILURES_MAX:
@@ -61,7 +61,7 @@ class Circuits:
         return f"{circuit.reason} ({circuit.failures} times in a row; circuit breaker open)"
 
     def trial_cut_off(self, address: Address) -> None:
-        """Allow a new trial: an exception unrelated to the broker interrupted the last one."""
+        """Allow a new trial connection, after an error unrelated to the broker ended the last."""
         circuit = self.troubled.get(address)
         if circuit is not None:
             circuit.trial_until = 0.0

@@ -30,7 +30,7 @@ Isolation: TypeAlias = Literal["committed", "uncommitted"]
 """Whether to read records of open and aborted transactions."""
 
 Start: TypeAlias = Literal["earliest", "latest"] | int | Timestamp | dt.datetime
-"""Where reading begins: an end, an offset, or the first record at or after a time."""
+"""Where reading begins: "earliest", "latest", an offset, or the first record from a given time."""
 
 OutOfRange: TypeAlias = Literal["error", "earliest", "latest"]
 
@@ -39,9 +39,12 @@ _ACKS: dict[object, int] = {0: ACKS_NONE, 1: ACKS_LEADER, "all": ACKS_ALL, -1: A
 EXIT_S = 10.0
 """How long an exiting process waits for its submitted records."""
 IN_FLIGHT_AGE_S_MAX = 1.0
-"""How old metadata may be with ``acks=0``: a former leader drops records without a response."""
+"""The maximum age of metadata with ``acks=0``.
+
+It is short because a former leader drops such records without notifying the producer.
+"""
 REQUEST_OVERHEAD_BYTES = 4096
-"""Kept free in a request for its header and names."""
+"""The bytes reserved in a request for its header and topic names."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,8 +54,8 @@ class ClientOptions:
     Attributes:
         addresses: bootstrap servers, in the order given.
         client_id: the client's name in the brokers' logs.
-        connect_timeout_s: for one connection, handshake included.
-        request_timeout_s: for one request on a connection.
+        connect_timeout_s: the time limit for opening a connection, handshake included.
+        request_timeout_s: the time limit for one request on a connection.
         backoff: the waits between attempts.
         metadata_age_s_max: metadata older than this is refreshed.
         random: the randomness for jitter, sticky partitions and the choice of a broker.
@@ -136,8 +139,9 @@ class ProducerOptions:
         partitioner: a name or a function.
         linger_s: how long a submitted record may wait for its batch to fill.
         batch_bytes_max: a batch does not grow beyond this, before compression.
-        buffer_bytes_max: records submitted and not acknowledged; beyond it ``submit`` waits.
-        delivery_timeout_s: from submit to failure, retries included.
+        buffer_bytes_max: the size limit of submitted, unacknowledged records; at the limit,
+            ``submit`` waits.
+        delivery_timeout_s: the time limit for delivering a submitted record, retries included.
         retries_max: attempts after the first; None means unlimited until the deadline.
         idempotent: whether batches carry sequence numbers, so that retries neither duplicate nor
             reorder.
@@ -227,7 +231,8 @@ class ConsumerOptions:
     """A consumer's options in addition to ``ClientOptions``.
 
     Attributes:
-        start: where a partition begins that has no position yet; an offset, or a ListOffsets time.
+        start: where to start reading a partition that has no position yet; an offset, or a
+            ListOffsets time.
         out_of_range: the policy for an offset outside the log.
         fetch_wait_ms: how long a broker may wait for ``fetch_bytes_min``.
         fetch_bytes_min: the minimum size of a fetch response.
@@ -304,7 +309,10 @@ def wall_clock_ms() -> int:
 
 
 def end_of_millisecond(timestamp_ms: int) -> float:
-    """The ``time.monotonic`` value until which the wall clock shows this time; 0 if it does not."""
+    """Return the ``time.monotonic`` value at which the current wall-clock millisecond ends.
+
+    Return 0 if ``timestamp_ms`` is not the current millisecond.
+    """
     seen_at = time.monotonic()
     now_ms, begun_ns = divmod(time.time_ns(), 1_000_000)
     return seen_at + (1_000_000 - begun_ns) / 1e9 if now_ms == timestamp_ms else 0.0

@@ -83,7 +83,7 @@ class Security:
         Args:
             name: The profile's name, or the path of a folder with ``ca.crt`` and either
                 ``client.crt`` and ``client.key``, or ``username`` and ``password``, or ``token``.
-                Empty means STREAMBUS_PROFILE, and ``default`` without that.
+                Empty means STREAMBUS_PROFILE, or ``default`` if that variable is not set.
 
         Raises:
             InvalidArgumentError: There is no such profile, or it cannot be read.
@@ -106,7 +106,7 @@ class Security:
     def chosen(cls) -> Security | None:
         """The profile that commands use: STREAMBUS_PROFILE, or ``default`` if it exists.
 
-        None connects without TLS; so does the name ``off``.
+        Return None (no TLS) if the name is ``off``, or if none is named and ``default`` is missing.
 
         Raises:
             InvalidArgumentError: The named profile does not exist.
@@ -118,7 +118,10 @@ class Security:
 
     @staticmethod
     def folder_of(name: str) -> Path:
-        """A profile's folder, below XDG_CONFIG_HOME or ~/.config, unless the name is a path."""
+        """Return a profile's folder, under XDG_CONFIG_HOME or ~/.config.
+
+        If ``name`` is a path, it is the folder itself.
+        """
         if os.sep in name or "/" in name:
             return Path(expand_path(name))
         home = os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config"
@@ -211,7 +214,10 @@ class TlsFiles:
         self._loaded = self._stamps(), security.context()  # one attribute: threads share it
 
     def context(self) -> ssl.SSLContext:
-        """The context for a new connection; the previous context while the files mismatch."""
+        """Return the TLS context for a new connection.
+
+        The previous context is kept while the certificate and key files do not match.
+        """
         stamps = self._stamps()
         if stamps != self._loaded[0]:
             try:

@@ -147,7 +147,7 @@ class BrokerHealth:
         ready: whether it is ready to serve clients.
         uptime_ms: the time since it started.
         components: the status of each component.
-        circuit: this client's circuit breaker for it: ``closed`` (requests go there), ``open`` (it
+        circuit: this client's circuit breaker for it: ``closed`` (requests are sent), ``open`` (it
             kept failing, and is skipped briefly) or ``half_open`` (one request is tried).
         release: the version that it runs; empty if not reported.
     """
@@ -169,7 +169,7 @@ class BrokerCircuit(NamedTuple):
 
     Attributes:
         address: the broker's address, as ``host:port``.
-        state: ``closed`` (requests go there), ``open`` (the broker is skipped), or ``half_open``
+        state: ``closed`` (requests are sent), ``open`` (the broker is skipped), or ``half_open``
             (the next connection is a trial).
         failures: the number of consecutive failures.
         reason: the reason for the last failure.
@@ -185,7 +185,7 @@ class BrokerCircuit(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ClientHealth:
-    """A client's own view of its brokers; no request is sent for it.
+    """A client's own view of its brokers' health, computed without sending a request.
 
     Attributes:
         brokers: the circuit breakers of the brokers that are failing.
@@ -204,7 +204,7 @@ class ClientHealth:
 
 
 def joined_health(one: ClientHealth, other: ClientHealth) -> ClientHealth:
-    """The health of a client that has two sets of connections, as a producer with transactions."""
+    """Merge the health of two sets of connections, such as those of a transactional producer."""
     brokers = {each.address: each for each in (*other.brokers, *one.brokers)}
     waiting = sorted((*one.waiting, *other.waiting), key=lambda each: -each.since_s)
     buffered_bytes = one.buffered_bytes + other.buffered_bytes

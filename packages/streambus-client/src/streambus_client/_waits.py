@@ -9,16 +9,16 @@ if TYPE_CHECKING:
 
 REPORT_AFTER_S = 1.0
 _REPEAT_FACTOR = 5.0
-"""A wait that lasts is logged again after 5 s, 25 s, and so on."""
+"""The growth factor of the times at which a continuing wait is logged: 5 s, 25 s, and so on."""
 
 
 class Waiting(NamedTuple):
     """Something that a client waits for.
 
     Attributes:
-        what: such as ``a broker`` or ``orders[0]``.
+        what: the awaited resource, such as ``a broker`` or ``orders[0]``.
         reason: why the last attempt failed.
-        since_s: how long that has lasted, in seconds.
+        since_s: how long the client has been waiting, in seconds.
     """
 
     what: str
@@ -39,7 +39,7 @@ class Waits:
     """Tracks and logs a client's long waits.
 
     Args:
-        clock: seconds, monotonic.
+        clock: returns the monotonic time, in seconds.
         warn: logs a warning.
     """
 

@@ -64,12 +64,12 @@ class ClientClosedError(ClientError):
 
 
 class OtherProcessError(ClientError):
-    """The result belongs to the parent process; retrieve it there.
+    """A forked child process used a future or an async client that belongs to its parent.
 
     Blocking clients that were made before a fork work in the child too. Only the futures of records
-    that were submitted before the fork fail with this error in the child: the parent sends those.
-    An async client that was used before the fork refuses every call in the child: open another one
-    there.
+    that were submitted before the fork fail with this error in the child: the parent sends those
+    records, so retrieve their results there. An async client that was used before the fork refuses
+    every call in the child: open another one there.
     """
 
 
@@ -198,7 +198,7 @@ class PartitionNotFoundError(BrokerError):
 
 
 class TopicExistsError(BrokerError):
-    """A topic of this name exists already; ``create_topic(if_not_exists=True)`` accepts that."""
+    """A topic of this name already exists; pass ``if_not_exists=True`` to ignore this."""
 
 
 class InvalidTopicError(BrokerError):
@@ -246,10 +246,10 @@ class LinkNotFoundError(BrokerError):
 
 
 class ImportConflictError(BrokerError):
-    """An import does not continue where the log ends, or the log holds other records there.
+    """Imported records do not start at the log's end offset, or differ from those in the log.
 
-    ``Importer.position`` tells where the log ends. Another importer may be at work, or the topic
-    was deleted and created again.
+    ``Importer.position`` returns the log's end offset. Another importer may be running, or the
+    topic was deleted and created again.
     """
 
 

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 AUDIT_START = "0" * 64
 """The initial hash of the chain."""
 FORGOTTEN = "forgotten"
-"""The event that names the first entry which was kept when older files were removed."""
+"""The audit event logged when old files are deleted; it names the oldest retained entry."""
 _SEAL = b',"hash":"'
 _SEAL_BYTES = len(_SEAL) + 64 + len(b'"}')
 
@@ -40,7 +40,7 @@ def seal_entry(entry: Mapping[str, Any], before: str) -> tuple[bytes, str]:
 
 
 class AuditReader:
-    """Reads the lines of one broker in order, and reports inconsistencies.
+    """Reads one broker's audit log in order, and reports breaks in the hash chain.
 
     Attributes:
         number: The number of the last entry.
@@ -58,7 +58,7 @@ class AuditReader:
         self._heads: dict[int, str] = {}
 
     def expect(self, head: AuditHead) -> None:
-        """Make `finish` check that the lines hold this entry."""
+        """Register an entry number and hash that `finish` must find in the log."""
         self._heads[head.number] = head.seal
 
     def read(self, lines: bytes) -> Iterator[dict[str, Any]]:
@@ -75,7 +75,7 @@ class AuditReader:
             entry = json.loads(line)
             number = int(entry["number"])
             if not seal.startswith(_SEAL):
-                raise ValueError("it has no seal")
+                raise ValueError("the line does not end with a hash")
         except (ValueError, KeyError, TypeError, OverflowError, RecursionError):
             self.problems.append(f"the line after entry {self.number} is not a valid entry")
             return None
@@ -84,7 +84,7 @@ class AuditReader:
         self._check_place(number)
         in_order = number == self.number + 1 or not self.seal
         if in_order and sha256(before.encode() + body).hexdigest() != found:
-            self.problems.append(f"entry {number} was changed, or the one before it")
+            self.problems.append(f"entry {number} was changed, or the entry before it was")
         if not self._first:
             self._first = number
         if entry.get("event") == FORGOTTEN:

@@ -1,4 +1,4 @@
-"""`NamedTuple`, declared and used as `typing.NamedTuple` is, and quick to import.
+"""A replacement for `typing.NamedTuple` whose subclasses are faster to define at import time.
 
 The standard class compiles a constructor for each class, and the annotation of each field. For
 the messages and records of a broker that took a fifth of the start-up time. This one compiles one
@@ -57,13 +57,13 @@ _SHARED = {
 
 
 class _Declaring(type):
-    """Turns the declaration of a subclass into a plain subclass of `tuple`."""
+    """The metaclass that turns a `NamedTuple` declaration into a plain subclass of `tuple`."""
 
     def __new__(cls, name: str, bases: tuple[type, ...], body: dict[str, Any]) -> Any:
         if not bases:
             return super().__new__(cls, name, bases, body)
         if len(bases) > 1 or "__new__" in body:
-            raise TypeError(f"{name}: a NamedTuple has neither other bases nor a constructor")
+            raise TypeError(f"{name}: a NamedTuple may have neither other bases nor a constructor")
         made: Any = type(name, (tuple,), _SHARED | body)
         fields = tuple(made.__annotations__)
         defaults = {field: body[field] for field in fields if field in body}

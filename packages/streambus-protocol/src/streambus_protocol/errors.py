@@ -80,7 +80,7 @@ class UnsupportedApiError(ProtocolError):
 
 
 class UnsupportedVersionError(ProtocolError):
-    """The two sides share no version of an API, or a frame names one outside the range."""
+    """The peers share no version of an API, or a frame uses an unsupported version."""
 
     code = ErrorCode.UNSUPPORTED_VERSION
 

@@ -43,7 +43,10 @@ class AddPartitionsManager:
         self._transport = transport
 
     async def add_to_transaction(self, requested: Sequence[Enlistment]) -> list[PartitionAnswer]:
-        """Send each partition to its coordinator; return the results in request order."""
+        """Ask each transaction's coordinator to add the requested partitions.
+
+        The results are in request order.
+        """
         by_coordinator: dict[int, list[Enlistment]] = {}
         for each in requested:
             number = transaction_coordinator(each.transaction_id)
@@ -85,7 +88,7 @@ class AddPartitionsManager:
         """Add partitions to their transactions at a coordinator on this broker.
 
         Raises:
-            RefusedError: The coordinator is on another broker, one of the two brokers has stale
+            RefusedError: The coordinator is on another broker, this broker or the sender has stale
                 metadata, or the write's outcome is unknown.
         """
         coordinator = await self._coordinators.loaded(number)

@@ -21,11 +21,11 @@ if TYPE_CHECKING:
 
 _TURN_S = 0.001
 _BACKUP = -1
-"""The id of a backup's pause. Pauses with different ids may overlap."""
+"""The pause id that backups use. Commit pauses with different ids may overlap."""
 
 
 class Commits:
-    """Lets this broker's coordinators decide commits, except during a pause.
+    """The gate that holds back transaction commits on this broker during a commit pause.
 
     Args:
         node: This broker.
@@ -54,7 +54,9 @@ class Commits:
         return timer is not None
 
     async def pause(self, duration_s: float, pause_id: int = _BACKUP) -> bool:
-        """Pause commits; return whether earlier commits completed within half of the pause.
+        """Pause new transaction commits, and wait for earlier commits to complete.
+
+        Return whether they completed within half of ``duration_s``.
 
         A commit older than ``duration_s`` may be waiting for an unreachable partition. In that case
         the pause fails immediately; otherwise every pause would run into its timeout.
@@ -76,7 +78,7 @@ class Commits:
 
 
 async def _finished(coordinator: Coordinator) -> None:
-    """Wait until the partitions have the markers of a coordinator's commits.
+    """Wait until all of a coordinator's commit markers are written to their partitions.
 
     Raises:
         RefusedError: The coordinator's log cannot commit.

@@ -23,14 +23,14 @@ if TYPE_CHECKING:
     from streambus_broker.coordinators.shard import Shard
 
 _ENTRIES_MAX = 500
-"""Entries per batch; this many fit even with the longest names."""
+"""The maximum number of entries in a batch; chosen to fit even with the longest names."""
 
 
 def corrections(shard: Shard, ends: Mapping[int, int], now_ms: int) -> list[Entry]:
-    """The entries to append to one partition of the coordination log.
+    """Return the entries that adjust offsets and transactions to truncated partitions.
 
     Args:
-        shard: That partition's state.
+        shard: The state of one partition of the coordination log.
         ends: The end offset of every partition, by id.
         now_ms: The time of the aborts.
     """
@@ -48,7 +48,7 @@ def corrections(shard: Shard, ends: Mapping[int, int], now_ms: int) -> list[Entr
 
 
 def batches_of(entries: Sequence[Entry], offset: int, now_ms: int) -> Iterator[tuple[bytes, int]]:
-    """Encode entries from an offset on; yield each batch with its number of records."""
+    """Encode entries as batches starting at ``offset``; yield each with its record count."""
     for first in range(0, len(entries), _ENTRIES_MAX):
         keys, values = zip(*map(encode_entry, entries[first : first + _ENTRIES_MAX]), strict=True)
         batch = encode_batch(values, keys, base_timestamp_ms=now_ms, base_offset=offset + first)

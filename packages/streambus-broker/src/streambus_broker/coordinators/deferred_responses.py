@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class DeferredResponses:
-    """The responses that wait for one partition of the coordination log.
+    """Queues responses until one partition of the coordination log has committed their state.
 
     Args:
         node: This broker.
@@ -32,7 +32,10 @@ class DeferredResponses:
         self._waiting: deque[tuple[int, Later, Any]] = deque()
 
     def give(self, end: int, later: Later, message: Any) -> None:
-        """Respond once everything before ``end`` is committed; ``end`` never decreases."""
+        """Send a response once the log is committed up to offset ``end``.
+
+        ``end`` must not decrease from one call to the next.
+        """
         if self.is_committed(end):
             later.respond(message)
             return
@@ -41,12 +44,12 @@ class DeferredResponses:
             when_committed(self._node, self._replica, end, self._on_commit)
 
     def is_committed(self, end: int) -> bool:
-        """Whether a response that reflects everything before ``end`` may be given now."""
+        """Whether the log is committed up to ``end``, so that a response need not wait."""
         leading = self._replica.leading
         return leading is not None and leading.high_watermark >= end
 
     def _on_commit(self, problem: str | None) -> None:
-        """Send the responses that are committed; after a failed commit, fail all of them."""
+        """Send the responses whose state is now committed, or fail all if the commit failed."""
         waiting = self._waiting
         while waiting and (problem is not None or self.is_committed(waiting[0][0])):
             _, later, message = waiting.popleft()

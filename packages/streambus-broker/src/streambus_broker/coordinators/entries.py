@@ -36,8 +36,8 @@ class Kind(StrEnum):
 class Key(NamedTuple):
     """The key that identifies an entry.
 
-    ``part``: a member's id, a partition's id, a transaction's id, or nothing. A transaction belongs
-    to no group.
+    Depending on the entry's kind, ``part`` is a member id, a partition id, a transaction id, or
+    empty. The key of a transaction names no group.
     """
 
     kind: str
@@ -51,16 +51,17 @@ def classic_key(group: str) -> Key:
 
 
 def group_key(name: str) -> Key:
-    """The key of a group's own entry."""
+    """Return the key under which a group's `GroupValue` is stored."""
     return Key(Kind.GROUP, name, "")
 
 
 class GroupValue(NamedTuple):
-    """A group.
+    """The stored state of a consumer group, apart from its members and offsets.
 
     Attributes:
         kind: The group's protocol type, such as ``consumer``.
-        epoch: The highest claim epoch issued in this group; it never decreases.
+        epoch: The highest partition ownership epoch (see `ClaimValue`) issued in this group; it
+            never decreases.
         emptied_ms: When the last member left; `ALIVE` while the group has members.
         new_from: Partitions with this id or higher were created after the group started consuming,
             and are read from the beginning. 0 until the group starts.
@@ -75,7 +76,10 @@ class GroupValue(NamedTuple):
 
 
 class MemberValue(NamedTuple):
-    """A member: see `GroupHeartbeatRequest`. ``host`` is the client's address."""
+    """The stored state of a group member.
+
+    ``host`` is the client's address. `GroupHeartbeatRequest` describes the other fields.
+    """
 
     name: str | None
     client_id: str
@@ -95,7 +99,7 @@ class ClaimValue(NamedTuple):
         epoch: The epoch of this ownership; unique within the group.
         offset: The next offset to read, or one of the negative values of `GroupClaim`.
         leader_epoch: The partition's leader epoch at the commit; -1 for unknown.
-        finished: Ranges beyond ``offset`` that are done, ascending.
+        finished: Offset ranges beyond ``offset`` that are already processed, ascending.
         committed_ms: The time of the last commit; -1 if there was none.
         metadata: The text that a Kafka client commits with its offset.
     """
@@ -111,7 +115,7 @@ class ClaimValue(NamedTuple):
     metadata: str = ""
 
     def within(self, end: int) -> ClaimValue:
-        """The claim without its progress beyond an offset."""
+        """Return a copy whose committed offset and processed ranges do not exceed ``end``."""
         finished = tuple((start, min(stop, end)) for start, stop in self.finished if start < end)
         if self.offset > end:  # the record before ``end`` may be of another leader epoch
             return self._replace(offset=end, leader_epoch=-1, finished=finished)
@@ -175,7 +179,7 @@ class Participant(NamedTuple):
 
 
 class TransactionValue(NamedTuple):
-    """A transaction.
+    """The stored state of a transaction.
 
     Attributes:
         state: Open, committed or aborted.
@@ -186,9 +190,11 @@ class TransactionValue(NamedTuple):
         partitions: The participating partitions; after the end, only those still lacking the
             marker.
         reused: Whether the producer's next transaction has the same id, as with Kafka clients.
-        reserved: Whether it was opened before its producer began it: see `txn.reservation`.
+        reserved: Whether the coordinator opened it in advance, before the producer began it: see
+            `txn.reservation`.
         imposed: Whether a timeout or an operator has aborted it, so that its producer may not know.
-        owner: The writer whose limit it counts against; empty in entries of version 1.
+        owner: The user or client address whose limit this entry counts against; empty in entries of
+            version 1.
     """
 
     state: State
@@ -211,11 +217,13 @@ class ProducerValue(NamedTuple):
         epoch: The only epoch that is not fenced.
         timeout_ms: How long its transactions may be open.
         used_ms: When it was last seen in use.
-        previous: Id and epoch that the same producer had before; None after a takeover.
+        previous: The producer's previous id and epoch; None if it has taken the transactional ID
+            over from another producer.
         committed: Whether the previous epoch ended with a commit.
         repeats_epoch: Whether a transaction has ended in this epoch, as before transactions v2. A
             late batch then seems to belong to the next transaction.
-        owner: The writer whose limit it counts against; empty in entries of version 1.
+        owner: The user or client address whose limit this entry counts against; empty in entries of
+            version 1.
     """
 
     transaction_id: int
@@ -228,7 +236,7 @@ class ProducerValue(NamedTuple):
     owner: str = ""
 
     def bumped(self, now_ms: int, *, committed: bool) -> ProducerValue:
-        """The producer in its next epoch, after a transaction with this outcome."""
+        """Return a copy with the next epoch, recording whether the last transaction committed."""
         previous = (self.transaction_id, self.epoch)
         return ProducerValue(
             self.transaction_id, self.epoch + 1, self.timeout_ms, now_ms, previous, committed

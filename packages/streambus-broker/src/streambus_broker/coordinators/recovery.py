@@ -29,14 +29,17 @@ if TYPE_CHECKING:
 
 
 def unhandled(shard: Shard, known: Truncations) -> dict[int, int]:
-    """The end of each surviving log whose truncation is still to be handled, by partition id."""
+    """Find the log truncations that this coordinator has not handled yet.
+
+    Return the offset from which records were lost, by partition id.
+    """
     handled = dict(shard.transactions.recovery.handled)
     ends = {each: lost_from(known, each, handled.get(each, -1)) for each in known}
     return {partition_id: end for partition_id, end in ends.items() if end is not None}
 
 
 def set_back(shard: Shard, ends: Mapping[int, int]) -> list[Entry]:
-    """Set committed offsets back to the ends of the surviving logs."""
+    """Move committed offsets that exceed a truncated log's end back to that end."""
     return [
         Entry(Key(Kind.CLAIM, name, partition_id), moved)
         for name, group in shard.groups.items()
@@ -46,7 +49,7 @@ def set_back(shard: Shard, ends: Mapping[int, int]) -> list[Entry]:
 
 
 def without_lost(entries: list[Entry], known: Truncations) -> list[Entry]:
-    """Limit commits to the surviving records of their leader epochs."""
+    """Cap committed offsets at the truncation point, if their leader epoch lost records."""
     return [_without_lost(each, known) for each in entries] if known else entries
 
 
@@ -59,7 +62,7 @@ def _without_lost(entry: Entry, known: Truncations) -> Entry:
 
 
 def surviving_offset(kept: Kept, known: Truncations) -> Kept:
-    """Limit a Kafka client's commit to the surviving records of its leader epoch."""
+    """Cap a Kafka client's offset at the truncation point, if its leader epoch lost records."""
     end = lost_from(known, kept.partition_id, kept.leader_epoch)
     if kept.leader_epoch < 0 or end is None or kept.offset <= end:
         return kept
@@ -69,7 +72,10 @@ def surviving_offset(kept: Kept, known: Truncations) -> Kept:
 def aborts(
     known: Transactions, ends: Mapping[int, int], own_id: int, now_ms: int
 ) -> list[list[Entry]]:
-    """Abort the transactions that may have lost records; each decision fits into one batch."""
+    """Abort the transactions that may have lost records to a log truncation.
+
+    Each returned list of entries fits into one batch.
+    """
     if own_id in ends:
         return [[each] for each in fence_all(known, now_ms)]
     return [

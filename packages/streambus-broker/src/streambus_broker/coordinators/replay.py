@@ -46,7 +46,10 @@ class Replay:
         return None if missed or self._setbacks != log.setbacks else log
 
     def follow(self) -> bool:
-        """Replay a slice of committed records, as `play` does; later ones may yet be truncated."""
+        """Replay the next slice of the log, up to the high watermark; return whether more is left.
+
+        Later records are not replayed, because they may still be truncated.
+        """
         return self.play(self._log.high_watermark)
 
     def play(self, stop_offset: int) -> bool:

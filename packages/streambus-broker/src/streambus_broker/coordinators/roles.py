@@ -31,7 +31,7 @@ def check_leader(state: ClusterState, broker_id: int, requested: Iterable[Enlist
     Otherwise the marker could go to a deposed leader, which finds nothing open and confirms it.
 
     Raises:
-        RefusedError: One of the two brokers has stale metadata.
+        RefusedError: This broker or the sender has stale metadata.
     """
     for each in requested:
         record = _led_by(state, each.topic, each.partition, broker_id, each.leader_epoch)
@@ -52,7 +52,7 @@ def check_coordinator(
     metadata here is stale, a deposed coordinator could admit a batch after the marker.
 
     Raises:
-        RefusedError: One of the two brokers has stale metadata.
+        RefusedError: This broker or the sender has stale metadata.
     """
     for each in markers:
         number = transaction_coordinator(each.transaction_id)
@@ -64,7 +64,7 @@ def check_coordinator(
 def _led_by(
     state: ClusterState, name: str, number: int, broker_id: int, leader_epoch: int
 ) -> PartitionRecord | None:
-    """A partition's record if it names this leader and epoch; else None."""
+    """Return a partition's metadata if it shows this leader and leader epoch, or else None."""
     topic = state.topics.get(name)
     if topic is None or not 0 <= number < len(topic.partitions):
         return None

@@ -29,13 +29,16 @@ class CoordinatorRuntime(Protocol):
     def overwriting(
         self, name: str, entries: list[Entry], partition_ids: Sequence[int] | None
     ) -> list[Entry]:
-        """Extend a write of offsets so that it drops pending transactional offsets."""
+        """Add entries that discard the pending transactional offsets that a write replaces."""
 
     def sessions(self, name: str) -> GroupSessions:
         """The sessions of a group's members."""
 
     def when_committed(self, call: Callable[[str | None], None]) -> None:
-        """Call back with None once the current state is committed, or with an error message."""
+        """Call ``call`` with None once the current state is committed.
+
+        If the commit fails, the argument is an error message.
+        """
 
     def has_committed(self, key: Key) -> bool:
         """Whether the latest entry of a key is committed."""

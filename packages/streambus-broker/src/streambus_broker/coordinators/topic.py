@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
 
 TOPIC_ID = b"\0coordination\0\0\1"
-"""The id is equal in every cluster, so two requests to create the topic create it once."""
+"""The coordination topic's id. It is fixed, so that repeated creation requests are idempotent."""
 _SETTINGS: dict[str, int | bool | str] = {
     "retention_ms": -1,  # the coordinators compact the log: see `Shard`
     "retention_bytes": -1,

@@ -51,7 +51,7 @@ if TYPE_CHECKING:
 _MARKER_TIMEOUT_S = 10.0
 _TURN_S = 0.002
 _FORGOTTEN_AT_ONCE = 1_000
-"""Deletions per batch; this many fit even with the longest names."""
+"""The maximum number of deletions in a batch; chosen to fit even with the longest names."""
 
 
 class Transactor:
@@ -75,11 +75,14 @@ class Transactor:
 
     @property
     def known(self) -> transactions.Transactions:
-        """The transactions."""
+        """The stored state of this coordinator's transactions."""
         return self._coordinator.shard.transactions
 
     def unsettled(self) -> list[int]:
-        """The transactions that are open or lack markers, without those that are only reserved."""
+        """Return the ids of the transactions that are open or have markers outstanding.
+
+        Transactions that were opened in advance and not used yet are omitted.
+        """
         return [each for each in self.known.unsettled if each not in self._reservations.unused]
 
     # --- requests ------------------------------------------------------------------------------
@@ -181,7 +184,7 @@ class Transactor:
         self._store(transactions.abort(self.known, transaction_id, now_ms))
 
     def abort_truncated(self, ends: Mapping[int, int]) -> None:
-        """Apply `recovery.aborts`.
+        """Abort the transactions that may have lost records to a log truncation.
 
         A truncated coordination log lacks transactions that are open in partitions. Commits wait
         until the leaders have reported these (`hanging`); otherwise a commit would cover only the
@@ -197,7 +200,9 @@ class Transactor:
             self._store(entries)
 
     def recover(self, requested: OpenTransaction) -> State:
-        """Apply `txn.state.recover`; the result is valid once the state is committed.
+        """Resolve a possibly hanging transaction, as `txn.state.recover` describes.
+
+        The result is valid only once the coordinator's state is committed.
 
         Raises:
             RefusedError: The decision could not be stored.
@@ -223,10 +228,11 @@ class Transactor:
         timeout_ms: int,
         owner: str = "",
     ) -> tuple[int, int]:
-        """Apply `transactional_ids.initialize`; return the producer's id and epoch.
+        """Initialize the producer of a transactional ID; return its id and new epoch.
 
         Raises:
-            RefusedError: The producer is fenced, or as `_settle`.
+            RefusedError: The producer is fenced, or the change or a marker was not committed in
+                time.
         """
         now_ms = self._node.own_time_ms()
         entries = transactional_ids.initialize(
@@ -256,10 +262,13 @@ class Transactor:
     async def end_named(
         self, name: str, claimed: tuple[int, int], spare_id: int, *, commit: bool, bump: bool
     ) -> tuple[int, int]:
-        """Apply `transactional_ids.end`; return the id and epoch of the next transaction.
+        """Commit or abort the transaction of a Kafka transactional ID.
+
+        Return the producer id and epoch for the next transaction.
 
         Raises:
-            RefusedError: The producer is fenced, or as `_settle`.
+            RefusedError: The producer is fenced, or the outcome or a marker was not committed in
+                time.
         """
         now_ms = self._node.own_time_ms()
         entries = transactional_ids.end(
@@ -270,10 +279,13 @@ class Transactor:
     async def _settle(
         self, name: str, entries: Sequence[Entry], owner: str = ""
     ) -> tuple[int, int]:
-        """Store a decision, and wait for its markers: the next transaction has the same id.
+        """Store a transactional ID's entries, and wait until its markers are written.
+
+        The wait is necessary because the producer's next transaction reuses the transaction id.
 
         Raises:
-            RefusedError: The decision or a marker was not committed in time; it may still be.
+            RefusedError: The decision or a marker was not committed in time; it may still commit
+                later.
         """
         known = self.known
         before = known.producers.get(name)
@@ -312,7 +324,10 @@ class Transactor:
         if not accepted:
             raise RefusedError(ErrorCode(response.error), response.detail or "")
         if not in_time or not self._coordinator.is_leader:
-            raise RefusedError(ErrorCode.TOO_BUSY, "a marker or leader change intervened; retry")
+            raise RefusedError(
+                ErrorCode.TOO_BUSY,
+                "a transaction marker or a leader change interrupted the request; retry",
+            )
 
     def hold(self, group: str, transaction_id: int, epoch: int, offsets: Sequence[Kept]) -> None:
         """Store pending offsets until their transaction ends. Call directly after `take_part`.
@@ -427,7 +442,7 @@ class Transactor:
         return min(lacking, default=math.inf)
 
     def _store(self, entries: Sequence[Entry], owner: str = "") -> None:
-        """Store a decision, and send its markers once it is committed.
+        """Append entries to the log; once they commit, send the markers of ended transactions.
 
         Raises:
             RefusedError: ``owner`` has reached its limit, or the append failed.
@@ -479,7 +494,10 @@ class Transactor:
                     self._store_written_markers()
 
     def _store_written_markers(self) -> None:
-        """Store which partitions have their markers; batched, since this is rarely urgent."""
+        """Record in the log which partitions have written their markers.
+
+        These updates are batched, because they are rarely urgent.
+        """
         entries = [
             entry
             for transaction_id, partition_ids in self._marked.items()

@@ -33,9 +33,9 @@ class BackupStatus:
         restored_ms: the newest restore point that passed the controller's restore test; None if
             there is none.
         exact_ms: the newest restore point that holds no partial transaction; None if there is none.
-        is_exact: whether the newest restore point is exact. It is not while a partition is offline
-            or stuck. None without a restore point, or if the controller's release does not report
-            it.
+        is_exact: whether the newest restore point holds no partial transaction. False while a
+            partition is offline or stuck. None without a restore point, or if the controller's
+            release does not report it.
     """
 
     url: str

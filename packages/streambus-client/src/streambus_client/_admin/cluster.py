@@ -47,9 +47,9 @@ class ClusterMember:
             rejects writes, so it leads only if no other replica can).
         role: in the metadata quorum: ``voter``, ``learner`` or ``none``.
         epoch: the epoch of its current or last registration.
-        leaders: partitions that it leads.
-        replicas: partitions that it holds.
-        metadata_lag: entries of the metadata that it lacks; -1 if unknown.
+        leaders: the number of partitions that it leads.
+        replicas: the number of replicas that it hosts.
+        metadata_lag: how many metadata log entries it is behind; -1 if unknown.
         pending: a pending change of its role, and what that change waits for.
         replaced_by: the broker that replaces it; -1 for none.
         level_min: the oldest cluster version that its release supports; -1 if the controller does
@@ -100,7 +100,7 @@ class ClusterDescription:
 
     Attributes:
         term: the Raft term of the metadata quorum.
-        applied: position in the metadata log up to which the controller has applied.
+        applied: the index of the last metadata log entry that the controller has applied.
         partition_count: the number of partitions in all topics.
         troubles: partitions that need attention, a thousand at most.
         level: the cluster version, which gates commands and formats; -1 if the controller does not
@@ -155,7 +155,7 @@ def describe_cluster(session: Session, deadline: float) -> Operation[ClusterDesc
 def alter_member(
     session: Session, node_id: int, action: MemberAction, deadline: float
 ) -> Operation[None]:
-    """Change one member."""
+    """Change a broker's membership, role or state in the cluster."""
     if action not in get_args(MemberAction):
         raise InvalidArgumentError(
             "action", f"is {action!r}; use {', '.join(get_args(MemberAction))}"

@@ -37,7 +37,7 @@ def alter_quota(
 
 
 def revoke_certificates(session: Session, name: str, kind: str, deadline: float) -> Operation[None]:
-    """Revoke all of an owner's current certificates."""
+    """Revoke all current certificates of a user or broker."""
     if kind not in ("user", "broker"):
         raise InvalidArgumentError("kind", f'is {kind!r}; use "user" or "broker"')
     request = RevokeCertificatesRequest(kind, text_of("name", name))

@@ -120,11 +120,11 @@ class GroupPartitionInfo:
         offset: the next offset to read; None if there is none, or it has expired.
         expired: whether the offset was deleted because nobody used it.
         latest: offset that the next record will get; None if unavailable.
-        finished_beyond: records beyond ``offset`` that are done already.
+        finished_beyond: the number of records beyond ``offset`` that are already processed.
         committed_ms: when the offset was stored last; None for never.
         moving: whether the partition is being revoked.
-        lag_ms: the age of the first record that is not done; 0 for none, None for unknown.
-        markers: unfinished offsets that hold transaction markers instead of records.
+        lag_ms: the age of the first unprocessed record; 0 for none, None for unknown.
+        markers: the number of unprocessed offsets that hold transaction markers instead of records.
     """
 
     topic: str
@@ -141,7 +141,7 @@ class GroupPartitionInfo:
 
     @property
     def lag(self) -> int | None:
-        """The number of unfinished records; None if unknown."""
+        """The number of records that the group has not processed yet; None if unknown."""
         if self.offset is None or self.latest is None:
             return None
         return max(self.latest - self.offset - self.finished_beyond - self.markers, 0)
@@ -375,7 +375,7 @@ def _count_markers(
 def _timestamp_at(
     session: Session, where: TopicPartition, offset: int, deadline: float
 ) -> Operation[int | None]:
-    """The time of the first record from an offset on; None if unavailable."""
+    """Return the timestamp of the first record at or after ``offset``; None if unavailable."""
     try:
         for _ in range(_SKIPPED_MARKERS_MAX):
             request = FetchRequest(0, 1, 1, (FetchPartition(*where, offset, -1, 1),))

@@ -31,15 +31,15 @@ class LinkTopic:
         topic: its name in both clusters.
         state: ``following``, ``rewinding``, ``stopped``, ``promoted``, ``conflict`` or ``local``.
             In a ``conflict``, another topic of this cluster has the name. A ``local`` topic was
-            left alone by a reversal, because the new source lacks it.
+            left unchanged when the link was reversed, because the new source lacks it.
         partition_count: how many partitions the copy has.
         lag_records: offsets that the copy lacked at the source's last response.
         lag_bytes: bytes that the source had not sent at its last response.
         lag_ms: the copy holds everything that the source had committed this many milliseconds ago.
         measured: False while ``lag_ms`` is an estimate, until a new leader has caught up once.
         problem: why the topic is not being copied; None while it is.
-        cut_records: how many records a reversal has moved from the log into files.
-        cut_files: these files, each as ``broker ID: PATH``.
+        cut_records: how many records reversing the link has moved from the log into files.
+        cut_files: the files with the truncated records, each as ``broker ID: PATH``.
         atomic: whether the link's checkpoint covers the topic, so that a forced promotion leaves no
             partial transaction in it.
         dropped_records: how many records a forced promotion has moved from the log into files.
@@ -63,7 +63,7 @@ class LinkTopic:
 
 @dataclass(frozen=True, slots=True)
 class LinkStatus:
-    """A link by which a cluster copies topics of another.
+    """The status of a cluster link, which mirrors topics from another cluster.
 
     Attributes:
         name: its name.
@@ -147,7 +147,7 @@ def alter_link(
 def promote_link(
     session: Session, name: str, timeout: float | None, *, now: bool
 ) -> Operation[LinkStatus]:
-    """Begin a promotion, and wait for its end."""
+    """Start a link's promotion (failover), and wait until it completes."""
     action = "promote_now" if flag_of("now", now) else "promote"
     timeout = timeout_of(timeout)
     yield from alter_link(
@@ -189,7 +189,10 @@ def _wait(
     holds: Callable[[LinkStatus, float], bool],
     timeout: float | None,
 ) -> Operation[LinkStatus]:
-    """Poll a link until a predicate holds; it also gets the seconds elapsed before the poll."""
+    """Poll a link's status until the predicate ``holds`` returns true.
+
+    The predicate receives the status, and the seconds that had elapsed before that poll.
+    """
     what, began = f"{subject} of link {name!r}", session.clock()
     try:
         while True:

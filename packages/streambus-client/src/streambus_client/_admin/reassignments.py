@@ -34,7 +34,7 @@ class ReplicaCopy:
         node_id: the broker that holds it.
         leader: the broker that it copies from.
         state: ``in_sync``, ``copying``, or ``waiting`` (it does not fetch).
-        adding: whether a reassignment brings it here.
+        adding: whether a reassignment is adding this replica.
         copied_bytes: bytes that the replica has on disk.
         total_bytes: bytes that the leader has; grows while records are written.
         bytes_per_s: how fast it is copied, over the last ten seconds.
@@ -81,7 +81,7 @@ class CopyProgress:
 
 @dataclass(frozen=True, slots=True)
 class ReplicaMove:
-    """A partition and its replicas before and after, the preferred leader first."""
+    """A partition's replica lists before and after a move, each with the preferred leader first."""
 
     partition: TopicPartition
     before: tuple[int, ...]
@@ -170,7 +170,7 @@ def rebalance(
 def replace_broker(
     session: Session, action: str, old_id: int, new_id: int, deadline: float
 ) -> Operation[tuple[ReplicaMove, ...]]:
-    """Begin, plan or cancel a replacement."""
+    """Begin, plan or cancel the replacement of a broker."""
     old_id = node_of(old_id)
     new_id = new_id if action == "cancel" else node_of(new_id)
     request = ReplaceBrokerRequest(action, old_id, new_id)

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 RANGE_BYTES = 8 * 1024 * 1024
 """The bytes that one request reads, which takes a broker a few milliseconds."""
 RESPONSE_TIMEOUT_S = 30.0
-"""The time limit for one range; a broker that exceeds it is reported."""
+"""How long a broker may take to hash one offset range before it is reported as a problem."""
 DIFFERENCES_MAX = 10
 """The most differences reported for one partition; further ones seldom add anything."""
 

@@ -68,7 +68,9 @@ def create_topic(
     validate_only: bool,
     deadline: float,
 ) -> Operation[bool]:
-    """Create a topic, or only validate; False if it already exists and that is allowed.
+    """Create a topic, or only validate the request.
+
+    Return False if the topic already exists and ``if_not_exists`` is set.
 
     The topic's id is generated here, so that a retry after a lost response recognises its own
     topic. The id includes the time, because a seeded client repeats its random numbers. It must not
@@ -260,7 +262,7 @@ def cluster_info(session: Session, deadline: float) -> Operation[ClusterInfo]:
 
 
 def broker_health(session: Session, deadline: float) -> Operation[list[BrokerHealth]]:
-    """Ask every broker for its health; a silent broker is reported as not live."""
+    """Query every broker's health; a broker that does not respond is reported as not live."""
     info: ClusterInfo = yield from cluster_info(session, deadline)
     healths = []
     for broker in info.brokers:
@@ -344,7 +346,7 @@ def at_controller(
 
 
 def _count_of(argument: str, value: int) -> int:
-    """A topic's requested number of partitions or replicas; the brokers validate it."""
+    """Check that a partition or replica count is an integer; the brokers validate its value."""
     return whole_number(argument, value, -INT_32_MAX, INT_32_MAX, "or leave it out")
 
 

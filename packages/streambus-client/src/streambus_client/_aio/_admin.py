@@ -259,7 +259,7 @@ class AsyncAdmin(AsyncClient):
         return await self._run(cluster_info(self._session, self._deadline()))
 
     async def health(self) -> list[BrokerHealth]:
-        """Ask every broker for its health; a silent broker is reported as not live.
+        """Query every broker's health; a broker that does not respond is reported as not live.
 
         Raises:
             BrokerUnreachableError: no broker responded in time.
@@ -296,9 +296,9 @@ class AsyncAdmin(AsyncClient):
             node_id: the broker to change.
             action: ``promote`` makes it a voter of the metadata quorum, once it has caught up;
                 ``demote`` undoes that. ``remove`` removes a broker without replicas. ``transfer``
-                makes it the controller. ``maintenance_on`` keeps leadership and new replicas away,
-                until ``maintenance_off``. ``restart`` restarts its process cleanly, with the
-                installed release.
+                makes it the controller. ``maintenance_on`` stops it from leading partitions and
+                receiving new replicas, until ``maintenance_off``. ``restart`` restarts its process
+                cleanly, with the installed release.
 
         Raises:
             BrokerError: the change was rejected; the message says why.
@@ -307,7 +307,7 @@ class AsyncAdmin(AsyncClient):
         await self._run(alter_member(self._session, node_id, action, self._deadline()))
 
     async def reassign(self, moves: Mapping[TopicPartition, Sequence[int] | None]) -> None:
-        """Move partitions to other brokers in the background, all or none.
+        """Move partitions to other brokers in the background; all moves start, or none does.
 
         Args:
             moves: for each partition the node ids of its replicas, the preferred leader first; None
@@ -825,7 +825,7 @@ class AsyncAdmin(AsyncClient):
         return await self._run(link_status(self._session, name, self._deadline()))
 
     async def wait_for_link(self, name: str, *, timeout: float | None = 300.0) -> LinkStatus:
-        """Wait until the copies hold every record that their sources had committed at this call.
+        """Wait until a link has mirrored all records that the source committed before this call.
 
         It returns early if waiting cannot help, because a topic has stopped or is promoted: see
         ``problems`` and ``state`` of the result.
@@ -854,10 +854,10 @@ class AsyncAdmin(AsyncClient):
 
         Args:
             name: the link's name.
-            source: other addresses of the same cluster.
+            source: new addresses of the source cluster.
             topics: patterns that cover at least the topics copied so far.
             groups: patterns of the groups whose offsets are replicated.
-            profile: the name of other credentials; empty for none.
+            profile: the name of the new credentials profile for the source; empty for none.
             atomic: keep transactions whole in a forced promotion, by rolling back to a checkpoint.
 
         Raises:
@@ -876,8 +876,8 @@ class AsyncAdmin(AsyncClient):
 
         Args:
             name: the link's name.
-            now: do not contact the source. Records that are not copied yet stay behind.
-                An atomic link also drops the transactions after its checkpoint.
+            now: do not contact the source. Records that are not copied yet remain only in the
+                source. An atomic link also drops the transactions after its checkpoint.
             timeout: seconds to wait; None for no limit.
 
         Raises:
@@ -890,10 +890,12 @@ class AsyncAdmin(AsyncClient):
         return await self._run(promote_link(self._session, name, timeout, now=now))
 
     async def cancel_promotion(self, name: str) -> None:
-        """Resume mirroring on a draining link. Source topics that it has closed stay closed.
+        """Cancel a link's promotion while its state is ``draining``, and resume mirroring.
+
+        Source topics that the promotion has closed to producers stay closed.
 
         Raises:
-            BrokerError: the link is sealed or promoted already.
+            BrokerError: it is too late: the link's state is already ``sealed`` or ``promoted``.
             LinkNotFoundError, NotAllowedError, BrokerUnreachableError: as for ``promote_link``.
         """
         await self._run(alter_link(self._session, self._deadline(), "cancel", name))
@@ -908,16 +910,18 @@ class AsyncAdmin(AsyncClient):
         profile: str = "",
         atomic: bool = False,
     ) -> None:
-        """Make this cluster, a former source, follow its promoted copies.
+        """Reverse a link after a failover: this former source mirrors the promoted topics.
 
         In the background the brokers close the topics to producers, and truncate them to the last
         common record. They keep later records in files, which ``link_status`` names.
 
         Args:
-            name: the name of the promoted link in the other cluster; the link here gets it, too.
+            name: the name of the promoted link in the other cluster; the new link gets the same
+                name.
             source: addresses of the other cluster.
             topics: patterns of topics; None for those of the promoted link.
-            groups: patterns of groups; None for those of the promoted link, or all with ``topics``.
+            groups: patterns of groups; None for those of the promoted link, or for all groups if
+                ``topics`` is given.
             profile: for a secured source, the name of a folder in each broker's ``link_profiles``.
             atomic: keep transactions whole in a forced promotion, by rolling back to a checkpoint.
 
@@ -930,7 +934,7 @@ class AsyncAdmin(AsyncClient):
         await self._run(alter_link(self._session, self._deadline(), "reverse", name, *settings))
 
     async def delete_link(self, name: str) -> None:
-        """Delete a link. Its copies stay read-only, and a new link resumes where they end.
+        """Delete a link. Its mirrored topics stay read-only; a new link can resume mirroring.
 
         Raises:
             LinkNotFoundError, NotAllowedError, BrokerUnreachableError: as for ``promote_link``.

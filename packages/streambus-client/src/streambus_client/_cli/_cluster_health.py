@@ -13,7 +13,7 @@ from streambus_client._cli._output import sized, write_one, write_rows
 from streambus_client._cli._runner import ExitCode, say
 
 _CONTACT_S = 10.0
-"""How long `check` waits for any broker; its long timeout is for comparing records."""
+"""How long `check` waits to reach a broker; its longer ``--timeout`` is for comparing replicas."""
 
 
 def health(

@@ -23,7 +23,7 @@ _QUOTED = re.compile(rb'"(?:[^"]|"")*+"')
 
 
 class QuoteError(ValueError):
-    """The quotes of a CSV row do not show where the row ends.
+    """A CSV row has invalid or ambiguous quoting, so its end cannot be determined.
 
     Attributes:
         number: The line in which the row starts, from 1.
@@ -39,7 +39,8 @@ class RowSplitter:
 
     A quote opens a field only at the start of a row, after the key, or after the file's delimiter.
     A ``sep=`` line names that delimiter. Otherwise the delimiter is inferred from the rows: comma,
-    semicolon, tab or vertical bar. A row is refused if its end depends on a choice among several.
+    semicolon, tab or vertical bar. A row is refused if its end depends on which of several possible
+    delimiters is used.
 
     After an invalid row, the rows before it are returned, and the next call raises.
 
@@ -70,7 +71,7 @@ class RowSplitter:
         return self._rows(self._lines.feed(_LONE_CR.sub(_MARKED_CR, data.removesuffix(b"\r"))))
 
     def end(self) -> tuple[Lines, Lines]:
-        """Return the remaining rows: those with a line end, and a last one without.
+        """Finish the input; return the remaining terminated rows, and any unterminated last row.
 
         Raises:
             QuoteError: A row is invalid, or the input ends within quotes.
@@ -120,7 +121,10 @@ class RowSplitter:
         return line.rstrip(b"\r")
 
     def _narrow(self, line: bytes) -> None:
-        """Narrow the candidate delimiters by a row's first line; a title line may have none."""
+        """Use a row's first line to rule out candidate delimiters.
+
+        A title line may contain no delimiter at all.
+        """
         if not self._is_declared:
             outside = _QUOTED_TEXT.sub(b"", line) if b'"' in line else line
             shared = [each for each in self._delimiters if each in outside]

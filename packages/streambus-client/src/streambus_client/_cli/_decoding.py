@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 _MARK = b"\0"
 """The magic byte before a schema's id."""
 _HEAD_BYTES = 5
-"""The magic byte and the id."""
+"""The size of a schema-encoded payload's prefix: the magic byte and the schema id."""
 _UNKNOWN = "the registry has no such schema, or you may not read it"
 _PIECE_BYTES = 1024 * 1024
 """The size limit of one decode request; a larger value is sent alone."""
@@ -24,7 +24,10 @@ _PIECE_COUNT = 1_000
 
 
 def decoded(batches: Iterable[RecordColumns], admin: Admin) -> Iterator[RecordColumns]:
-    """Decode the items that name a schema; leave other and undecodable items unchanged."""
+    """Decode the keys and values that start with a schema id.
+
+    Other keys and values, and those that cannot be decoded, stay unchanged.
+    """
     reported: set[str] = set()
     for columns in batches:
         found: list[bytes | None] = []
@@ -35,7 +38,7 @@ def decoded(batches: Iterable[RecordColumns], admin: Admin) -> Iterator[RecordCo
 
 
 def _pieces(payloads: Sequence[bytes | None]) -> Iterator[list[bytes | None]]:
-    """Split payloads into pieces that fit one request."""
+    """Split payloads into lists that each fit into one decode request."""
     piece: list[bytes | None] = []
     size = 0
     for each in payloads:
@@ -48,7 +51,7 @@ def _pieces(payloads: Sequence[bytes | None]) -> Iterator[list[bytes | None]]:
 
 
 def _decode(piece: list[bytes | None], admin: Admin, reported: set[str]) -> list[bytes | None]:
-    """Decode one piece; each problem is reported once."""
+    """Decode a list of payloads through the schema registry; report each problem only once."""
     if not any(each is not None and each.startswith(_MARK) for each in piece):
         return piece
     records = [

@@ -67,7 +67,7 @@ def styled(command: Any) -> Any:
 
 
 def subcommands(command: Any) -> dict[str, Any]:
-    """The commands of a group by name; none for a single command."""
+    """Return a command group's subcommands by name; empty if the command is not a group."""
     found: dict[str, Any] = getattr(command, "commands", {})
     return found
 
@@ -86,7 +86,7 @@ def parameters(command: Any, kind: str) -> list[Any]:
 
 
 def help_of(context: Any) -> str:
-    """Write the help of a context's command."""
+    """Render the help text for the command of a click context."""
     command = context.command
     columns = min(shutil.get_terminal_size().columns, _COLUMNS_MAX)
     arguments = parameters(command, "argument")

@@ -196,7 +196,10 @@ class Sender:
             self._one(source, number, read.key, read.value, headers, partition, read.timestamp_ms)
 
     def _placed(self, numbers: Sequence[int], keys: _Column | None, values: _Column) -> _Placed:
-        """Divide lines over partitions, as the producer would: a batch has one partition."""
+        """Group lines by the partition that the producer would choose for them.
+
+        This is necessary because a batch belongs to one partition.
+        """
         count = self._producer.partition_count(self._topic)
         if keys is None or self._partition is not None or count == 1:
             return [(self._partition, numbers, keys, values)]

@@ -71,7 +71,7 @@ class LineSplitter:
         return Lines(range(first, self._number), texts, too_long)
 
     def last(self) -> Lines:
-        """The rest of the input: at most one line, which has no delimiter."""
+        """Return the input's last line, if it was not terminated by a delimiter."""
         if self._skipping:
             return Lines((), [], (self._number,))
         return Lines((self._number,), [b"".join(self._rest)]) if self._rest else Lines((), [])
@@ -156,7 +156,7 @@ class Format:
         null: is written for a missing key or value.
 
     Raises:
-        ValueError: a ``%`` is followed by something else.
+        ValueError: a ``%`` is followed by an unknown format character.
     """
 
     def __init__(self, template: bytes, null: bytes = b"") -> None:

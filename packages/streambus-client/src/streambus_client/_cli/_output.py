@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
 _MEANT_BY_NONE = {
-    "default_replication_factor": "up to 3, by brokers",
+    "default_replication_factor": "the broker count, up to 3",
     "min_insync_replicas": "a majority",
     "replication_throttle_bytes_per_s": "no limit",
     "retention_bytes": "no limit",
@@ -77,7 +77,7 @@ def typed(value: str) -> str | int | bool:
 
 
 def explained(key: str, value: str) -> str:
-    """Format a setting's value for display, with the meaning of -1 beside it."""
+    """Format a setting's value for display; if the value is -1, append what that means."""
     meaning = _MEANT_BY_NONE.get(key)
     return value if value != "-1" or meaning is None else f"-1 ({meaning})"
 
@@ -103,10 +103,10 @@ def format_duration(seconds: float | None) -> str:
 
 
 def table_lines(rows: Sequence[Mapping[str, Any]], columns: int | None) -> list[str]:
-    """Lay out rows for display: the first line has the names.
+    """Format rows as the lines of a table; the first line has the column names.
 
     Args:
-        rows: at least one; each with the same names.
+        rows: one or more rows, all with the same keys.
         columns: the terminal's width. A table that does not fit is printed as one block of lines
             per row, because broken words are unreadable. None for no limit.
     """

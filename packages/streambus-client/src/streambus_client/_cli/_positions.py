@@ -25,7 +25,7 @@ class Last(NamedTuple):
 
 
 Place = str | int | Timestamp | Last
-"""``"earliest"``, ``"latest"``, an offset, a time, or the last records."""
+"""A start position: ``"earliest"``, ``"latest"``, an offset, a time, or the last N records."""
 
 
 def parse_place(text: str, now: dt.datetime) -> Place:

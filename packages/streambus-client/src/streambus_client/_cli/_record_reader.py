@@ -64,7 +64,8 @@ def tail_first(
     """Yield the last records across all partitions in timestamp order, and then ``rest``.
 
     Args:
-        consumer: every partition is at most ``count`` records before its end.
+        consumer: a consumer that is positioned, in each partition, at most ``count`` records before
+            its end.
         ends: for each partition the offset at which its last record ends.
         count: the number of records.
         rest: the consumer's later records.
@@ -85,7 +86,9 @@ def tail_first(
 def as_member(
     consumer: Consumer, count: int | None, *, exit_at_end: bool
 ) -> Iterator[RecordColumns]:
-    """Read records as a member of a group. A record is done when the next ones are asked for.
+    """Yield batches of records as a member of a consumer group.
+
+    A batch counts as processed when the caller requests the next batch.
 
     Args:
         consumer: a member of a group.

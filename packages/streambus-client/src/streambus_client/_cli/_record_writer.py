@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 class Shape(StrEnum):
-    """How records are written."""
+    """The interface of an output format for consumed records."""
 
     lines = "lines"
     json = "json"
@@ -21,7 +21,7 @@ class Shape(StrEnum):
 
 
 class ValueOutput:
-    """Each value and a delimiter, byte for byte.
+    """Writes each record's value unchanged, followed by a delimiter.
 
     Args:
         delimiter: follows each value.

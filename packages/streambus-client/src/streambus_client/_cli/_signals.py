@@ -13,7 +13,10 @@ if TYPE_CHECKING:
     from types import FrameType
 
 GRACE_S = 5
-"""How long the clean-up may take. It blocks if a reader of the output or the cluster stalls."""
+"""The time limit for cleaning up after SIGTERM.
+
+The clean-up can block if the cluster stalls, or the process that reads the output does.
+"""
 
 
 @contextmanager
@@ -65,7 +68,10 @@ class Delay:
 
 @contextmanager
 def delaying_interrupts() -> Iterator[Delay]:
-    """Route Ctrl-C and SIGTERM through a `Delay`: setting handlers for each block costs 60 µs."""
+    """Install handlers that route Ctrl-C and SIGTERM through a reusable `Delay`.
+
+    Installing handlers anew for each protected block would cost 60 µs each time.
+    """
     delay, replaced = Delay(), []
     try:
         if threading.current_thread() is threading.main_thread():

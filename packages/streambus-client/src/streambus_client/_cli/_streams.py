@@ -23,17 +23,17 @@ class _ClosedStream(io.TextIOBase):
         return self
 
     def write(self, data: Any) -> int:
-        """Fail."""
+        """Raise an error, because the stream is closed."""
         del data
         raise OSError(errno.EBADF, f"{self._name} is closed")
 
     def read(self, size: int | None = -1) -> str:
-        """Fail."""
+        """Raise an error, because the stream is closed."""
         del size
         raise OSError(errno.EBADF, f"{self._name} is closed")
 
     def fileno(self) -> int:
-        """Fail."""
+        """Raise an error, because the stream is closed."""
         raise OSError(errno.EBADF, f"{self._name} is closed")
 
 

@@ -53,12 +53,12 @@ _EXPLAINED_COMPONENTS = {
     "directory_vanished": ("storage", "cluster"),
     "certificate_expiring": ("security",),
 }
-"""A condition replaces the less specific findings of these components."""
+"""For each broker condition, the components whose less specific findings it suppresses."""
 _OF_EVERY_TOPIC = ("second_cluster", "no_quorum", "no_controller", "link_failing")
 
 
 class _Able(NamedTuple):
-    """The brokers that serve reads, and those of them that also store records."""
+    """The brokers that can serve reads, and the subset that can also accept writes."""
 
     serving: set[int]
     writing: set[int]
@@ -159,7 +159,7 @@ def _of_quorum(facts: ClusterFacts, able: _Able) -> Iterator[HealthProblem]:
 
 
 def _of_addresses(facts: ClusterFacts, statuses: _Statuses) -> Iterator[HealthProblem]:
-    """Members that are down, and addresses that another cluster has taken."""
+    """Report brokers that are down, and addresses at which another cluster responds."""
     conditions = (each for status in statuses.values() for each in status.conditions)
     foreign = {each.detail for each in conditions if each.code == "second_cluster"}
     for address in sorted(foreign.union(facts.foreign)):
@@ -218,7 +218,7 @@ def _of_broker(
 def _of_partitions(
     facts: ClusterFacts, statuses: _Statuses, able: _Able
 ) -> tuple[list[HealthProblem], list[PartitionTrouble]]:
-    """One finding for all partitions that have the same problem because of the same brokers."""
+    """Assess all partitions; merge those with the same problem and cause into one finding."""
     # Coordinators may still write when free disk space is below the minimum.
     full = {n for n in able.serving if any(e.code == "disk_full" for e in statuses[n].conditions)}
     coordinating = able._replace(writing=able.writing | full)
@@ -241,7 +241,7 @@ def _of_partitions(
 
 
 def _of_placement(placement: PartitionPlacement, able: _Able) -> Iterator[tuple[str, set[int]]]:
-    """The codes that apply to a placement, each with the brokers that cause it."""
+    """Yield the problem codes for a set of replicas, each with the brokers that cause it."""
     leader, in_sync = placement.leader, _in_sync(placement, able.writing)
     problem = _replication(placement, in_sync)
     if problem == "offline":

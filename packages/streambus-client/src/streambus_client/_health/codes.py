@@ -213,7 +213,7 @@ def describe(
     brokers: Iterable[int] = (),
     partitions: Iterable[TopicPartition] = (),
 ) -> HealthProblem:
-    """Build a problem of a kind in `KINDS`."""
+    """Build the `HealthProblem` for a code in `KINDS`, filling in its message and remedy."""
     kind, nodes = KINDS[code], tuple(sorted(brokers))
     # Users' topics come first, then internal ones, then those that the observer may not see.
     found = sorted(partitions, key=lambda each: (not each.topic, each.topic[:2] == "__", each))
@@ -243,6 +243,6 @@ def without_quorum(problem: HealthProblem) -> HealthProblem:
 
 
 def name_brokers(node_ids: Iterable[int]) -> str:
-    """Name brokers in a sentence."""
+    """Format node ids for a message, such as ``broker 1`` or ``brokers 1, 2``."""
     names = [str(each) for each in sorted(node_ids)]
     return f"broker{'s' * (len(names) > 1)} {', '.join(names)}" if names else "a complete replica"

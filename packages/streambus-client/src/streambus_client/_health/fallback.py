@@ -37,7 +37,10 @@ if TYPE_CHECKING:
 
 
 def assemble_status(ask: _Ask) -> Operation[tuple[BrokerStatusResponse, bool]]:
-    """Return the status of the broker behind ``ask``, and whether permissions have limited it."""
+    """Build a broker's status from other requests, which are sent through ``ask``.
+
+    Return the status, and whether missing permissions have left it incomplete.
+    """
     status = as_status((yield from ask(HealthRequest())))
     metadata = yield from ask(MetadataRequest(None))
     try:
@@ -61,7 +64,7 @@ def assemble_status(ask: _Ask) -> Operation[tuple[BrokerStatusResponse, bool]]:
 
 
 def _configs(ask: _Ask, topics: tuple[str, ...]) -> Operation[dict[str, dict[str, str]]]:
-    """The settings of topics, if the broker gives them."""
+    """Fetch the settings of topics, omitting any that the broker does not return."""
     with suppress(BrokerError):
         response = yield from ask(DescribeTopicsRequest(topics))
         return {
@@ -92,7 +95,7 @@ def _placements(
 
 
 def _hidden(ask: _Ask, led: Sequence[PartitionPlacement]) -> Operation[tuple[BrokerCondition, ...]]:
-    """Find the partitions whose leader lacks the replicas to confirm its end offset."""
+    """Find the partitions whose leader has too few replicas to confirm its end offset."""
     names = [name for e in led if len(e.in_sync) < e.min_in_sync for name in e.partitions]
     if not names:
         return ()

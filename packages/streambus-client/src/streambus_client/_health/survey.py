@@ -42,7 +42,10 @@ RESPONSE_S = 3.0
 """A broker that takes longer to respond counts as down."""
 _SETTLE_S, _PAUSE_S = 2.0, 0.5
 _SETTLING = ("no_controller", "broker_not_ready")
-"""An election or a registration in progress gets `_SETTLE_S` to finish before it is reported."""
+"""Problem codes that an election or a broker registration can cause briefly.
+
+They are reported only if they last longer than `_SETTLE_S`.
+"""
 
 
 class _Report(NamedTuple):
@@ -92,7 +95,10 @@ def _assess(
 
 
 class _Survey:
-    """The responses so far, for the client's cluster or else the first cluster reported."""
+    """Collects the status responses of one cluster's brokers.
+
+    If the client does not know its cluster id yet, the first id reported is used.
+    """
 
     def __init__(self, session: Session) -> None:
         self.foreign: set[str] = set()
@@ -119,7 +125,7 @@ class _Survey:
                 yield retry.pause(BrokerUnreachableError(reasons))
 
     def ask(self, addresses: Sequence[Address]) -> Operation[None]:
-        """Ask brokers at the same time, and keep the results."""
+        """Request the status of several brokers concurrently, and store the results."""
         results = yield Parallel([self._report(each) for each in addresses])
         for address, result in zip(addresses, results, strict=True):
             if isinstance(result, ClientError):
@@ -151,7 +157,10 @@ class _Survey:
     def by_node(
         self, layout: ClusterLayout
     ) -> tuple[dict[int, BrokerStatusResponse], dict[int, str]]:
-        """The statuses, and why any are missing. Only a member's advertised address counts."""
+        """Return the brokers' statuses, and the reason for each missing status, by node id.
+
+        Only a response from a broker's advertised address is used.
+        """
         statuses = {each.status.health.broker_id: each.status for each in self._reports.values()}
         silent = {}
         for member in layout.members:
@@ -184,7 +193,7 @@ class _Survey:
         except (ProtocolViolationError, NotAllowedError):
             status, is_limited = yield from assemble_status(ask)
         if status.layout is None:
-            raise ProtocolViolationError(f"{address} left the layout out of its status")
+            raise ProtocolViolationError(f"{address} sent a status without the cluster metadata")
         return _Report(address, status, status.layout, is_limited)
 
     def _reason(self, address: Address) -> str:

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 ENVIRONMENT_PREFIX = "STREAMBUS_"
 
 _OTHER_READERS = ("brokers", "cache", "client_rack", "profile")
-"""Variables of the command line and of the single-file launcher."""
+"""The ``STREAMBUS_`` variables that the command line and the single-file launcher read."""
 
 _SERVICE_LINK = r"(.+_)?(service_host|service_port(_.+)?|port_\d+_(tcp|udp|sctp)(_.+)?)"
 """Variables that Kubernetes sets for each service whose name begins with ``streambus``."""

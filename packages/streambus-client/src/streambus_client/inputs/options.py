@@ -23,7 +23,10 @@ _UNLIMITED = ("inf", "infinity")
 
 @contextmanager
 def usage_errors(option: str | None = None) -> Iterator[None]:
-    """Report an `InputError` as an invalid value of an option; None is the one being parsed."""
+    """Report an `InputError` as an invalid value of a command line option.
+
+    If ``option`` is None, the error names the option that is currently being parsed.
+    """
     try:
         yield
     except InputError as error:

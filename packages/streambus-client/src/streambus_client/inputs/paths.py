@@ -22,7 +22,8 @@ _CHUNK_BYTES = 1024 * 1024
 def expand_path(path: AnyPath) -> str:
     """Check a path, and replace a leading ``~`` with the home directory.
 
-    A path that exists with a literal ``~`` is returned unchanged: it may hold data.
+    A path that exists with a literal ``~`` is returned unchanged, because the user may have data
+    there.
 
     Raises:
         InputError: The path is empty, or contains a character that no file name can have.
@@ -42,7 +43,7 @@ def expand_path(path: AnyPath) -> str:
 
 
 def source_name(path: AnyPath) -> str:
-    """Name a path for messages."""
+    """Return the name by which messages refer to an input path."""
     text = os.fsdecode(path)
     return "standard input" if text == STDIN else text
 

@@ -39,7 +39,7 @@ _SIZES = "write 4096, 64KiB, 1.5GiB or 20MB"
 
 
 def normalize(text: str) -> str:
-    """Trim a typed value, and convert its spaces, digits and minus signs to ASCII.
+    """Trim a user-supplied value, and convert its spaces, digits and minus signs to ASCII.
 
     Raises:
         InputError: The text is longer than any number or time.
@@ -54,7 +54,7 @@ def normalize(text: str) -> str:
 
 
 def invalid(text: str, problem: str) -> InputError:
-    """Build the error for a typed value."""
+    """Build the error for an invalid user-supplied value."""
     return InputError(repr(text if len(text) <= 60 else text[:60] + "..."), problem)
 
 

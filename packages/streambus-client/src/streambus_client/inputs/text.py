@@ -44,7 +44,7 @@ _UNMARKED: dict[tuple[bool, ...], str] = {
 
 
 def detect_encoding(head: bytes) -> tuple[str, int]:
-    """Return the encoding that a file's first bytes indicate, and the length of its mark."""
+    """Detect a file's encoding from its first bytes; also return the byte order mark's length."""
     for mark, encoding in _MARKS:
         if head.startswith(mark):
             return encoding, len(mark)

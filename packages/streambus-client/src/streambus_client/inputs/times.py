@@ -106,7 +106,7 @@ def _moment(text: str, now: dt.datetime, zone: dt.tzinfo | None) -> Moment:
 
 
 def _year_first(text: str) -> str:
-    """Rewrite a date with a month name in numbers; return any other text unchanged."""
+    """Rewrite a date that has a month name as a numeric date; return other text unchanged."""
     for form in _NAMED_MONTH:
         if found := re.fullmatch(_WEEKDAY + form, text):
             for number, name in enumerate(_MONTHS.split(), 1):
@@ -116,7 +116,10 @@ def _year_first(text: str) -> str:
 
 
 def _is_complete(found: re.Match[str]) -> bool:
-    """Whether the parts form a time. Bare digits need a date, am/pm, a ``T`` prefix or a zone."""
+    """Whether the matched text is enough to specify a time.
+
+    Digits without a colon count only together with a date, am/pm, a ``T`` prefix or a zone.
+    """
     clock, zone = found["clock"], found["zone"] or ""
     if clock is None:
         return bool(found["date"]) and not zone.startswith(("+", "-"))
@@ -185,7 +188,7 @@ def _in_zone(text: str, wall: dt.datetime, zone: dt.tzinfo | None) -> Moment:
 
 
 def _numeric(text: str, now: dt.datetime, zone: dt.tzinfo | None) -> Moment:
-    """Read a number since 1970, or a date without separators."""
+    """Parse digits as a Unix timestamp, or as a date without separators."""
     whole, point, fraction = text.partition(".")
     digits = len(whole)
     if point and digits < 9:

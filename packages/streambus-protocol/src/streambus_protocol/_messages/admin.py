@@ -37,7 +37,7 @@ class ReplicaProgress(NamedTuple):
 class PartitionReplicas(NamedTuple):
     """The replicas of one partition, the leader's own included.
 
-    ``adding`` and ``removing``: by a reassignment that is in progress.
+    ``adding`` and ``removing`` list the replicas that a running reassignment adds and removes.
     """
 
     topic: str
@@ -49,7 +49,10 @@ class PartitionReplicas(NamedTuple):
 
 
 class DescribeReplicasResponse(NamedTuple):
-    """The requested partitions that this broker leads; a throttle of -1 means none."""
+    """The replicas of the requested partitions that this broker leads.
+
+    A throttle of -1 means that replication is not throttled.
+    """
 
     error: UInt16
     detail: str | None
@@ -60,8 +63,8 @@ class DescribeReplicasResponse(NamedTuple):
 class ReplicaDigestRequest(NamedTuple):
     """Request a digest of a broker's replica between two offsets, including uncommitted batches.
 
-    Both offsets are batch boundaries. Reads ``bytes_max`` and at least one batch; none if the
-    offsets are equal.
+    Both offsets are batch boundaries. The broker reads up to ``bytes_max``, but at least one batch.
+    It reads nothing if the offsets are equal.
     """
 
     topic: str
@@ -79,9 +82,10 @@ class EpochStart(NamedTuple):
 
 
 class ReplicaDigestResponse(NamedTuple):
-    """The replica's ends and epochs, and a digest of the batches before ``next_offset``.
+    """A replica's offset range and leader epochs, and a digest of its batches up to an offset.
 
-    ``digest``: XXH3-64 over the batches as they are stored, as 8 bytes, most significant first.
+    ``digest``: XXH3-64 over the stored batches before ``next_offset``, as 8 bytes, most significant
+    first.
     """
 
     error: UInt16
@@ -100,7 +104,7 @@ class ReplicaDigestResponse(NamedTuple):
 
 
 class PlannedMove(NamedTuple):
-    """The replicas of a partition before and after, the preferred leader first."""
+    """A partition's replica lists before and after a move, each with the preferred leader first."""
 
     topic: str
     partition: Int32
@@ -119,7 +123,10 @@ class RebalanceRequest(NamedTuple):
 
 
 class RebalanceResponse(NamedTuple):
-    """The plan, started unless this was a dry run, and the number of leaders already changed."""
+    """The planned replica moves, and the number of leaders that have already changed.
+
+    The moves have started, unless the request was a dry run.
+    """
 
     error: UInt16
     detail: str | None
@@ -208,7 +215,7 @@ class AlterQuotaRequest(NamedTuple):
 
 
 class AlterQuotaResponse(NamedTuple):
-    """All current limits, by holder; -1 for no limit."""
+    """All current quota limits, by user, role or ``*``; -1 means no limit."""
 
     error: UInt16
     detail: str | None
@@ -237,7 +244,7 @@ class RenewCertificateResponse(NamedTuple):
 
 
 class RevokeCertificatesRequest(NamedTuple):
-    """Revoke all of an owner's current certificates. ``kind``: ``user`` or ``broker``."""
+    """Revoke all current certificates of a user or broker; ``kind`` is ``user`` or ``broker``."""
 
     kind: str
     name: str
@@ -254,7 +261,7 @@ class RevokeCertificatesResponse(NamedTuple):
 
 
 class ReadAuditRequest(NamedTuple):
-    """Read a broker's own audit log from an entry on; ``start`` below 0 counts from the end."""
+    """Read a broker's audit log from entry ``start``; a negative value counts from the end."""
 
     start: Int64
     bytes_max: UInt32
@@ -269,7 +276,10 @@ class AuditHead(NamedTuple):
 
 
 class ReadAuditResponse(NamedTuple):
-    """Whole lines, the next entry's number, and the cluster's record of all audit logs."""
+    """Complete audit log lines, and the number of the next entry to read.
+
+    The response also lists the newest entry that the cluster has recorded for each broker.
+    """
 
     error: UInt16
     detail: str | None
@@ -309,14 +319,14 @@ class ImportRequest(NamedTuple):
     """Append batches with preassigned offsets, or query the progress of an import.
 
     ``topic_id``: the topic's id; empty to match by name only. ``start_offset``: the expected log
-    end offset; -1 only queries. ``end_offset``: the new log end offset, at or after the end of the
-    last batch. ``log_start_offset``: drop the records before it; -1 drops nothing.
+    end offset; -1 only queries the progress. ``end_offset``: the new log end offset, at or after
+    the end of the last batch. ``log_start_offset``: drop the records before it; -1 drops nothing.
     ``source_epoch``: the leader epoch in the source before ``end_offset``; -1 for none.
     ``batches``: concatenated, each with its own ``base_offset`` and without a producer.
     ``verbatim``: the batches are those of a backup, and keep producer, transaction and epoch.
 
     Without ``sync``, a partition with one replica responds before it has synced, and drops no
-    records. A later request with ``sync`` does both.
+    records. A later request with ``sync`` syncs the log and drops the records.
     """
 
     topic: str

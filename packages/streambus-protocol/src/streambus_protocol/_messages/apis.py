@@ -251,7 +251,7 @@ def find_api(key: int, version: int) -> Api:
 
 
 def supported_ranges() -> tuple[m.ApiRange, ...]:
-    """The API versions of this release, in the form of a handshake."""
+    """Return the API version ranges that this release advertises in a handshake."""
     return tuple(m.ApiRange(api.key, api.version_min, api.version_max) for api in APIS.values())
 
 

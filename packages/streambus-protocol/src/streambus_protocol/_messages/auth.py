@@ -21,7 +21,7 @@ class AuthenticateRequest(NamedTuple):
 
 
 class AuthenticateResponse(NamedTuple):
-    """The response of the mechanism.
+    """The broker's next message in a SASL exchange.
 
     ``session_ms``: -1 while the conversation continues. Afterwards, the time within which the
     client must re-authenticate; 0 for no limit.

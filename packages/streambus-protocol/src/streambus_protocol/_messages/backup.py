@@ -12,7 +12,7 @@ from streambus_protocol._wire.shape import Int32, Int64, Since, UInt16, UInt32
 
 
 class PartitionEnds(NamedTuple):
-    """Where a partition begins and ends at its leader.
+    """A partition's start and end offsets, as reported by its leader.
 
     ``next_offset``: the end of the log, committed or not. ``epochs``: the log's leader epochs,
     ascending; None if unchanged since the response with the request's token. ``forgetting_to``:
@@ -68,7 +68,7 @@ class BackupPauseResponse(NamedTuple):
 
 
 class BackupSpan(NamedTuple):
-    """A part of a partition's log to save; the saved piece may end earlier."""
+    """An offset range of a partition to back up; the leader may save only its first part."""
 
     partition_id: Int64
     start_offset: Int64
@@ -89,7 +89,9 @@ class BackupSaveRequest(NamedTuple):
 
 
 class SavedPiece(NamedTuple):
-    """Batches of one partition within an object, from ``position`` on, ``length`` bytes long.
+    """The location of one partition's batches within a backup object.
+
+    The batches start at byte ``position``, and are ``length`` bytes long.
 
     ``last_epoch``: the leader epoch of the offset before ``next_offset``.
     """
@@ -120,7 +122,7 @@ class BackupSaveResponse(NamedTuple):
 
 
 class BackupCheckRequest(NamedTuple):
-    """Ask a leader to read saved pieces back, and compare them with its logs."""
+    """Ask a leader to read batches back from the backup, and compare them with its logs."""
 
     broker_id: Int32
     url: str
@@ -128,7 +130,7 @@ class BackupCheckRequest(NamedTuple):
 
 
 class BackupCheckResponse(NamedTuple):
-    """``compared_bytes``: batches that are the same in the backup and in the log."""
+    """The result of a backup check; ``compared_bytes`` is the size of the batches that match."""
 
     error: UInt16
     detail: str | None
@@ -136,10 +138,11 @@ class BackupCheckResponse(NamedTuple):
 
 
 class BackupRequest(NamedTuple):
-    """``action``: ``start``, ``stop``, or ``status``, which changes nothing.
+    """Start or stop the cluster's backup, or query its status.
 
-    The other fields apply to ``start``. ``keep_ms`` -1 deletes nothing; ``throttle_bytes_per_s`` is
-    for each broker, -1 for no limit.
+    ``action`` is ``start``, ``stop`` or ``status``. The other fields apply only to ``start``. A
+    ``keep_ms`` of -1 keeps all restore points. ``throttle_bytes_per_s`` limits each broker; -1
+    means no limit.
     """
 
     action: str

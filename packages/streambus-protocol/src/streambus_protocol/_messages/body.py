@@ -62,7 +62,7 @@ def decode_message(message_type: type[_MessageT], body: bytes, version: int) -> 
         message: _MessageT = compiled_decoder(message_type, version)(fields)
     except MismatchError:
         fault = find_fault(message_shape(message_type), fields, version)
-        assert fault is not None, "decoder and fault finder disagree"
+        assert fault is not None, "the decoder refused a body in which find_fault sees no fault"
         raise MalformedMessageError(message_type.__name__, *fault) from None
     return message
 

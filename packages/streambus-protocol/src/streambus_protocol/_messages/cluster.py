@@ -70,12 +70,15 @@ class DescribeClusterRequest(NamedTuple):
 
 
 class ClusterMember(NamedTuple):
-    """A broker. ``state``: ``alive``, ``fenced``, ``leaving``, ``maintenance`` or ``read_only``.
+    """A broker's membership in the cluster.
+
+    ``state`` is ``alive``, ``fenced``, ``leaving``, ``maintenance`` or ``read_only``.
 
     ``role`` in the metadata quorum: ``voter``, ``learner`` or ``none``. ``metadata_lag``: entries
     of the metadata that it lacks, -1 if the responding broker does not know. ``pending``: a
-    pending change of its role, and what that waits for. ``replaced_by``: the broker that takes over
-    from it. ``level_min`` and ``level_max``: the cluster versions that its release supports.
+    pending change of its role, and what the change waits for. ``replaced_by``: the broker that
+    takes over from it. ``level_min`` and ``level_max``: the cluster versions that its release
+    supports.
     """
 
     broker_id: Int32
@@ -131,7 +134,7 @@ class DescribeClusterResponse(NamedTuple):
 
 
 class AlterMemberRequest(NamedTuple):
-    """Change a member.
+    """Change a broker's membership, role or state in the cluster.
 
     ``action`` is one of:
 
@@ -192,14 +195,17 @@ class SetReplicationFactorResponse(NamedTuple):
 
 
 class TopicPartition(NamedTuple):
-    """A partition by name."""
+    """A partition, identified by topic name and partition number."""
 
     topic: str
     partition: Int32
 
 
 class ElectLeadersRequest(NamedTuple):
-    """Elect preferred leaders; with ``unclean`` any live replica, which may lose records."""
+    """Elect the preferred leaders of partitions.
+
+    With ``unclean``, any live replica may be elected, which can lose records.
+    """
 
     partitions: tuple[TopicPartition, ...] | None
     unclean: bool
@@ -232,7 +238,7 @@ class ReplicaPosition(NamedTuple):
 
 
 class ReplicaFetchRequest(NamedTuple):
-    """A follower's fetch: the partitions with a new position, and the dropped partitions.
+    """A follower's incremental fetch, which lists only changed and removed partitions.
 
     Other partitions of the connection's fetch session are unchanged. The leader waits for updates
     for at most ``wait_max_ms``. ``metadata_index``: the last command of the metadata log that the
@@ -307,8 +313,8 @@ class ReplicaEndsRequest(NamedTuple):
 class ReplicaEndsResponse(NamedTuple):
     """An offset for each partition, in the request's order; -1 if the broker has no replica.
 
-    A leader names its high watermark, or its log end at its election if that is higher. Any other
-    replica names its log end offset.
+    A leader reports its high watermark, or its log end at its election if that is higher. Any other
+    replica reports its log end offset.
 
     ``last_epochs``: the leader epoch of the record before each offset; -1 for none.
     """

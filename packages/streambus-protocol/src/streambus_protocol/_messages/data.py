@@ -33,7 +33,7 @@ class ErrorResponse(NamedTuple):
 
 
 class ApiRange(NamedTuple):
-    """The versions of one API that a side speaks, both ends included."""
+    """The inclusive range of versions that a client or broker supports for one API."""
 
     api: UInt16
     version_min: UInt16
@@ -123,7 +123,10 @@ class ProducePartition(NamedTuple):
 
 
 class ProduceRequest(NamedTuple):
-    """Append batches. ``acks``: 0 (no response at all), 1 (written), -1 (durable on all in sync).
+    """Append record batches to partitions.
+
+    ``acks`` is 0 for no response, 1 for a response once the leader has written the batch, or -1 for
+    a response once it is durable on all in-sync replicas.
 
     ``timeout_ms`` bounds how long the leader waits for the in-sync replicas.
     """
@@ -154,7 +157,7 @@ class ProduceResponse(NamedTuple):
 
 
 class FetchPartition(NamedTuple):
-    """Read one partition from ``offset`` on. ``leader_epoch`` -1: not checked."""
+    """A partition to fetch, starting at ``offset``. A ``leader_epoch`` of -1 is not checked."""
 
     topic: str
     partition: Int32
@@ -164,7 +167,7 @@ class FetchPartition(NamedTuple):
 
 
 class FetchRequest(NamedTuple):
-    """Read several partitions; wait until ``bytes_min`` are there, at most ``wait_max_ms``.
+    """Fetch from partitions, waiting up to ``wait_max_ms`` for ``bytes_min`` to be available.
 
     ``bytes_max`` bounds the whole response, except that at least one batch is returned. A consumer
     that names its ``rack`` may be redirected to a replica in that rack, and be served by a follower
@@ -193,9 +196,10 @@ class FetchRequest(NamedTuple):
 class FetchedPartition(NamedTuple):
     """Concatenated batches; the first may start before the requested offset.
 
-    With a ``preferred_read_replica`` there are no batches: read from that broker instead. With -1,
-    keep reading here. ``next_offset``: the next fetch offset, after records that were left out; -1
-    means after the last batch. ``high_watermark``: the end offset visible to this reader.
+    With a ``preferred_read_replica`` there are no batches: read from that broker instead. If it is
+    -1, keep reading from this broker. ``next_offset``: the next fetch offset, after records that
+    were left out; -1 means after the last batch. ``high_watermark``: the end offset visible to this
+    reader.
 
     With FENCED_LEADER_EPOCH, ``next_offset`` is the offset from which the log of the request's
     leader epoch was lost, by an unclean election or a repair; -1 for no loss.
@@ -211,7 +215,9 @@ class FetchedPartition(NamedTuple):
 
 
 class FetchResponse(NamedTuple):
-    """The results, in request order; in a fetch session, those of the ``slots`` that changed.
+    """The fetch results, in request order.
+
+    In a fetch session, only changed partitions are returned; ``slots`` identifies them.
 
     ``session_epoch``: the epoch of the session's next request; 0 if the client has to start a new
     session; -1 if the request used none.
@@ -224,7 +230,10 @@ class FetchResponse(NamedTuple):
 
 
 class OffsetQuery(NamedTuple):
-    """Which offset: EARLIEST, LATEST, MAX_TIMESTAMP, or the first at or after ``timestamp_ms``."""
+    """A query for a partition's first offset at or after ``timestamp_ms``.
+
+    ``timestamp_ms`` may also be EARLIEST, LATEST or MAX_TIMESTAMP.
+    """
 
     topic: str
     partition: Int32
@@ -315,7 +324,11 @@ class DeleteTopicsResponse(NamedTuple):
 
 
 class TopicAlteration(NamedTuple):
-    """A topic's new partition count (-1: unchanged) and settings (None: reset to the default)."""
+    """The changes to one topic's partition count and settings.
+
+    A partition count of -1 leaves the count unchanged. A value of None resets a setting to its
+    default.
+    """
 
     name: str
     partitions: Int32
@@ -373,7 +386,7 @@ class HealthRequest(NamedTuple):
 
 
 class ComponentHealth(NamedTuple):
-    """One part of a broker. ``status``: ``ok``, ``degraded`` or ``failed``."""
+    """The health of one broker component; ``status`` is ``ok``, ``degraded`` or ``failed``."""
 
     name: str
     status: str

@@ -109,7 +109,7 @@ class PlainFetched:
         before, between, rest = _divided(message)
         mark = bytes((0xC4, len(_BATCHES))) + _BATCHES
         head, found, self._behind = rest.partition(mark)
-        assert found, "a fetch response holds its batches"
+        assert found, "the encoded fetch response lacks its batches"
         self._before_watermark, self._before_start = before, between
         self._before_batches = head + _BIN_32
         self._struct = struct.Struct(
@@ -172,10 +172,13 @@ plain_fetched = cache(PlainFetched)
 
 
 def _divided(message: bytes) -> tuple[bytes, bytes, bytes]:
-    """Split a message at its two offsets, leaving each type marker with the preceding part."""
+    """Split an encoded response into the bytes before, between and after its two offsets.
+
+    Each offset's msgpack type byte stays at the end of the preceding part.
+    """
     first, second = (_UINT_64 + offset.to_bytes(8, "big") for offset in _OFFSETS)
     before, found, rest = message.partition(first)
-    assert found, "the message holds its first offset"
+    assert found, "the encoded response lacks its first offset"
     between, found, behind = rest.partition(second)
-    assert found, "the message holds its second offset, behind the first"
+    assert found, "the encoded response lacks a second offset after the first"
     return before + _UINT_64, between + _UINT_64, behind

@@ -50,7 +50,7 @@ class GroupClaim(NamedTuple):
 
 
 class GroupHeartbeatRequest(NamedTuple):
-    """A member's heartbeat, with its subscription and its claims.
+    """A member's heartbeat, with its subscription and its claims (assigned partitions).
 
     The coordinator responds when it has an update for this member, or after ``wait_max_ms``.
 
@@ -89,9 +89,9 @@ class GroupHeartbeatResponse(NamedTuple):
     """The changes of the member's assignment.
 
     The next heartbeat may wait for ``interval_ms``; after ``session_ms`` without one the member's
-    session expires. ``gained``: newly assigned claims. ``asked_back``: finish the current record,
-    commit, and release these claims. ``taken``: claims that the member has lost. ``unmatched``:
-    topics and patterns that match nothing.
+    session expires. ``gained``: new claims (assigned partitions). ``asked_back``: claims that the
+    member must release, after it has finished its current record and committed. ``taken``: claims
+    that the member has lost. ``unmatched``: topics and patterns that match nothing.
     """
 
     error: UInt16
@@ -105,7 +105,9 @@ class GroupHeartbeatResponse(NamedTuple):
 
 
 class ClaimOffset(NamedTuple):
-    """The position of the claim ``epoch``: ``offset`` is the next record to read.
+    """The offset to commit for one assigned partition.
+
+    ``epoch`` identifies the assignment (see `GroupClaim`). ``offset`` is the next record to read.
 
     An offset below the committed one is accepted only with ``rewinds``, because the message may be
     delayed.
@@ -119,7 +121,7 @@ class ClaimOffset(NamedTuple):
 
 
 class CommitOffsetsRequest(NamedTuple):
-    """Commit a member's offsets per claim; a lost claim does not fail the other commits."""
+    """Commit a member's offsets; a partition that it no longer owns does not fail the others."""
 
     group: str
     member_id: str
@@ -127,7 +129,7 @@ class CommitOffsetsRequest(NamedTuple):
 
 
 class ClaimResult(NamedTuple):
-    """The outcome of committing one claim's offset."""
+    """The outcome of committing one partition's offset."""
 
     error: UInt16
     detail: str | None
@@ -142,7 +144,7 @@ class CommitOffsetsResponse(NamedTuple):
 
 
 class DescribeGroupsRequest(NamedTuple):
-    """Ask a broker about groups; None for all that it coordinates.
+    """Describe the named groups, or, given None, all groups that the broker coordinates.
 
     Without ``details`` members and partitions are only counted.
     """
@@ -155,7 +157,8 @@ class GroupMember(NamedTuple):
     """A member as the coordinator knows it.
 
     ``busy_ms`` and ``busy_at`` are as in its heartbeat; Kafka's clients report neither.
-    ``silent_ms``: since its last heartbeat; -1 for a member of one of Kafka's classic groups.
+    ``silent_ms``: the time since its last heartbeat; -1 for a member of one of Kafka's classic
+    groups.
     """
 
     member_id: str
@@ -170,13 +173,13 @@ class GroupMember(NamedTuple):
 
 
 class GroupPartition(NamedTuple):
-    """A partition of a group.
+    """A partition's owner and committed offset within a group.
 
     ``member_id`` is empty if the partition is unassigned. ``offset`` is as in ``GroupClaim``.
-    ``finished_count``: offsets beyond it that are done. ``committed_ms``: the commit time, -1 for
-    never. ``moving``: its member was asked to release it. ``epoch`` is -1 if a member of one of
-    Kafka's classic groups is assigned the partition, and the group has no offset for it yet.
-    ``finished``: the ranges that ``finished_count`` counts.
+    ``finished_count``: the number of later offsets that are already processed. ``committed_ms``:
+    the commit time, -1 for never. ``moving``: its member was asked to release it. ``epoch`` is -1
+    if a member of one of Kafka's classic groups is assigned the partition, and the group has no
+    offset for it yet. ``finished``: the ranges that ``finished_count`` counts.
     """
 
     topic: str
@@ -192,7 +195,10 @@ class GroupPartition(NamedTuple):
 
 
 class MarkerQuery(NamedTuple):
-    """The offsets from ``start`` up to ``stop``, without the ascending ranges ``finished``."""
+    """An offset range, ``start`` up to ``stop``, in which to count transaction markers.
+
+    The ranges in ``finished``, in ascending order, are excluded.
+    """
 
     topic: str
     partition: Int32
@@ -208,7 +214,7 @@ class CountMarkersRequest(NamedTuple):
 
 
 class CountMarkersResponse(NamedTuple):
-    """The markers found, in the request's order; 0 for a partition that the broker lacks.
+    """The marker count of each range, in request order; 0 if the broker lacks the partition.
 
     One request reads a limited amount. So a long range may need several requests.
     """

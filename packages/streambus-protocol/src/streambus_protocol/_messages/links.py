@@ -45,13 +45,16 @@ class DescribeLinksRequest(NamedTuple):
 
 
 class CopyDescription(NamedTuple):
-    """One topic of a link. A lag is -1 while it is unknown.
+    """The status of one topic that a cluster link mirrors. A lag is -1 while it is unknown.
 
-    ``state``: ``following``, ``rewinding``, ``stopped``, ``promoted``, ``conflict`` or ``local``.
-    ``measured``: ``lag_ms`` is not an estimate, as each partition has caught up under its leader.
-    ``cut_records``: how many records a reversal has moved out of the log, into ``cut_files``.
-    ``atomic``: the link's checkpoint covers the topic. ``dropped_records``: how many records a
-    forced promotion has moved out of the log, into ``dropped_files``.
+    - ``state``: ``following``, ``rewinding``, ``stopped``, ``promoted``, ``conflict`` or ``local``.
+    - ``measured``: whether ``lag_ms`` is measured rather than estimated. It is measured once each
+      partition has caught up under its current leader.
+    - ``cut_records``: how many records were moved from the log into ``cut_files`` when the link was
+      reversed.
+    - ``atomic``: whether the link's checkpoint covers the topic.
+    - ``dropped_records``: how many records a forced promotion has moved from the log into
+      ``dropped_files``.
     """
 
     topic: str
@@ -108,16 +111,19 @@ class LinkTopicsRequest(NamedTuple):
 
 
 class LogEnd(NamedTuple):
-    """Where a copy ends, and the source's leader epoch of its last batch; -1 for unknown."""
+    """A mirrored partition's end offset, and its last batch's leader epoch in the source.
+
+    The value -1 means unknown.
+    """
 
     offset: Int64
     source_epoch: Int32
 
 
 class DroppedRanges(NamedTuple):
-    """The offsets that a forced promotion has dropped from a partition.
+    """The offset ranges that a link's forced promotion (failover) dropped from a partition.
 
-    ``kept_end``: the end of the last copied record that it retained.
+    ``kept_end`` is the offset after the last mirrored record that was retained.
     """
 
     partition: Int32
@@ -126,13 +132,15 @@ class DroppedRanges(NamedTuple):
 
 
 class SourceTopic(NamedTuple):
-    """A topic of the source, with the leader of each partition and the settings in effect.
+    """A topic in a link's source cluster, with its partition leaders and effective settings.
 
-    The other fields describe a topic that is or was a copy itself. ``origin_id``: the id of the
-    topic that it copied. ``generation``: that topic's generation plus one; 0 for an original.
-    ``forks``: where each partition ended at its promotion; empty before that.
-    ``origin_cluster_id``: the cluster from which a link still copies it.
-    ``dropped``: the records that its promotion dropped; their partitions fork before them.
+    The following fields apply if this topic is, or was, itself a mirror of another topic:
+
+    - ``origin_id``: the id of the topic that it mirrored.
+    - ``generation``: that topic's generation plus one; 0 for an original topic.
+    - ``forks``: each partition's end offset when the mirror was promoted; empty until then.
+    - ``origin_cluster_id``: the cluster from which a link still mirrors it.
+    - ``dropped``: the records that the promotion dropped. The offsets in ``forks`` precede them.
     """
 
     name: str
@@ -147,10 +155,10 @@ class SourceTopic(NamedTuple):
 
 
 class LinkTopicsResponse(NamedTuple):
-    """The source as its newest metadata describes it.
+    """The source cluster's topics and coordinators, according to its newest metadata.
 
-    ``coordinators``: the leader of each partition of the coordination log. ``group_patterns``: of
-    the promoted link that the request named.
+    ``coordinators``: the leader of each partition of the coordination log. ``group_patterns``: the
+    group patterns of the promoted link that the request named.
     """
 
     cluster_id: str
@@ -162,7 +170,10 @@ class LinkTopicsResponse(NamedTuple):
 
 
 class LinkPosition(NamedTuple):
-    """Where the copy of one partition ends; see ``LogEnd``. ``topic_id``: in the source."""
+    """The end of one mirrored partition, with the fields of ``LogEnd``.
+
+    ``topic_id`` is the topic's id in the source cluster.
+    """
 
     topic: str
     topic_id: bytes
@@ -174,7 +185,8 @@ class LinkPosition(NamedTuple):
 class LinkFetchRequest(NamedTuple):
     """Read committed and synced batches from a leader.
 
-    ``bytes_max`` 0 requests only the end offsets. ``atomic`` requests ``LinkData.settled``.
+    If ``bytes_max`` is 0, only the end offsets are returned. With ``atomic``, the leader also
+    reports ``LinkData.settled``.
     """
 
     wait_max_ms: UInt32
@@ -184,14 +196,18 @@ class LinkFetchRequest(NamedTuple):
 
 
 class LinkData(NamedTuple):
-    """One partition of the source. The error IMPORT_CONFLICT says that the two logs diverge.
+    """The result of a link's fetch for one partition of the source cluster.
 
-    ``cleaned_to``: compaction has left one record for each key below this offset.
-    ``forgetting_to``: it may have removed tombstones below this offset. ``closed``: the log accepts
-    no records, and has no open transaction. ``batches``: without those of aborted transactions.
-    ``end``: the copy's end once it has them. ``behind_bytes``: the size of the log after ``end``.
-    ``cleaning_to``: compaction may have changed batches below this offset. ``settled``: it may have
-    cleared the transactional flag of some of ``batches``.
+    The error IMPORT_CONFLICT means that the mirror's log diverges from the source's.
+
+    - ``cleaned_to``: compaction has left one record for each key below this offset.
+    - ``forgetting_to``: compaction may have removed tombstones below this offset.
+    - ``closed``: the log accepts no records, and has no open transaction.
+    - ``batches``: the fetched batches, excluding those of aborted transactions.
+    - ``end``: where the mirror ends once it has appended ``batches``.
+    - ``behind_bytes``: the size of the log after ``end``.
+    - ``cleaning_to``: compaction may have changed batches below this offset.
+    - ``settled``: compaction may have cleared the transactional flag of some of ``batches``.
     """
 
     error: UInt16
@@ -215,7 +231,7 @@ class LinkFetchResponse(NamedTuple):
 
 
 class LinkGroupsRequest(NamedTuple):
-    """Ask a broker for the offsets in these partitions of the coordination log, which it leads.
+    """Request the group offsets stored in coordination log partitions that a broker leads.
 
     ``groups`` and ``topics`` are patterns. Groups that the caller may not see are left out.
     """
@@ -228,7 +244,7 @@ class LinkGroupsRequest(NamedTuple):
 class LinkOffset(NamedTuple):
     """A group's committed offset for one partition, with the commit time.
 
-    ``topic_id``: in the source.
+    ``topic_id`` is the topic's id in the source cluster.
     """
 
     group: str
@@ -242,7 +258,9 @@ class LinkOffset(NamedTuple):
 
 
 class LinkGroupsResponse(NamedTuple):
-    """The committed offsets. ``unstable``: a transaction may still move some of them.
+    """The committed offsets of the source cluster's groups.
+
+    ``unstable``: whether a transaction may still change some of these offsets.
 
     ``transactional_groups``: the groups that have committed offsets in a transaction.
     """
@@ -253,9 +271,10 @@ class LinkGroupsResponse(NamedTuple):
 
 
 class LinkCheckpointRequest(NamedTuple):
-    """Ask any broker for a state in which no transaction is partly committed.
+    """Request a checkpoint: a set of offsets at which no transaction is partly committed.
 
-    Commits pause briefly. ``topics`` and ``groups`` are patterns; only readable ones are included.
+    Any broker serves the request. Transaction commits pause briefly. ``topics`` and ``groups`` are
+    patterns; only readable ones are included.
     """
 
     topics: tuple[str, ...]
@@ -270,7 +289,10 @@ class TransactionStart(NamedTuple):
 
 
 class CheckpointPartition(NamedTuple):
-    """One partition at a checkpoint. ``undecided``: the records of open transactions."""
+    """One partition's state at a link's checkpoint.
+
+    ``undecided`` identifies the records of the transactions that were open at that time.
+    """
 
     topic: str
     topic_id: bytes
@@ -281,7 +303,10 @@ class CheckpointPartition(NamedTuple):
 
 
 class LinkCheckpointResponse(NamedTuple):
-    """A checkpoint, or one broker's part of it. ``offsets``: those of transactional groups."""
+    """A transaction-consistent checkpoint for a link, or one broker's part of it.
+
+    ``offsets`` holds the offsets of the groups that commit in transactions.
+    """
 
     partitions: tuple[CheckpointPartition, ...]
     offsets: tuple[LinkOffset, ...]
@@ -291,10 +316,13 @@ class LinkCheckpointResponse(NamedTuple):
 
 
 class LinkPauseRequest(NamedTuple):
-    """Run one step of a checkpoint on a leader, once its metadata has reached a position.
+    """Ask a partition leader to run one step of taking a link's checkpoint.
 
-    ``step``: ``prepare``, ``pause``, ``read`` or ``resume``. ``topics``: names. ``partitions``: the
-    result of ``read``, to which ``resume`` adds the undecided ranges.
+    The leader first waits until it has applied the metadata log up to the given position.
+
+    ``step``: ``prepare``, ``pause``, ``read`` or ``resume``. ``topics``: topic names.
+    ``partitions``: the result of ``read``, to which ``resume`` adds the offset ranges of open
+    transactions.
     """
 
     broker_id: Int32
@@ -309,7 +337,10 @@ class LinkPauseRequest(NamedTuple):
 
 
 class LinkProgressRequest(NamedTuple):
-    """Ask a broker about the copies that it leads, once its metadata has reached a position."""
+    """Ask a broker for the progress of the mirrored partitions that it leads.
+
+    The broker first waits until it has applied the metadata log up to the given position.
+    """
 
     broker_id: Int32
     metadata_index: Int64
@@ -317,10 +348,11 @@ class LinkProgressRequest(NamedTuple):
 
 
 class LinkProgress(NamedTuple):
-    """One copied partition at its leader; the lags are as in ``CopyDescription``.
+    """The progress of one mirrored partition; the lags are as in ``CopyDescription``.
 
-    ``compacted_to``: compaction rules out a rollback to an earlier offset; -1 for unknown.
-    ``consistent``: the sealed copy has no transactional record beyond its link's checkpoint.
+    ``compacted_to``: the log cannot be rolled back below this offset, because of compaction; -1 for
+    unknown. ``consistent``: the sealed copy has no transactional record beyond its link's
+    checkpoint.
     """
 
     partition_id: Int64
@@ -338,7 +370,7 @@ class LinkProgress(NamedTuple):
 class LinkProgressResponse(NamedTuple):
     """A broker's link progress. ``problem``: an error that blocks the whole link on this broker.
 
-    ``group_count``: how many groups the source showed last; -1 if this broker did not ask.
+    ``group_count``: how many groups the source last reported; -1 if this broker did not ask.
     """
 
     problem: str | None
@@ -347,9 +379,10 @@ class LinkProgressResponse(NamedTuple):
 
 
 class LinkOffsetsRequest(NamedTuple):
-    """Send the source's offsets to the leader of these partitions of the coordination log.
+    """Send the source cluster's group offsets to their coordinator in the target cluster.
 
-    Offsets in the topics ``rewound`` are set back to the last common record.
+    Offsets in the topics listed in ``rewound`` are set back to the last record that both clusters
+    have.
     """
 
     broker_id: Int32

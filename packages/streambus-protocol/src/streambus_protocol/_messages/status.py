@@ -34,8 +34,8 @@ class BrokerCondition(NamedTuple):
 class PartitionPlacement(NamedTuple):
     """Partitions with the same leader and replicas.
 
-    ``in_sync`` includes fenced brokers. Its ``unproven`` members have started without a clean stop,
-    and have not caught up since.
+    ``in_sync`` includes fenced brokers. ``unproven`` lists the in-sync replicas that restarted
+    after an unclean shutdown, and have not caught up since.
     """
 
     leader: Int32

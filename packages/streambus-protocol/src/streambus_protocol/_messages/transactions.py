@@ -27,11 +27,12 @@ def transaction_producer(transaction_id: int) -> int:
 
 
 def transaction_id(producer_id: int, number: int, coordinator: int) -> int:
-    """The id of a producer's transaction; later ones have larger ids.
+    """Build a transaction id; a producer's later transactions have larger ids.
 
     Args:
-        producer_id: Given by the cluster to this producer alone.
-        number: Counts its transactions, from 0 to below `TRANSACTIONS_PER_PRODUCER`.
+        producer_id: The unique id that the cluster assigned to the producer.
+        number: The transaction's number within the producer, from 0 to below
+            `TRANSACTIONS_PER_PRODUCER`.
         coordinator: The partition of the coordination log that it belongs to.
     """
     slots = 1 << _SLOT_BITS
@@ -63,7 +64,7 @@ class EndTransactionResponse(NamedTuple):
 
 
 class DescribeTransactionsRequest(NamedTuple):
-    """Ask a broker about transactions that it coordinates; None for all."""
+    """Describe the given transactions, or, given None, all that the broker coordinates."""
 
     transaction_ids: tuple[Int64, ...] | None
 
@@ -146,7 +147,7 @@ class PartitionAnswer(NamedTuple):
 
 
 class EnlistResponse(NamedTuple):
-    """Whether each transaction is open, and its coordinator knows the partition."""
+    """For each requested partition, whether it is now part of an open transaction."""
 
     partitions: tuple[PartitionAnswer, ...]
 
@@ -167,7 +168,7 @@ class TransactionMarker(NamedTuple):
 
 
 class WriteMarkersRequest(NamedTuple):
-    """A coordinator tells leaders of partitions how transactions have ended."""
+    """A coordinator's request to partition leaders to write commit or abort markers."""
 
     broker_id: Int32
     markers: tuple[TransactionMarker, ...]
@@ -197,9 +198,10 @@ class CheckTransactionsRequest(NamedTuple):
 
 
 class CheckTransactionsResponse(NamedTuple):
-    """The state of each transaction: ``open`` if the coordinator will send a marker.
+    """The state of each requested transaction.
 
-    Otherwise ``committed`` or ``aborted``: the leader has to write this marker itself.
+    ``open`` means that the coordinator will send a marker. ``committed`` or ``aborted`` means that
+    the partition leader must write the marker itself.
     """
 
     states: tuple[str, ...]

@@ -1,4 +1,4 @@
-"""The fixed header of a record batch, and how a broker validates and stamps it.
+"""The fixed header of a record batch, and how a broker validates it and assigns offsets.
 
 A broker never decodes the columns. It reads this header, verifies the checksum, and writes the base
 offset and the leader epoch into the first 12 bytes. That is why the checksum leaves them out
@@ -45,7 +45,10 @@ CHECKED_HEADER = struct.Struct(">IBBHIIIqqqihH")
 
 MAGIC = 1
 KAFKA_MAGIC = 2
-"""The records are Kafka's, as a client of the Kafka listener sent them; see ``kafka/_stored``."""
+"""The magic byte of a stored batch whose records are in Kafka's format, as the client sent them.
+
+See ``kafka/_stored``.
+"""
 KAFKA_BATCH_BYTES_MIN = HEADER.size + 6
 _KAFKA_ADDED_BYTES = KAFKA_BATCH_BYTES_MIN - 61  # stored header size minus Kafka's header size
 _MAGIC_AT = CHECKED_FROM + 4
@@ -132,12 +135,12 @@ class BatchHeader(NamedTuple):
 
     @property
     def source_epoch(self) -> int:
-        """The leader epoch that an imported batch had in its source; -1 for any other."""
+        """The batch's leader epoch in the cluster that it was imported from; -1 if not imported."""
         return -1 if self.producer_id >= 0 else self.base_sequence
 
     @property
     def was_transactional(self) -> bool:
-        """Whether an atomic link has copied the batch from a transaction of its source."""
+        """Whether the batch was transactional in the cluster that an atomic link copied it from."""
         return self.producer_id < 0 and self.producer_epoch == 0
 
 
@@ -166,9 +169,11 @@ def read_batch_header(data: bytes | memoryview, position: int = 0) -> BatchHeade
     if not BATCH_HEADER_BYTES < length <= available:
         raise CorruptBatchError(f"a batch declares {length} bytes, {available} are available")
     if magic == KAFKA_MAGIC and length <= KAFKA_BATCH_BYTES_MIN:
-        raise CorruptBatchError(f"a batch of Kafka's records has only {length} bytes")
+        raise CorruptBatchError(f"a batch of Kafka's records is too short: only {length} bytes")
     if not 0 < count <= RECORDS_MAX or last_delta < count - 1:
-        raise CorruptBatchError(f"a batch of {count} records with last offset delta {last_delta}")
+        raise CorruptBatchError(
+            f"invalid batch header: {count} records with last offset delta {last_delta}"
+        )
     return header
 
 
@@ -242,7 +247,7 @@ def _diagnose_produced_batch(data: bytes | memoryview, batch_bytes_max: int) -> 
         limit = _EXPANSION_MAX * batch_bytes_max
         raise BatchTooLargeError("decompressed columns", header.columns_length, limit)
     if header.length != len(data):
-        raise CorruptBatchError(f"{len(data) - header.length} bytes follow the batch")
+        raise CorruptBatchError(f"{len(data) - header.length} unexpected bytes follow the batch")
     if header.flags & _CONTROL:
         raise UnsupportedBatchError("a producer may not send a control batch")
     if header.flags & TRANSACTIONAL and header.producer_id < 0:
@@ -255,7 +260,7 @@ def _diagnose_produced_batch(data: bytes | memoryview, batch_bytes_max: int) -> 
 
 
 def stamp_batch(data: bytes, base_offset: int, leader_epoch: int) -> bytes:
-    """Return the batch with its offset and its leader's epoch; the checksum stays valid."""
+    """Return the batch with its base offset and leader epoch set; the checksum stays valid."""
     return STAMP.pack(base_offset, leader_epoch) + data[STAMP_BYTES:]
 
 

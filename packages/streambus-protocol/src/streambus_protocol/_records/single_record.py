@@ -15,7 +15,7 @@ from xxhash import xxh3_64_intdigest
 from streambus_protocol._records.header import BATCH_HEADER_BYTES, CHECKED_FROM, HEADER, MAGIC
 
 _BATCH = struct.Struct(HEADER.format + "3sB")
-"""A batch's header, and the beginning of its columns up to the length of a short value."""
+"""The layout of a batch header and the first column bytes, up to a short value's length byte."""
 _VALUE_AT = _BATCH.size
 _VALUES = b"\x95\x91\xc4"  # five columns; the first holds one value of up to 255 bytes
 _NOTHING_ELSE = b"\xc0\xc0\xc0\xc0"  # no key, times, headers or gaps

@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import Any
 
 SMALL_BYTES = 64 * 1024
-"""Bodies up to this size need no budget: even a 72-fold expansion is small."""
+"""Bodies up to this size skip the memory check: even the worst expansion, 72-fold, is harmless."""
 ELEMENTS_MAX = 100_000
 """The maximum number of entries in any one array or map in a request."""
 ELEMENTS_IN_ALL_MAX = 500_000
@@ -33,7 +33,7 @@ class OverBudgetError(ValueError):
 
 
 def check_budget(body: bytes, elements_max: int = ELEMENTS_IN_ALL_MAX) -> None:
-    """Walk over one msgpack value without building it.
+    """Check the number of objects in a msgpack value, without decoding it.
 
     Raises:
         OverBudgetError: it holds more than ``elements_max`` objects, or a type that no message has.
@@ -72,7 +72,7 @@ def check_budget(body: bytes, elements_max: int = ELEMENTS_IN_ALL_MAX) -> None:
 
 
 class ListBudget:
-    """A ``list_hook``: counts the lists of a batch as they end, and refuses too many."""
+    """A msgpack ``list_hook`` that counts a batch's decoded lists, and raises if over the limit."""
 
     def __init__(self, lists_max: int) -> None:
         self._left = lists_max
@@ -86,5 +86,8 @@ class ListBudget:
 
 
 def no_maps(_: dict[Any, Any]) -> Any:
-    """An ``object_hook``: a batch has no maps, and even an empty one takes memory."""
+    """A msgpack ``object_hook`` that rejects every map.
+
+    A valid batch has no maps, and even empty maps would use memory.
+    """
     raise OverBudgetError("unexpected map in a batch")

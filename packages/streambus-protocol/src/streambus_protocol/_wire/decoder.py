@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 
 class MismatchError(Exception):
-    """The decoded msgpack does not have the shape; never leaves the package."""
+    """The decoded msgpack does not match the message's declaration. Internal to this package."""
 
 
 @cache
@@ -66,7 +66,10 @@ def compiled_decoder(message_type: type[tuple[Any, ...]], version: int) -> Calla
 def _expressions(
     shape: Shape, variable: str, version: int, names: dict[str, Any]
 ) -> tuple[str, str]:
-    """Return source to validate a variable (empty if building validates) and to build its value."""
+    """Return two Python expressions: one validates a variable, the other builds its value.
+
+    The first is empty if building the value already validates it.
+    """
     match shape:
         case IntShape(low, high):
             return f"type({variable}) is int and {low} <= {variable} <= {high}", variable

@@ -26,7 +26,7 @@ class Fault(NamedTuple):
 
 
 def find_fault(shape: Shape, value: Any, version: int, where: str = "") -> Fault | None:
-    """Walk the shape and the value side by side; None when nothing is wrong."""
+    """Find the first field of a value that does not match its declared type; None if all match."""
     match shape:
         case IntShape(low, high):
             if type(value) is not int or not low <= value <= high:

@@ -180,7 +180,7 @@ class FrameDecoder:
     def _needed(self, pending: bytearray) -> int:
         """Return the size of the first pending frame, validating its length once that is known.
 
-        For a long frame, the header is enough.
+        For a long frame, return only the size of its header.
         """
         if len(pending) < _LENGTH_FIELD_BYTES:
             return _LENGTH_FIELD_BYTES

@@ -155,7 +155,7 @@ def decode_record_batch(
 
 
 def open_records(header: RecordBatchHeader, section: memoryview, bytes_max: int) -> Columns:
-    """Decode a section that belongs to ``header``; raises as ``decode_record_batch`` does."""
+    """Decode a batch's records section, given its header; raises as ``decode_record_batch``."""
     records = decompress_records(header.codec, section, bytes_max)
     columns = decode_records(records, header.record_count, header.last_offset_delta)
     last = columns.offset_deltas[-1] if columns.offset_deltas else header.record_count - 1
@@ -172,9 +172,9 @@ def iterate_records(
 ) -> Iterator[Columns]:
     """Decode all records that a fetch returned for a partition, in any message format.
 
-    Batches of magic 2 come one by one. Messages of magic 0 and 1, which old logs still hold, come
-    together. A broker may truncate the last batch; that batch is skipped, and the next fetch
-    returns it.
+    Batches of magic 2 are yielded one by one. Messages of magic 0 and 1, which old logs still hold,
+    are yielded together. A broker may truncate the last batch; that batch is skipped, and the next
+    fetch returns it.
 
     Args:
         data: the records field of a fetched partition.

@@ -42,7 +42,7 @@ _ZSTD_COMPRESSED_BLOCK = 2
 def compress_records(codec: int, section: bytes) -> bytes:
     """Compress a records section in the form that Kafka's clients expect.
 
-    Their snappy has no frame, and their lz4 reads only independent blocks.
+    Those clients expect snappy data without framing, and lz4 data in independent blocks.
 
     Raises:
         UnsupportedCodecError: there is no such codec.
@@ -140,7 +140,10 @@ def _zstd(data: bytes, bytes_max: int) -> bytes:
 def _into(
     function: Callable[..., Any], data: bytes, size: int, bytes_max: int, *, exact: bool = True
 ) -> bytes:
-    """Decompress into ``size`` bytes. An upper bound may exceed the cap; an exact size may not."""
+    """Decompress into a buffer of ``size`` bytes, refusing output larger than ``bytes_max``.
+
+    If ``exact`` is false, ``size`` is only an upper bound, and may exceed ``bytes_max``.
+    """
     if size > bytes_max:
         if exact:
             raise BatchTooLargeError("decompressed records", size, bytes_max)

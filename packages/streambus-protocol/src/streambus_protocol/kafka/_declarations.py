@@ -1,4 +1,4 @@
-"""A message's fields in one version: its NamedTuple declaration, read for the compilers.
+"""Reads the fields of a message's NamedTuple declaration, for generating encoders and decoders.
 
 ``_types`` describes the notation of the declarations.
 """
@@ -20,7 +20,7 @@ NUMBERS = {
     "bool": "?",
     "uuid": "16s",
 }
-"""Types of a fixed size, and their codes in a struct."""
+"""The ``struct`` format character of each fixed-size type."""
 _SPECIAL = {*NUMBERS, "records"}
 
 
@@ -33,7 +33,7 @@ class Field(NamedTuple):
         is_array: whether the field is an array of that kind.
         is_present: whether the version has it.
         is_nullable: whether it may be None in this version.
-        is_ignorable: whether a version without it drops its value.
+        is_ignorable: whether its value may be silently dropped in a version that lacks the field.
         tag: its number in the tagged section, or None.
         default: the value if the field is absent.
     """
@@ -49,7 +49,7 @@ class Field(NamedTuple):
 
 
 def fields_of(declaration: type[tuple[Any, ...]], version: int) -> list[Field]:
-    """Read a declaration for one version of its API."""
+    """Return the fields of a message class as they appear in one version of its API."""
     defaults: dict[str, Any] = declaration._field_defaults  # type: ignore[attr-defined]  # a NamedTuple
     return [
         _field(name, hint, version, defaults[name])
@@ -93,6 +93,6 @@ def _field(name: str, hint: Any, version: int, default: Any) -> Field:
 
 
 def _covers(versions: str, version: int) -> bool:
-    """Whether "3+" or "3-12" holds the version."""
+    """Whether a version range such as "3+" or "3-12" includes ``version``."""
     first, _, last = versions.rstrip("+").partition("-")
     return int(first) <= version and (versions[-1] == "+" or version <= int(last or first))

@@ -28,7 +28,7 @@ class CutShortError(Exception):
 
 
 class DecoderCompiler:
-    """Writes ``run(data, at, left)``: the message in ``data`` from ``at`` on."""
+    """Generates ``run(data, at, left)``, which decodes a message at position ``at`` of ``data``."""
 
     def __init__(
         self, declaration: type[tuple[Any, ...]], version: int, *, flexible: bool, is_request: bool
@@ -53,7 +53,7 @@ class DecoderCompiler:
             self.source.add(f"return {value}, at")
 
     def _flush(self) -> None:
-        """Read the pending fields of a fixed size with one call."""
+        """Emit code to read the pending fixed-size fields with one ``struct`` call."""
         codes = self._run.codes
         if not codes:
             return
@@ -84,7 +84,7 @@ class DecoderCompiler:
         return f"new({name}, ({''.join(f'{value}, ' for value in values)}))"
 
     def _tags(self, tagged: list[tuple[Field, str]]) -> None:
-        """Read the tagged section of a structure, which is nearly always empty."""
+        """Emit code to read a structure's tagged fields; there are nearly always none."""
         source, count = self.source, self.source.variable()
         self._run.add("B", count)
         self._flush()
@@ -148,7 +148,7 @@ class DecoderCompiler:
         return length
 
     def _sized(self, field: Field, variable: str) -> None:
-        """Read a text, bytes or records."""
+        """Emit code to read a length-prefixed field: a string, bytes or records."""
         short = "h" if field.kind == "str" else "i"
         length = self._length(short, is_nullable=field.is_nullable)
         value = {
@@ -202,5 +202,5 @@ class DecoderCompiler:
         source.add(f"{items} = tuple({items})")
 
     def _spend(self, count: str) -> None:
-        """Count entries against the budget."""
+        """Emit code to count entries against the message's limit on entries."""
         self.source.add(f"left -= {count}", "if left < 0: raise TooMany")

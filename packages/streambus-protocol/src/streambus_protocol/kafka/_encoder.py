@@ -32,7 +32,7 @@ def tag_section(fields: list[tuple[int, list[bytes]]]) -> bytes:
 
 
 class EncoderCompiler:
-    """Writes ``run(message, out)``: it appends the pieces of the message's body to ``out``."""
+    """Generates ``run(message, out)``, which appends the encoded body to the list ``out``."""
 
     def __init__(self, declaration: type[tuple[Any, ...]], version: int, *, flexible: bool) -> None:
         self.source = Source(f"{declaration.__name__} {version} encoder")
@@ -51,20 +51,20 @@ class EncoderCompiler:
             self._flush()
 
     def _flush(self) -> None:
-        """Write the pending fields of a fixed size with one call."""
+        """Emit code to write the pending fixed-size fields with one ``struct`` call."""
         if self._run:
             self.source.add(f"out.append({self._packed()})", serves=self._run.serves)
         self._run.clear()
 
     def _packed(self) -> str:
-        """The expression for the pending fields."""
+        """Return the Python expression that packs the pending fixed-size fields."""
         codes = self._run.codes
         if set(codes) == {"x"}:
             return repr(bytes(len(codes)))
         return f"{self.source.struct(codes, 'pack')}({self._run.names})"
 
     def _structure(self, declaration: type[tuple[Any, ...]], value: str) -> None:
-        """Write one structure."""
+        """Emit code to write one structure."""
         source = self.source
         fields = fields_of(declaration, self._version)
         names = [source.variable() for _ in fields]
@@ -89,7 +89,7 @@ class EncoderCompiler:
             self._tags(sorted(tagged, key=lambda pair: pair[0].tag or 0))
 
     def _tags(self, tagged: list[tuple[Field, str]]) -> None:
-        """Write the tagged section of a structure, which is nearly always empty."""
+        """Emit code to write a structure's tagged fields; there are nearly always none."""
         if not tagged:
             self._run.add("x", "")
             return
@@ -113,7 +113,7 @@ class EncoderCompiler:
             source.add(f"out = {outer}", f"out.append(tag_section({section}))")
 
     def _field(self, field: Field, name: str) -> None:
-        """Write one field."""
+        """Emit code to write one field."""
         source = self.source
         if not field.is_nullable:
             self._value(field, name)
@@ -134,7 +134,7 @@ class EncoderCompiler:
             self._flush()
 
     def _value(self, field: Field, name: str) -> None:
-        """Write a value that is not None."""
+        """Emit code to write a value that is not None."""
         source = self.source
         if field.is_array:
             self._array(field, name)
@@ -151,7 +151,7 @@ class EncoderCompiler:
             source.add(f"out.append({name})")
 
     def _length(self, name: str, short: str) -> None:
-        """Write the length of what follows, after the pending fields."""
+        """Emit code to write the pending fixed-size fields, and then the length of ``name``."""
         if not self._flexible:
             self._run.add(short, f"len({name})")
             self._flush()

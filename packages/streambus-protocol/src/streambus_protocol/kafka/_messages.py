@@ -24,9 +24,9 @@ if TYPE_CHECKING:
 _MessageT = TypeVar("_MessageT", bound=tuple[Any, ...])
 
 ENTRIES_MAX = 500_000
-"""The most array entries and tagged fields that a message may have together.
+"""The maximum total number of array entries and tagged fields in a message.
 
-The numbers in the arrays of a response do not count.
+In a response, the entries of numeric arrays are not counted.
 """
 
 _DECODE_ERRORS = (
@@ -38,8 +38,8 @@ _ENCODE_ERRORS = (
     *(NotInVersionError, UuidLengthError),
 )
 _PROBLEMS: dict[type[Exception], str] = {
-    IndexError: "the data ends before it",
-    struct.error: "the data ends before it",
+    IndexError: "the data ends before this field",
+    struct.error: "the data ends before this field",
     CutShortError: "it is longer than the data",
     NullError: "it is null, which this version does not allow",
     TooManyEntriesError: "the message has more entries than the limit allows",
@@ -49,7 +49,7 @@ _PROBLEMS: dict[type[Exception], str] = {
 
 
 class Compiled:
-    """A compiled function and the source that explains its failures."""
+    """A generated encoder or decoder, with its source, which maps a failing line to a field."""
 
     __slots__ = ("name", "run", "source")
 
@@ -140,7 +140,10 @@ def encode_message(message: tuple[Any, ...], version: int) -> bytes:
 
 
 def encode_pieces(message: tuple[Any, ...], version: int, header: bytes) -> list[bytes]:
-    """Encode a body in pieces after a header; raises as ``encode_message`` does."""
+    """Encode a body as a list of byte strings that starts with ``header``.
+
+    Raises the same errors as ``encode_message``.
+    """
     kind = type(message)
     encoder = _encoders.get((kind, version)) or encoder_of(kind, version)
     pieces = [header]

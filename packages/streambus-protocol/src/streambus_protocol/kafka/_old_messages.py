@@ -83,7 +83,9 @@ def _walk(data: bytes, *, verify: bool) -> list[tuple[int, int, _Message]]:
             offset, length, checksum, magic, attributes = _START.unpack_from(data, at)
             stop = at + _LENGTH_FROM + length
             if magic not in (0, 1):
-                raise UnsupportedBatchError(f"a message of magic {magic} among older ones")
+                raise UnsupportedBatchError(
+                    f"unexpected magic {magic} among messages of magic 0 or 1"
+                )
             if stop > len(data) or stop < at + _START.size:
                 raise CorruptBatchError(f"a message has an invalid length of {length} bytes")
             if verify and crc32(data[at + _CHECKED_FROM : stop]) != checksum:
@@ -101,7 +103,7 @@ def _walk(data: bytes, *, verify: bool) -> list[tuple[int, int, _Message]]:
                 )
             found.append((magic, attributes, _Message(offset, timestamp_ms, key, value)))
     except struct.error:
-        raise CorruptBatchError("messages end too early") from None
+        raise CorruptBatchError("the message set ends too early") from None
     return found
 
 
@@ -121,7 +123,7 @@ def _inner(
     """Read the inner messages of a compressed wrapper, with their own offsets and timestamps."""
     inner = _walk(data, verify=verify)
     if any(one[1] & _CODEC_BITS for one in inner):
-        raise CorruptBatchError("a compressed message within a compressed one")
+        raise CorruptBatchError("a compressed message must not be nested within a compressed one")
     messages = [message for _, _, message in inner]
     if messages and magic:
         shift = outer.offset - messages[-1].offset

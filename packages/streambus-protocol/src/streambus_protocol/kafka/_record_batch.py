@@ -35,7 +35,7 @@ CHECKED_HEADER = struct.Struct(">Hiqqqhii")
 CHECKED_FROM = 21
 PREFIX = struct.Struct(">qiibI")
 LENGTH_FROM = 12
-"""The length field counts the bytes from here on."""
+"""The position in a batch of the first byte that its length field counts."""
 START = struct.Struct(">qi")
 MAGIC_AT = 16
 MAGIC = 2
@@ -148,7 +148,9 @@ def read_record_batch_header(data: bytes | memoryview, position: int = 0) -> Rec
             f"a batch declares {length + LENGTH_FROM} bytes, {available} are available"
         )
     if not 0 <= count <= RECORDS_MAX or last_delta < count - 1:
-        raise CorruptBatchError(f"a batch of {count} records with last offset delta {last_delta}")
+        raise CorruptBatchError(
+            f"invalid batch header: {count} records with last offset delta {last_delta}"
+        )
     return header
 
 
@@ -231,7 +233,7 @@ def crc32c_function() -> Callable[..., int]:
 
 
 def native_header(header: RecordBatchHeader) -> BatchHeader:
-    """Convert a Kafka batch's header to a StreamBus header; checksum and length stay Kafka's."""
+    """Convert a Kafka batch header to a StreamBus header, keeping Kafka's checksum and length."""
     return BatchHeader(
         base_offset=header.base_offset,
         leader_epoch=header.leader_epoch,

@@ -94,7 +94,7 @@ def decode_records(section: bytes, count: int, last_offset_delta: int) -> Record
     Cost: about 0.5 µs a record.
     """
     if count > len(section):
-        raise CorruptBatchError(f"{count} records in {len(section)} bytes")
+        raise CorruptBatchError(f"{count} records cannot fit in {len(section)} bytes")
     columns = None
     try:
         if last_offset_delta == count - 1:
@@ -109,7 +109,7 @@ def decode_records(section: bytes, count: int, last_offset_delta: int) -> Record
 def _decode(data: bytes, count: int) -> RecordColumns | None:
     """Decode records whose offsets have no gaps; None if the fast path does not apply.
 
-    The offset deltas are known then, so that only their widths matter.
+    Without gaps the offset deltas are 0, 1, 2 ..., so only their encoded widths are needed.
     """
     at = first = 0
     values: list[bytes | None] = []
@@ -176,7 +176,7 @@ def _decode(data: bytes, count: int) -> RecordColumns | None:
 
 
 def decode_any(data: bytes, count: int) -> RecordColumns:
-    """Decode records number by number, and report the exact fault."""
+    """Decode records field by field. This slow path reports the exact fault in invalid data."""
     at = 0
     values: list[bytes | None] = []
     keys: list[bytes | None] = []
@@ -203,7 +203,7 @@ def decode_any(data: bytes, count: int) -> RecordColumns:
         deltas.append(delta)
         offsets.append(offset)
     if at != len(data):
-        raise CorruptBatchError(f"{len(data) - at} bytes after the last record")
+        raise CorruptBatchError(f"{len(data) - at} unexpected bytes after the last record")
     return _columns(values, keys, deltas, headers, offsets)
 
 
@@ -296,7 +296,7 @@ def encode_records(
 
 
 def _encode_values(values: Sequence[bytes | None]) -> bytes:
-    """Encode records that are nothing but values.
+    """Encode records that have only values: no keys, headers or timestamp deltas.
 
     All bytes before and after the offset are the same for values of the same length.
     """

@@ -1,4 +1,4 @@
-"""Restores many stored Kafka batches at once, as a broker does for each fetch."""
+"""Converts many stored Kafka batches back to Kafka's wire format, as each fetch requires."""
 
 from __future__ import annotations
 
@@ -19,11 +19,12 @@ def restore_record_batches(stored: bytes, at: int, pieces: list[bytes | memoryvi
     Args:
         stored: concatenated batches that were verified before.
         at: where the first batch begins.
-        pieces: gets each batch's Kafka header and records; joined, they equal the results of
-            ``unwrap_record_batch``.
+        pieces: the list to which each batch's Kafka header and records are appended; joined, they
+            equal the results of ``unwrap_record_batch``.
 
     Returns:
-        Where it stopped: at the end, or before a native or incomplete batch.
+        The position at which conversion stopped: the end, or the start of a native or incomplete
+            batch.
     """
     view, end = memoryview(stored), len(stored)
     while at + _RECORDS_FROM < end:

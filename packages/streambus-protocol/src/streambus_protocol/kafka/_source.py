@@ -26,11 +26,11 @@ class Run:
         return bool(self._fields)
 
     def add(self, code: str, name: str) -> None:
-        """Add a field by its struct code and its variable; a pad byte has none."""
+        """Add a field, given its ``struct`` code and its variable name (empty for padding)."""
         self._fields.append((code, name, self._source.path))
 
     def clear(self) -> None:
-        """Start a new run of fields, after the call."""
+        """Forget the collected fields, once their ``struct`` call has been emitted."""
         self._fields.clear()
 
     @property
@@ -40,12 +40,12 @@ class Run:
 
     @property
     def names(self) -> str:
-        """The variables of all fields, as a list in the source."""
+        """The variable names of all fields, separated by commas."""
         return ", ".join(name for _, name, _ in self._fields if name)
 
     @property
     def serves(self) -> str:
-        """The fields' paths, for the error message of the call."""
+        """The paths of the fields, for the error message if their ``struct`` call fails."""
         return " or ".join(dict.fromkeys(path for _, _, path in self._fields if path))
 
 
@@ -62,14 +62,17 @@ class Source:
         self._last = 0
 
     def add(self, *lines: str, serves: str = "") -> None:
-        """Add lines at the current depth, for the current or the named field."""
+        """Add source lines at the current indentation.
+
+        Errors in them are attributed to the field ``serves``, or by default to the current field.
+        """
         for line in lines:
             self._lines.append("  " * self._depth + line)
             self._fields.append(serves or self.path)
 
     @property
     def path(self) -> str:
-        """The present field, such as ``topics[].name``."""
+        """The path of the field for which code is being generated, such as ``topics[].name``."""
         return ".".join(self._path)
 
     @contextmanager
@@ -88,18 +91,18 @@ class Source:
         self._path.pop()
 
     def variable(self) -> str:
-        """A name that is not used yet."""
+        """Return a new, unused variable name."""
         self._last += 1
         return f"v{self._last}"
 
     def constant(self, value: Any) -> str:
-        """A name for a value that the function finds among its globals."""
+        """Add a value to the generated function's globals, and return its name there."""
         name = f"c{len(self.names)}"
         self.names[name] = value
         return name
 
     def struct(self, codes: str, method: str) -> str:
-        """A name for a method of the struct of these codes, big-endian."""
+        """Return a global name for a method of the big-endian ``Struct`` with format ``codes``."""
         name = f"{method}_{codes}".replace("?", "t")
         self.names[name] = getattr(struct.Struct(f">{codes}"), method)
         return name
@@ -112,7 +115,7 @@ class Source:
         return function
 
     def field_at(self, trace: TracebackType | None) -> str:
-        """The field whose line failed; empty for the message as a whole."""
+        """Return the path of the field whose generated code raised; empty if there is none."""
         where = ""
         while trace is not None:
             if trace.tb_frame.f_code.co_filename == self.title:

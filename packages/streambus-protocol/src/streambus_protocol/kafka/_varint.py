@@ -6,7 +6,7 @@ _BYTES_MAX = 5
 
 
 class VarintError(ValueError):
-    """A number has more bytes than 32 bits need."""
+    """A varint is too long for a 32-bit number."""
 
 
 def read_varint(data: bytes | memoryview, at: int) -> tuple[int, int]:
@@ -27,7 +27,7 @@ def read_varint(data: bytes | memoryview, at: int) -> tuple[int, int]:
             if value >> 32:
                 break
             return value, at + place + 1
-    raise VarintError("a length of more than 32 bits")
+    raise VarintError("a varint length has more than 32 bits")
 
 
 def write_varint(value: int) -> bytes:

@@ -35,5 +35,5 @@ def read_bearer(message: bytes) -> tuple[str, str]:
 
 
 def write_bearer(token: str) -> bytes:
-    """Write a client's only message."""
+    """Encode the client's OAUTHBEARER login message."""
     return f"n,,\x01auth=Bearer {token}\x01\x01".encode()

@@ -76,7 +76,7 @@ def keys_of_salted(mechanism: str, salted: bytes, salt: bytes, iterations: int) 
 def make_keys(
     mechanism: str, password: str, salt: bytes, iterations: int = ITERATIONS
 ) -> ScramKeys:
-    """Derive the keys that a server stores for a password. Slow, as `salt_password`.
+    """Derive the keys that a server stores for a password. This is as slow as `salt_password`.
 
     Args:
         mechanism: ``SCRAM-SHA-256`` or ``SCRAM-SHA-512``.

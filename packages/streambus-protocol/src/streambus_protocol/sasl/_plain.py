@@ -9,7 +9,7 @@ _PART_BYTES_MAX = 1_024
 
 
 def read_plain(message: bytes) -> tuple[str, str]:
-    """Read a client's only message; returns name and password.
+    """Parse the client's PLAIN login message; return the user name and the password.
 
     Raises:
         SaslError: The message is malformed, or asks to act as another user.
@@ -27,5 +27,5 @@ def read_plain(message: bytes) -> tuple[str, str]:
 
 
 def write_plain(user: str, password: str) -> bytes:
-    """Write a client's only message."""
+    """Encode the client's PLAIN login message."""
     return f"\0{user}\0{password}".encode()

@@ -31,7 +31,7 @@ from streambus_protocol.sasl.errors import SaslError
 
 
 class ScramClient:
-    """One login: `first`, `final`, `check`, in this order.
+    """The client side of one SCRAM login. Call `first`, `final` and `check`, in this order.
 
     Args:
         mechanism: ``SCRAM-SHA-256`` or ``SCRAM-SHA-512``; with ``-PLUS`` the login uses channel

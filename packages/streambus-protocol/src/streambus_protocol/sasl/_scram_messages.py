@@ -12,13 +12,15 @@ END_POINT = "tls-server-end-point"
 
 
 def text_of(message: bytes) -> str:
-    """Read a message.
+    """Decode a SCRAM message as UTF-8 text.
 
     Raises:
         SaslError: The message is too long, or not UTF-8.
     """
     if len(message) > MESSAGE_BYTES_MAX:
-        raise SaslError(f"a login message of {len(message)} bytes; at most {MESSAGE_BYTES_MAX}")
+        raise SaslError(
+            f"a login message has {len(message)} bytes; at most {MESSAGE_BYTES_MAX} are allowed"
+        )
     try:
         return message.decode()
     except UnicodeDecodeError:
@@ -26,7 +28,9 @@ def text_of(message: bytes) -> str:
 
 
 def attributes_of(text: str, *names: str) -> list[str]:
-    """Read ``a=...,b=...``: the values of these names, in this order; further ones may follow.
+    """Parse ``a=...,b=...``, and return the values of the named attributes.
+
+    The attributes must appear in the given order. Further attributes may follow them.
 
     Raises:
         SaslError: An attribute is missing, or is mandatory and unknown (``m=``).
@@ -58,17 +62,17 @@ def unpack(text: str) -> bytes:
 
 
 def pack(data: bytes) -> str:
-    """Write base64."""
+    """Encode bytes as base64."""
     return base64.b64encode(data).decode()
 
 
 def escape(name: str) -> str:
-    """Write a name so that it holds neither a comma nor an equals sign."""
+    """Escape the commas and equals signs in a user name."""
     return name.replace("=", "=3D").replace(",", "=2C")
 
 
 def unescape(name: str) -> str:
-    """Read a name.
+    """Restore the escaped commas and equals signs in a user name.
 
     Raises:
         SaslError: The name holds an equals sign that begins no escape.

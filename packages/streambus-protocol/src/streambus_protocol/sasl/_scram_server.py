@@ -31,14 +31,14 @@ _NONCE_CHARACTERS_MAX = 256
 
 
 class ScramServer:
-    """One login.
+    """The server side of one SCRAM login.
 
     Args:
         mechanism: ``SCRAM-SHA-256``, ``SCRAM-SHA-512``, or one of these with ``-PLUS``.
         find: Returns a user's keys, or `false_keys` for an unknown user.
         nonce: Random printable characters without a comma, at least 24.
         end_point: This connection's channel binding; None if there is none.
-        offers_binding: Whether clients were told of a mechanism with ``-PLUS``.
+        offers_binding: Whether the server advertised a mechanism with ``-PLUS``.
 
     Attributes:
         user: The user's name; proven only once `step` has given the last message.

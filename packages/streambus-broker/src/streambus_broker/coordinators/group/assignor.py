@@ -22,7 +22,7 @@ CHAINS_MAX = 2000
 
 
 class Placed(NamedTuple):
-    """A partition that can be read, and the racks of its replicas."""
+    """A partition to assign, and the racks of its replicas."""
 
     partition_id: int
     topic: str
@@ -31,7 +31,10 @@ class Placed(NamedTuple):
 
 
 class Reader(NamedTuple):
-    """A member as the assignor sees it. Without ``takes_more`` it gains no partitions."""
+    """A group member as input to the assignor.
+
+    If ``takes_more`` is false, the member is assigned no additional partitions.
+    """
 
     topics: frozenset[str]
     rack: str | None = None
@@ -134,7 +137,7 @@ class _Plan:
         return {member: share - (place >= over) for place, member in enumerate(by_count)}
 
     def _keep(self, quotas: dict[str, int]) -> list[Placed]:
-        """Let owners keep their quota; return the remaining partitions."""
+        """Let each owner keep partitions up to its quota; return those left unassigned."""
         free = []
         for placed in self.partitions:
             owner = self.owners.get(placed.partition_id)
@@ -148,7 +151,10 @@ class _Plan:
         return free
 
     def _assign_free(self, free: Iterable[Placed], share: int) -> None:
-        """Assign each partition to the least loaded member; prefer a replica's rack if fair."""
+        """Assign each unowned partition to the least loaded member.
+
+        A member in the rack of one of the partition's replicas is preferred, if balance allows.
+        """
         heaps: dict[tuple[str, str | None], list[tuple[int, str]]] = {}
         for topic, members in self.takers.items():
             heaps[topic, None] = [(self.loads[member], member) for member in members]
@@ -174,7 +180,7 @@ class _Plan:
             self._add(member, placed)
 
     def _least(self, heap: list[tuple[int, str]] | None) -> tuple[int, str] | None:
-        """The member with the fewest partitions. Stale loads in the heap are updated here."""
+        """Find the member with the fewest partitions, refreshing outdated counts in the heap."""
         while heap:
             load, member = heap[0]
             if load == self.loads[member]:
@@ -183,7 +189,10 @@ class _Plan:
         return None
 
     def _balance(self) -> None:
-        """Move partitions from the most to the least loaded members, via others if needed."""
+        """Move partitions from the most to the least loaded members.
+
+        If a direct move is impossible, partitions move through a chain of members.
+        """
         for _ in range(CHAINS_MAX):
             lightest = min(self.loads.values())
             heavy = sorted(self.loads, key=self.loads.__getitem__, reverse=True)
@@ -196,7 +205,11 @@ class _Plan:
                 return
 
     def _shed_partition(self, heavy: str) -> bool:
-        """Move a partition along the shortest chain to a member that has at least two fewer."""
+        """Reduce the load of the member ``heavy``; return whether that was possible.
+
+        Partitions move along the shortest chain of members that ends at a member with at least two
+        partitions fewer.
+        """
         came_from: dict[str, tuple[str, str]] = {}
         searched: set[str] = set()
         front = [heavy]
@@ -219,7 +232,10 @@ class _Plan:
         return False
 
     def _pass_on(self, heavy: str, light: str, came_from: dict[str, tuple[str, str]]) -> None:
-        """Move one partition along each link of the chain; on a direct link, half the surplus.
+        """Shift load from the member ``heavy`` to ``light``, along a chain of members.
+
+        Each member passes one partition to the next. If there is no member in between, half of the
+        surplus moves at once.
 
         A member gives up newly gained partitions before its earlier partitions.
         """

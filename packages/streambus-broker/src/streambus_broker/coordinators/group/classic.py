@@ -18,12 +18,15 @@ if TYPE_CHECKING:
 
 
 def classic_members(group: Group) -> list[ClassicMember]:
-    """Return the members of the last generation; none for a group of another kind."""
+    """Return the members of a classic group's latest generation; empty for other groups."""
     return [ClassicMember(*each) for each in group.classic.members] if group.classic else []
 
 
 def assigned_partitions(assignment: bytes) -> list[tuple[str, int]]:
-    """Decode a consumer's assignment; nothing for other bytes, such as Kafka Connect's."""
+    """Decode a consumer's assignment into (topic, partition) pairs.
+
+    The result is empty for bytes in another format, such as Kafka Connect's.
+    """
     found: list[tuple[str, int]] = []
     try:
         _, topic_count = struct.unpack_from(">hI", assignment)

@@ -129,7 +129,10 @@ def dead(group: Group, sessions: GroupSessions, now_s: float) -> list[str]:
 def _refuse_duplicate(
     group: Group, sessions: GroupSessions, beat: GroupHeartbeatRequest
 ) -> str | None:
-    """Find another static member with the same name; refuse if it is still active."""
+    """Return the id of the static member that already has the heartbeat's member name, if any.
+
+    The heartbeat is refused if that member is still active.
+    """
     if beat.member_name is None:
         return None
     for member_id, member in group.members.items():
@@ -161,7 +164,7 @@ def _check(group: Group, beat: GroupHeartbeatRequest) -> None:
     elif not 1 <= len(beat.topics) <= TOPICS_MAX:
         problem = f"{len(beat.topics)} topics; subscribe to between 1 and {TOPICS_MAX}"
     elif len(group.members) >= MEMBERS_MAX and beat.member_id not in group.members:
-        problem = f"group {group.name!r} has {MEMBERS_MAX} members already"
+        problem = f"group {group.name!r} is full: it has {MEMBERS_MAX} members already"
     elif not beat.member_id or len(beat.member_id) > NAME_CHARACTERS_MAX:
         problem = f"a member id must have 1 to {NAME_CHARACTERS_MAX} characters"
     if problem is not None:
@@ -232,7 +235,7 @@ def fits(pattern: str, name: str) -> bool:
 
 
 class Placement(NamedTuple):
-    """The result of `place`.
+    """The result of one rebalance step (`place`).
 
     Attributes:
         entries: The changes, to be stored.
@@ -255,7 +258,7 @@ def place(
     """Move partition ownership closer to the target assignment.
 
     Assigns free partitions, revokes misplaced partitions, and takes away partitions not released in
-    time. Drops the claims of deleted topics.
+    time. Drops the offsets and ownership records of deleted topics.
 
     An ``unstable`` partition gets no new owner: a Kafka client's open transaction holds an offset
     for it, and the owner would read those records again (KIP-447).
@@ -358,7 +361,10 @@ def deleted_partitions(group: Group, catalogue: Catalogue) -> set[int]:
 
 
 class Updates(NamedTuple):
-    """The updates for a member: see `GroupHeartbeatResponse`."""
+    """The changes to a member's assignment: partitions gained, being revoked, and lost.
+
+    `GroupHeartbeatResponse` describes the fields.
+    """
 
     gained: tuple[GroupClaim, ...] = ()
     asked_back: tuple[int, ...] = ()
@@ -375,7 +381,10 @@ def news(
     held: Iterable[int],
     returning: Iterable[int],
 ) -> Updates:
-    """Compare a member's claims with its assignment; return `NO_UPDATES` if they match."""
+    """Compute the assignment changes to send to a member.
+
+    Return `NO_UPDATES` if the partitions that the member reports match its assignment.
+    """
     reads, gives = set(held), set(returning)
     others = reads | gives  # reduced below to the claims that the member has lost
     is_member = member_id in group.members

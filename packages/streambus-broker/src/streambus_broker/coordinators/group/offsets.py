@@ -36,9 +36,9 @@ if TYPE_CHECKING:
     from streambus_broker.coordinators.shard import Group
 
 FINISHED_RANGES_MAX = 1000
-"""The maximum number of finished ranges beyond the offset in one commit."""
+"""The maximum number of processed ranges that a commit may list beyond its offset."""
 USE_NOTED_MS = 60_000
-"""How often a group's use is recorded while its Kafka clients commit no new offsets."""
+"""How often a group's last-use time is stored while Kafka clients commit unchanged offsets."""
 FORGET_AFTER = 12
 """A group with expired offsets is deleted after this many retention periods."""
 _STORED = ClaimResult(ErrorCode.NONE, None)
@@ -46,7 +46,7 @@ _progress = attrgetter("offset", "leader_epoch", "finished", "metadata")
 
 
 class Committed(NamedTuple):
-    """A commit's entries, and the result for each claim."""
+    """The log entries of an offset commit, and the result for each partition."""
 
     entries: list[Entry]
     results: list[ClaimResult]
@@ -59,14 +59,15 @@ def commit(
     now_ms: int,
     end_of: Callable[[ClaimValue, int], int | None] = lambda _claim, _leader_epoch: None,
 ) -> Committed:
-    """Validate a commit claim by claim: a refused claim does not affect the others.
+    """Validate an offset commit for each partition; one refusal does not affect the others.
 
     Args:
         group: The group.
         member_id: The committing member.
-        offsets: The offset to commit for each claim.
+        offsets: The offset to commit for each claim (a partition assigned to the member).
         now_ms: The current time.
-        end_of: Gives the end of a claim's partition, as of a leader epoch; None for unknown.
+        end_of: Returns the end offset of a claim's partition, as of a leader epoch; None for
+            unknown.
 
     Raises:
         RefusedError: The sender is not a member of the group.
@@ -100,7 +101,7 @@ def commit(
 
 
 def partitions_of(entries: Sequence[Entry]) -> list[int]:
-    """The ids of the partitions whose claims these entries change."""
+    """Return the ids of the partitions whose owner or offset these entries change."""
     return [part for (_, _, part), _ in entries if isinstance(part, int)]
 
 
@@ -150,7 +151,7 @@ def reset(group: Group | None, name: str, offsets: Sequence[NewOffset], now_ms: 
 
 
 def keep(group: Group | None, name: str, offsets: Sequence[Kept], now_ms: int) -> list[Entry]:
-    """Store offsets for clients that commit without claims.
+    """Store offsets for clients whose partitions this coordinator does not assign.
 
     Partition ownership does not change. A commit restarts the retention of an empty group; if no
     offset changes, that is stored at most once per `USE_NOTED_MS`.
@@ -182,7 +183,10 @@ def keep(group: Group | None, name: str, offsets: Sequence[Kept], now_ms: int) -
 
 
 def in_transaction(group: Group | None, name: str, entries: Sequence[Entry]) -> list[Entry]:
-    """Mark the group of an offset commit as transactional; links copy its offsets later."""
+    """Add an entry that flags the group as one that commits offsets in transactions.
+
+    Cluster links delay copying the offsets of such groups.
+    """
     key = group_key(name)
     value = dict(entries).get(key, group and group.value)
     if not isinstance(value, GroupValue) or value.transactional:
@@ -193,9 +197,10 @@ def in_transaction(group: Group | None, name: str, entries: Sequence[Entry]) -> 
 def keep_generation(
     group: Group | None, name: str, kind: str, last: ClassicValue | None, now_ms: int
 ) -> list[Entry]:
-    """Store the generation of a classic group (client-side assignment); None if it is empty.
+    """Store the latest generation of a classic group (client-side assignment).
 
-    The retention of its offsets starts when the last member leaves.
+    ``last`` is None if the group is empty. The retention period of the group's offsets starts when
+    the last member leaves.
     """
     known = None if group is None else group.value
     value = known or GroupValue(kind, 0, now_ms)

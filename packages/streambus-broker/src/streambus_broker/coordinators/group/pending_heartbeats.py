@@ -28,7 +28,10 @@ _STEP_S, _SHORT_STEP_S = 0.1, 0.005
 
 
 def shared_end(now_s: float, at_s: float) -> float:
-    """Round a deadline down, by at most a ninth of the wait, so that waits share a timer."""
+    """Round a heartbeat's deadline down, so that similar deadlines can share a timer.
+
+    The wait is shortened by at most one ninth.
+    """
     if at_s - now_s < 9 * _SHORT_STEP_S:
         return at_s
     step_s = _STEP_S if at_s - now_s >= 10 * _STEP_S else _SHORT_STEP_S
@@ -45,11 +48,11 @@ class PendingHeartbeat:
         waiting: The deferred response; None if no heartbeat is held. For a fast path heartbeat this
             is only the correlation id, which the connection counts as pending.
         ends_s: The deadline for the response.
-        held: The claims that the member reported as owned.
+        held: The claims (partition assignments) that the member reported as owned.
         returning: The claims that the member is about to release.
         topics: Its subscription.
-        steady_at: `Group.moves` at its last heartbeat, if repeating that heartbeat needs no
-            decision; otherwise -1.
+        steady_at: The group's change counter (`Group.moves`) at the last heartbeat, if repeating
+            that heartbeat would change nothing; otherwise -1.
         generation: The server's fast path generation at that heartbeat.
         principal: The caller of that heartbeat.
         version: The version of that heartbeat.
@@ -92,7 +95,10 @@ class PendingHeartbeat:
             self.generation, self.version = connection.server.fast_path_generation, call.version
 
     def is_validated(self, connection: Connection, version: int, moves: int) -> bool:
-        """Whether the cached checks are still valid, and no heartbeat is held."""
+        """Whether a repeated heartbeat may skip validation and use the fast path.
+
+        That requires that the cached checks are still valid, and that no heartbeat is waiting.
+        """
         return (
             self.steady_at == moves
             and self.connection is connection
@@ -117,8 +123,8 @@ class PendingHeartbeats:
     Args:
         loop: The event loop.
         over: Called with each heartbeat that times out, and its deferred response.
-        ready_response: Gives the message that ``over`` would send at once for a subscription, or
-            None. Repetitions get that message without a call of ``over``.
+        ready_response: Returns the response that ``over`` would send immediately for a
+            subscription, or None. Repeated heartbeats receive it without a call to ``over``.
     """
 
     def __init__(
@@ -163,7 +169,7 @@ class PendingHeartbeats:
     def hold(
         self, pending: PendingHeartbeat, waiting: Later | int, now_s: float, wait_s: float
     ) -> None:
-        """Hold a heartbeat until `take` is called, for at most ``wait_s``."""
+        """Delay a heartbeat's response until `take` is called, for at most ``wait_s``."""
         ends_s = shared_end(now_s, now_s + wait_s)
         ending = self._ending.get(ends_s)
         if ending is None:

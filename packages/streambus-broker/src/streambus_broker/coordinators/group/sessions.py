@@ -21,11 +21,14 @@ BROKEN_S = 1.5
 RETURN_S = 30.0
 """How long an owner may take to finish its current record and release a revoked partition."""
 PAUSE_S = 50e-6
-"""The pause after a rebalance, per member and partition: at least ten times the rebalance's cost.
-Members that join in large numbers are therefore assigned their partitions together."""
+"""The pause after a rebalance, in seconds per member and per partition.
+
+It is at least ten times as long as the rebalance takes. If many members join at once, they are
+therefore assigned their partitions together.
+"""
 
 _BUSY_RANGES_MAX = 256
-"""How many entries of a heartbeat's ``busy_at`` are kept."""
+"""The maximum number of in-progress offset ranges (``busy_at``) kept from a heartbeat."""
 
 
 class MemberTimeouts(NamedTuple):
@@ -84,12 +87,15 @@ class MemberSession:
     def observe(
         self, sequence: int, busy_ms: int, busy_at: tuple[BusyRange, ...], now_s: float
     ) -> None:
-        """Record these fields of an accepted heartbeat."""
+        """Update the session with the sequence number and activity of an accepted heartbeat."""
         self.heard_s, self.broken_s, self.greeted = now_s, None, True
         self.sequence, self.busy_ms, self.busy_at = sequence, busy_ms, busy_at
 
     def dies_at(self, *, named: bool) -> float:
-        """When the session expires without a heartbeat. Static members get the full timeout."""
+        """Return the time at which the session expires unless a heartbeat arrives.
+
+        A static member (``named``) gets the full session timeout even after a disconnect.
+        """
         dies_s = self.heard_s + self.timeouts.session_s
         if self.broken_s is None or named:
             return dies_s
@@ -102,7 +108,7 @@ class GroupSessions:
     Attributes:
         present: Each member's session, by member id.
         asked_back: The deadline for returning each revoked partition, by claim epoch.
-        settled: Whether `place` has nothing to do until something changes.
+        settled: Whether no rebalance is needed until something changes.
         paused_until_s: The earliest time of the next rebalance; larger groups wait longer.
         by_range: Whether the group uses the range assignor.
     """
@@ -117,7 +123,7 @@ class GroupSessions:
         self.by_range = False
 
     def sync_members(self, group: Group, now_s: float) -> None:
-        """Start the session of each member known only from the log; drop members that left."""
+        """Start a session for each stored member that lacks one; drop those of former members."""
         for member_id in group.members:
             if member_id not in self.present:
                 self.present[member_id] = MemberSession(now_s)
@@ -149,13 +155,13 @@ class GroupSessions:
                 session.broken_s += seconds
 
     def follow(self, asked_back: dict[int, float], group: Group, now_s: float) -> None:
-        """Record that the decision of `place` has been stored."""
+        """Record a stored rebalance's revocation deadlines, and delay the next rebalance."""
         self.asked_back = asked_back
         self.settled = True
         self.paused_until_s = now_s + PAUSE_S * (len(group.members) + len(group.claims))
 
     def next_due(self, group: Group) -> float:
-        """The next deadline: a member expires, a revocation times out, or `place` is due."""
+        """Return the time of the next session expiry, revocation timeout or rebalance."""
         times = [
             session.dies_at(named=group.members[member_id].name is not None)
             for member_id, session in self.present.items()

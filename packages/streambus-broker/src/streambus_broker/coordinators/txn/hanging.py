@@ -54,7 +54,8 @@ async def decide(
     numbers = {transaction_coordinator(each.transaction_id) for each in requested}
     if len(numbers) != 1:
         raise RefusedError(
-            ErrorCode.INVALID_REQUEST, "the transactions have different coordinators"
+            ErrorCode.INVALID_REQUEST,
+            "one request cannot check transactions of different coordinators",
         )
     coordinator = await coordinators.loaded(numbers.pop())
     states = tuple(coordinator.transactor.recover(each).value for each in requested)

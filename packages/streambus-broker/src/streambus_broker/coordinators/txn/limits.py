@@ -29,15 +29,20 @@ _REMEDY = "reuse producers, wait until old entries expire, or raise transaction_
 
 
 def owner_of(user: str, address: str) -> str:
-    """The owner of the entries that a client creates; ``user`` is empty without authentication."""
+    """Return the user or address against whose limit a client's transaction state counts.
+
+    ``user`` is empty without authentication.
+    """
     return f"user {user}" if user else f"client {address}"
 
 
 def charge(known: Transactions, entries: Iterable[Entry], owner: str, limit: int) -> list[Entry]:
-    """Return a decision's entries with their owners; new entries belong to ``owner``.
+    """Set the owner of each transaction entry, and enforce the per-owner limits.
+
+    New entries are charged to ``owner``.
 
     Raises:
-        RefusedError: An owner has used up its share.
+        RefusedError: An owner has reached its limit.
     """
     charged = []
     for key, value in entries:

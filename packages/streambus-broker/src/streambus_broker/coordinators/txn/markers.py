@@ -39,7 +39,7 @@ _GONE = -1
 
 
 def _leader_of(state: ClusterState, participant: Participant) -> int | None:
-    """A partition's leader; `_GONE` while it has none, None if it was deleted."""
+    """Return a partition's leader id: `_GONE` if it has no leader, None if it was deleted."""
     partition_id, name, number = participant
     topic = state.topics.get(name)
     if topic is not None and number < len(topic.partitions):

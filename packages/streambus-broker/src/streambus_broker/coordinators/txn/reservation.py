@@ -30,9 +30,15 @@ if TYPE_CHECKING:
 LEVEL = 2
 """The first cluster version in which every broker supports reserved transactions."""
 BUSY_S = 0.5
-"""A producer is busy if it commits again within this time. A reservation lasts as long."""
+"""A producer that commits twice within this time has its next transaction opened in advance.
+
+An unused reservation also expires after this time.
+"""
 PARTITIONS_MAX = 16
-"""The partition limit of a reservation: larger transactions gain little, and seldom repeat."""
+"""The maximum number of partitions in a transaction that is opened in advance.
+
+Larger transactions would gain little, and seldom write to the same partitions again.
+"""
 
 
 def next_transaction(transaction_id: int) -> int | None:
@@ -43,7 +49,7 @@ def next_transaction(transaction_id: int) -> int | None:
 
 
 class Reservations:
-    """One coordinator's reservations; in memory only.
+    """Tracks, in memory, the transactions that one coordinator has opened in advance.
 
     Attributes:
         unused: The reservation time of each transaction that no partition has joined yet.
@@ -57,7 +63,10 @@ class Reservations:
     def reserve(
         self, known: Transactions, transaction_id: int, now_s: float, now_ms: int
     ) -> list[Entry]:
-        """The entries to store with the commit of this open transaction."""
+        """Return the entries that open the producer's next transaction in advance, if any.
+
+        The caller stores them together with the commit of ``transaction_id``.
+        """
         producer, following = transaction_producer(transaction_id), next_transaction(transaction_id)
         is_busy = now_s - self._committed_s.get(producer, -math.inf) <= BUSY_S
         self._committed_s[producer] = now_s
@@ -83,7 +92,7 @@ class Reservations:
             self._used[transaction_id].update(each.partition_id for each in partitions)
 
     def withdraw(self, known: Transactions, now_s: float) -> list[Entry]:
-        """The entries that delete expired, unused reservations."""
+        """Return the entries that delete reserved transactions that were not used in time."""
 
         def is_open(transaction_id: int) -> bool:
             value = known.by_id.get(transaction_id)

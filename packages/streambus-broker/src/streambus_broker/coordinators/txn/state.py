@@ -44,7 +44,7 @@ OPEN_MAX = 10_000
 KEEP_MS = 3600 * 1000
 """How long the outcome of a producer's last transaction is kept."""
 KEEP_ABORTED_MS = 7 * 24 * KEEP_MS
-"""How long an imposed abort is remembered; its producer may not know of it.
+"""How long an abort by timeout or operator is remembered; the producer may not know of it.
 
 Once the abort has expired, a batch would open the transaction again, and a commit would cover only
 the later records. So clients refuse to commit a transaction of nearly that age.
@@ -52,7 +52,7 @@ the later records. So clients refuse to commit a transaction of nearly that age.
 KEEP_NAME_MS = 7 * 24 * KEEP_MS
 """How long an unused transactional ID is kept."""
 HANGING_S = 5.0
-"""An open transaction may be hanging after this long without a write; see `hanging`."""
+"""After this long without a write, an open transaction is suspected to hang; see `hanging`."""
 EPOCHS_END = 2**15 - 1
 """No producer gets this epoch: it is reserved for fencing all earlier epochs."""
 OF_TRANSACTIONS = frozenset({Kind.TRANSACTION, Kind.PRODUCER, Kind.PENDING, Kind.RECOVERY})
@@ -177,7 +177,7 @@ class Transactions:
         return self.by_id[key.part]
 
     def unstable(self, group: str) -> set[int]:
-        """The ids of the partitions for which open transactions hold offsets of a group."""
+        """Return the ids of the partitions in which a group has pending transactional offsets."""
         return {
             offset[0]
             for (name, _), value in self.pending.items()
@@ -186,11 +186,11 @@ class Transactions:
         }
 
     def latest_of(self, transaction_id: int) -> int:
-        """The last transaction of the same producer; -1 if none is known."""
+        """Return the id of the latest transaction of this transaction's producer, or -1."""
         return self._latest.get(transaction_producer(transaction_id), -1)
 
     def reserved_of(self, transaction_id: int) -> int:
-        """The last reserved transaction of the same producer; -1 if there is none."""
+        """Return the id of the latest transaction opened in advance for this producer, or -1."""
         return self._reserved.get(transaction_producer(transaction_id), -1)
 
 
@@ -241,7 +241,9 @@ def add_to_transaction(
     if not new:
         return []
     if len(there) + len(new) > PARTITIONS_MAX:
-        detail = f"a transaction may write to {PARTITIONS_MAX} partitions; use several transactions"
+        detail = (
+            f"a transaction may write to at most {PARTITIONS_MAX} partitions; split it into several"
+        )
         raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
     entries = _supersede(known, transaction_id, now_ms) if begins else []
     value = value._replace(partitions=(*value.partitions, *new), reserved=False)
@@ -285,7 +287,7 @@ def end(
 
 
 def abort(known: Transactions, transaction_id: int, now_ms: int) -> list[Entry]:
-    """Abort a transaction without its producer, which learns of it later.
+    """Abort a transaction without a request from its producer, which finds out later.
 
     Raises:
         RefusedError: The transaction was committed.
@@ -414,7 +416,10 @@ def hold(
 def overwrite(
     known: Transactions, group: str, partition_ids: Collection[int] | None
 ) -> list[Entry]:
-    """Drop pending offsets that a non-transactional commit replaces; None means all."""
+    """Drop the pending transactional offsets that a non-transactional commit replaces.
+
+    If ``partition_ids`` is None, this applies to all of the group's partitions.
+    """
     if not known.pending:
         return []
     replaced = known.unstable(group) if partition_ids is None else partition_ids
@@ -422,7 +427,7 @@ def overwrite(
 
 
 def overwrite_by(known: Transactions, group: str, transaction_id: int) -> list[Entry]:
-    """Drop the held offsets that were written before those of a committed transaction."""
+    """Drop the pending offsets that a committed transaction's later writes have superseded."""
     held = _held(known.pending[group, transaction_id])
     return _drop_earlier(known, group, {key: written for key, (_, written) in held.items()})
 
@@ -439,7 +444,7 @@ def _drop_earlier(known: Transactions, group: str, written: Mapping[int, float])
 
 
 def _held(value: PendingValue) -> dict[int, tuple[Kept, int]]:
-    """Each held offset with its position in the order of writes, by partition id."""
+    """Return each pending offset with its position in the write order, by partition id."""
     written = value.written or (-1,) * len(value.offsets)
     return {each[0]: (Kept(*each), at) for each, at in zip(value.offsets, written, strict=True)}
 
@@ -455,7 +460,7 @@ def _pending(
 
 
 def held_for(known: Transactions, transaction_id: int, epoch: int) -> dict[str, list[Kept]]:
-    """The offsets that a marker of this epoch releases, by group."""
+    """Return the pending offsets that a marker of this epoch commits or discards, by group."""
     return {
         group: [Kept(*each) for each in value.offsets]
         for (group, number), value in known.pending.items()

@@ -62,7 +62,7 @@ def initialize(
     producer = known.producers.get(name)
     if producer is None:
         if len(name) > NAME_LENGTH_MAX:
-            detail = f"a transactional.id has {NAME_LENGTH_MAX} characters at most"
+            detail = f"a transactional.id may have {NAME_LENGTH_MAX} characters at most"
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
         return [_entry(name, ProducerValue(spare_id, 0, timeout_ms, now_ms, claimed), spare_id)]
     if claimed is not None:
@@ -96,7 +96,7 @@ def end(
         bump: Whether the producer uses transactions v2, and expects a new epoch.
 
     Raises:
-        RefusedError: The producer is fenced, or the transaction has ended the other way.
+        RefusedError: The producer is fenced, or the transaction already has the opposite outcome.
     """
     producer = known.producers.get(name)
     if producer is not None and (claimed, commit) == (producer.previous, producer.committed):
@@ -135,7 +135,9 @@ def fence_all(known: Transactions, now_ms: int) -> list[Entry]:
 def check_added(
     known: Transactions, transaction_id: int, epoch: int, partitions: Iterable[Participant]
 ) -> None:
-    """Check that leaders may add these partitions on the producer's behalf (rule 4).
+    """Check that partition leaders may add these partitions on the producer's behalf.
+
+    See rule 4 in the module's docstring.
 
     Raises:
         RefusedError: The producer is fenced, or has not added them to its open transaction.

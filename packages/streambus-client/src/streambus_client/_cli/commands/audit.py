@@ -102,7 +102,7 @@ def _row(entry: dict[str, Any]) -> dict[str, Any]:
 
 
 def _pieces(path: Path) -> Iterator[bytes]:
-    """Read a file in pieces of whole lines, byte for byte: the hash chain covers the bytes."""
+    """Read a file in chunks of whole lines, without decoding: the hashes cover the exact bytes."""
     rest = b""
     for chunk in read_chunks(path):
         whole, newline, rest = (rest + chunk).rpartition(b"\n")

@@ -346,7 +346,7 @@ def replace(
     with admin_of(brokers, timeout_s) as admin:
         if new is None:
             moves = admin.cancel_replacement(old)
-            outcome = f"stays; {len(moves)} partition(s) go back"
+            outcome = f"stays; the moves of {len(moves)} partition(s) are undone"
             _report_change(old, output, action="cancel", outcome=outcome, partitions=len(moves))
             return
         moves = admin.replace_broker(old, new, dry_run=True)
@@ -410,7 +410,7 @@ def _show_moves(moves: Sequence[ReplicaMove], output: Output, *, begun: bool) ->
         return
     copied = sum(bool(row["copied_to"]) for row in rows)
     verb = "are moved" if begun else "would be moved"
-    say(f"{len(rows)} partition(s) {verb}, {copied} of them with a copy")
+    say(f"{len(rows)} partition(s) {verb}, {copied} of them by copying data")
 
 
 def elect_unclean(

@@ -99,7 +99,7 @@ def _login_shell() -> Shell:
 
 
 def _load_from(rc: Path, script: Path) -> None:
-    """Make a shell's start-up file load the script, once."""
+    """Add a line that loads the script to a shell's start-up file, unless it is already there."""
     line = f'source "{script}"\n'
     present = rc.read_text(encoding="utf-8", errors="replace") if rc.exists() else ""
     if line in present:

@@ -196,7 +196,8 @@ def _requested(
     """Separate the values of ``-o`` into start positions and output formats.
 
     Raises:
-        typer.BadParameter: a value is neither, or there are several start positions.
+        typer.BadParameter: a value is neither a position nor a format, or there are several start
+        positions.
     """
     places: list[Place] = ["earliest"] * from_beginning
     if tail is not None:
@@ -224,7 +225,7 @@ def _writer(shape: Shape, template: str | None, ending: bytes, missing: bytes) -
 
 
 def _past(text: str) -> Timestamp:
-    """Read the time at which to stop.
+    """Parse the time given by ``--until``.
 
     Raises:
         typer.BadParameter: the text is not a time, or is in the future.

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 
 
 LOG_BYTES_MAX = 20 << 20
-"""Only the end of each log file is included."""
+"""The maximum number of bytes included from the end of each log file."""
 _PAGES = ("health", "metrics", "metrics/detail", "metrics/kafka")
 _NO_TLS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
 """The errors that OpenSSL versions report for a plaintext response."""
@@ -104,7 +104,10 @@ def diagnose(
 def _parts(
     brokers: str, timeout_s: float, logs: list[Path], configs: list[Path], http: list[str]
 ) -> Iterator[tuple[str, str]]:
-    """Each file's name and text; an unavailable part becomes a file with the reason."""
+    """Yield the name and text of each file in the archive.
+
+    If some information is unavailable, its file contains the reason instead.
+    """
     about = {"client": __version__, "python": sys.version, "platform": platform.platform()}
     yield "about.json", json.dumps(about, indent=2)
     with admin_of(brokers, timeout_s) as admin:
@@ -128,7 +131,7 @@ def _parts(
 
 
 def _page(place: str, timeout_s: float) -> str:
-    """Read ``HOST:PORT/PATH`` as the profile's user."""
+    """Fetch the URL ``HOST:PORT/PATH`` with the credentials of the current security profile."""
     security = profile()
     if security is not None:
         request = urllib.request.Request(f"https://{place}")

@@ -121,10 +121,11 @@ def quota(
 def _changed(
     holder: str, right: str, on: str, remove: bool, brokers: str
 ) -> dict[str, tuple[str, ...]]:
-    """Change one grant, if one is named, and return all grants.
+    """Add or remove a grant if the arguments specify one; return all grants.
 
     Raises:
-        typer.BadParameter: A change is incomplete. Listing the grants would suggest success.
+        typer.BadParameter: The arguments specify only part of a change. Just listing the grants
+            would wrongly suggest that the change was made.
     """
     if (right or on or remove) and not (holder and right):
         raise typer.BadParameter(

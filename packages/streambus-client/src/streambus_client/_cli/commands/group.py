@@ -231,7 +231,10 @@ def reset(
 
 
 def _offsets_of(admin: Admin, name: str) -> tuple[dict[TopicPartition, int | None], bool]:
-    """A group's offsets, and whether the caller may see them all; a new group has none."""
+    """Return a group's offsets, and whether the caller is authorized to see all of them.
+
+    A group that does not exist yet has no offsets.
+    """
     try:
         group = admin.describe_group(name)
     except GroupNotFoundError:

@@ -187,7 +187,7 @@ def promote(
             return
         before = admin.link_status(name)
         _show(before)
-        say(f"{_NOT_COPIED}: this cluster's own apply")
+        say(f"{_NOT_COPIED}: this cluster uses its own")
         if now:
             _announce_loss(before)
             confirm("Promote the copies, even though records may be missing?", yes=yes)

@@ -220,7 +220,9 @@ def _check(
         typer.BadParameter: two options conflict.
     """
     if not ending:
-        raise typer.BadParameter("is empty; -i whole sends a file whole", param_hint="--delimiter")
+        raise typer.BadParameter(
+            "is empty; use -i whole to send a file as one record", param_hint="--delimiter"
+        )
     if separator == b"":
         raise typer.BadParameter("is empty", param_hint="--key-separator")
     if separator is not None and key is not None:
@@ -312,7 +314,7 @@ def _whole(path: str) -> Lines:
 
 
 def _conclude(topic: str, tally: Tally, stop: Exception | None, *, quiet: bool) -> None:
-    """Report the outcome of the lines.
+    """Report how many input lines were sent, and which failed.
 
     Raises:
         typer.Exit: some lines were not sent.

@@ -243,9 +243,8 @@ def _read(file: Path, kind: str | None, references: list[str] | None) -> dict[st
     """Build the request body for a schema file.
 
     Raises:
-        typer.BadParameter: the schema's kind cannot be detected, the file is not text, or a
-        reference is
-            invalid.
+        typer.BadParameter: the schema type cannot be detected, the file is not text, or a reference
+            is invalid.
     """
     found = kind.upper() if kind else _KINDS.get(file.suffix.lower())
     if found is None:

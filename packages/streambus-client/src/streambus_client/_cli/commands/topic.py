@@ -315,7 +315,10 @@ app.command(name="truncate", hidden=True)(purge)
 
 
 def _refuse_copies(admin: Admin, names: list[str]) -> None:
-    """Reject a link's read-only copies: the link could not write to the re-created topics."""
+    """Refuse to purge a topic that is a link's read-only mirror.
+
+    A purge re-creates the topic, and the link could not write to the new one.
+    """
     with suppress(NotAllowedError):  # the caller may manage topics, but not see links
         for link in admin.list_links():
             for each in link.topics:
@@ -369,7 +372,7 @@ def _each(names: list[str], outcome: str, change: Callable[[str], None] | bool) 
     Args:
         names: the topics' names.
         outcome: the word to print for a topic that was changed.
-        change: applies the change; True changes nothing.
+        change: the function that changes one topic, or True for a dry run.
 
     Raises:
         typer.Exit: some topics could not be changed.

@@ -120,7 +120,7 @@ def _wait_until_healthy(
 
 
 def _problem(cluster: ClusterDescription, restarted: ClusterMember | None) -> str | None:
-    """Why no broker may be taken down now, or None."""
+    """Return the reason why it is not yet safe to restart a broker; None if it is safe."""
     for each in cluster.members:
         if restarted and each.node_id == restarted.node_id and each.epoch == restarted.epoch:
             return f"broker {each.node_id} has not restarted yet"

@@ -130,7 +130,9 @@ def _folder(user: str, name: str) -> Path | None:
         return None
     folder = Security.folder_of(name)
     if folder.exists() and (not (folder / USER).exists() or read_secret(folder / USER) != user):
-        raise typer.BadParameter(f"{folder} exists, and is not {user}'s", param_hint="--profile")
+        raise typer.BadParameter(
+            f"{folder} exists, and is not {user}'s profile", param_hint="--profile"
+        )
     return folder
 
 
