@@ -87,8 +87,8 @@ OF_RECORDS = [
         "record-in-hand-is-done",
         "streambus_client._group.core",
         "GroupCore._hold",
-        "claim.progress.hand(start, stop)",
-        "claim.progress.hand(start, stop); claim.progress.done(start, stop)",
+        "claim.progress.deliver(offsets)",
+        "claim.progress.deliver(offsets); claim.progress.done(start, stop)",
         "the commit includes the record that the program works on",
     ),
     Mutant(

@@ -137,7 +137,7 @@ def test_partitions_pinned_to_leader_are_fetched_separately() -> None:
     parts = (*sent_on(2).partitions, *served().partitions * 2)
     fetcher.answered(everything, FetchResponse(0, parts), 0.0)
     calls = {call.node_id: call for call in fetcher.plan(0.0)}
-    assert len(calls[1].readers) == 2
+    assert len(calls[1].request.partitions) == 2
     fetcher.answered(calls[2], refused(ErrorCode.NOT_LEADER), 0.0)
     fetcher.answered(calls[1], FetchResponse(0, served().partitions * 2), 0.0)
     racks: dict[str | None, set[int]] = {}

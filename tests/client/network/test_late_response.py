@@ -12,6 +12,7 @@ from random import Random
 from streambus_client._addresses import Address
 from streambus_client._blocking._connection import BlockingConnection
 from streambus_client._blocking._pending_fetch import Flight, readable
+from streambus_client._consumer.fetch_session import FetchSession
 from streambus_client._consumer.fetcher import FetchCall
 from streambus_client._network.connection import Arrival
 from streambus_client._options import ClientOptions
@@ -28,7 +29,7 @@ def test_late_response_is_delivered_once() -> None:
     for node in (1, 2):
         connection = BlockingConnection(Address("127.0.0.1", node), options, None)
         connection.socket, broker = socket.socketpair()
-        call = FetchCall(node, FetchRequest(0, 0, 0, ()), ())
+        call = FetchCall(node, FetchRequest(0, 0, 0, ()), FetchSession(node, None))
         late = Arrival(connection.core, began=0.0, wait_limit_s=0.0)
         flights.append(Flight(call, connection, 0.0, late))
         brokers.append(broker)

@@ -23,7 +23,7 @@ from streambus_client.errors import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterable, Sequence
+    from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 
     from streambus_client._aio._connection import AsyncConnection, Reply
     from streambus_client._aio._tasks import Work
@@ -194,27 +194,32 @@ class AsyncFetchingClient(AsyncClient):
         deadline = self._session.clock() + timeout_s
         while True:
             self._check_open()
-            fetcher.raise_failure()
-            await self._settle(deadline)
-            fetcher.raise_failure()
-            # A completed or abandoned fetch frees its broker for the next fetch.
-            await self._handle_overdue()
-            self._collect()
-            await self._send_due()
-            left_s = deadline - self._session.clock()
-            if not fetcher.has_records() and left_s > 0:
-                if not any(flight.reply.done for flight in self._flights.values()):
-                    await self._arrived.wait(self._wait_limit_s(left_s))
-                self._collect()
-            elif left_s <= 0:
-                await anyio.lowlevel.checkpoint()
-                self._collect()
+            await self._fetch_once(deadline, fetcher.has_records)
             if fetcher.has_records():
                 return True
             if deadline <= self._session.clock():
                 fetcher.raise_failure()
                 self._raise_unreachable()
                 return False
+
+    async def _fetch_once(self, deadline: float, has_work: Callable[[], bool]) -> None:
+        """Send the fetches that are due, and wait for any response unless the caller has work."""
+        fetcher = self._core.fetcher
+        fetcher.raise_failure()
+        await self._settle(deadline)
+        fetcher.raise_failure()
+        # A completed or abandoned fetch frees its broker for the next fetch.
+        await self._handle_overdue()
+        self._collect()
+        await self._send_due()
+        left_s = deadline - self._session.clock()
+        if left_s <= 0:
+            await anyio.lowlevel.checkpoint()
+        elif has_work():
+            return
+        elif not any(flight.reply.done for flight in self._flights.values()):
+            await self._arrived.wait(self._wait_limit_s(left_s))
+        self._collect()
 
     def _raise_unreachable(self) -> None:
         """Raise if no broker was ever reached; later outages are retried."""
@@ -253,10 +258,10 @@ class AsyncFetchingClient(AsyncClient):
 
     async def _send_due(self) -> None:
         """Send every request that should be in flight."""
-        known = self._flights.keys() | {
-            node for node, work in self._connecting.items() if self._tasks.runs(work)
-        }
-        self._interrupted(self._core.fetcher.lost(known))
+        for call in self._core.fetcher.lost(self._flights):
+            connecting = self._connecting.get(call.node_id)
+            if connecting is None or not self._tasks.runs(connecting):
+                self._interrupted((call,))
         calls: list[FetchCall] = []
         try:
             self._core.fetcher.plan(self._session.clock(), calls)

@@ -13,7 +13,7 @@ import inspect
 import logging
 import math
 import weakref
-from collections import deque
+from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 import anyio
@@ -117,13 +117,19 @@ class AsyncHeartbeats:
 
     # --- Records ----------------------------------------------------------------------------------
 
-    async def next(self, take: Callable[[float], T | None], timeout: float | None) -> T | None:
+    async def next(
+        self,
+        take: Callable[[float], T | None],
+        timeout: float | None,
+        can_take: Callable[[], bool] | None = None,
+    ) -> T | None:
         """Finish the records in progress, and wait for more; None on timeout.
 
         Nothing is awaited after records are taken: a cancelled call loses no record.
+        ``can_take`` says whether ``take`` would succeed; by default, if any record is buffered.
         """
         client, group = self._client, self.group
-        clock = client._session.clock
+        clock, fetcher = client._session.clock, client._core.fetcher
         deadline = math.inf if timeout is None else clock() + timeout
         group.asks(clock())
         self.start()
@@ -134,21 +140,22 @@ class AsyncHeartbeats:
             await self._follow()
             group.membership.asks(clock())  # a program that waits here is not stalled
             group.begin_known()
-            if client._options.prefetch_bytes_max and client._core.fetcher.readers:
+            if client._options.prefetch_bytes_max and fetcher.has_records():
                 await client._send_due()
-            client._core.fetcher.undo.clear()
+            fetcher.undo.clear()
             taken = take(clock())
             if taken:
                 group.delivers = False
                 return taken
             left_s = min(max(deadline - clock(), 0.0), CHECK_S)
             if polled and not left_s:
-                client._core.fetcher.raise_failure()
+                fetcher.raise_failure()
                 await anyio.lowlevel.checkpoint()
                 return None
             polled = True
-            if client._core.fetcher.readers and group.membership.may_read(clock()):
-                await client._wait(left_s)
+            if fetcher.readers and group.membership.may_read(clock()):
+                await client._fetch_once(clock() + left_s, can_take or fetcher.has_records)
+                client._raise_unreachable()
             elif not group.has_updates():
                 await self._changed.wait(left_s)
 
@@ -217,6 +224,7 @@ class AsyncHeartbeats:
         """Handle the records in tasks, until ``stop`` or a failure."""
         group, workers = self.group, Workers(count, order, retry)
         check_start(group.membership.topics, dead_letters, running=bool(self._running))
+        feed, can_feed = partial(group.feed, workers), partial(group.can_feed, workers)
         group.work(parallel=True)
         try:
             self._feeder = anyio.get_current_task().id
@@ -226,19 +234,16 @@ class AsyncHeartbeats:
                 if dead_letters is not None:
                     sink = await stack.enter_async_context(open_sink(dead_letters))
                     dead_letter = sink.dead_letter
-                pool = _WorkerTasks(group, workers, handle, dead_letter, self._session.clock)
+                pool = _WorkerTasks(
+                    group, workers, handle, dead_letter, self._session.clock, self._client._arrived
+                )
                 async with anyio.create_task_group() as tasks:
                     for _ in range(count):
                         tasks.start_soon(self._worker, pool)
                     try:
                         while pool.failure is None and not self._stopped:
-                            if not workers.room:  # `next` does not wait while records are there
-                                await anyio.sleep(WORK_CHECK_S)
-                            taken = await self.next(
-                                lambda now: group.take_for_workers(workers.room, now),
-                                WORK_CHECK_S if workers.room else 0.0,
-                            )
-                            pool.put([*workers.add(taken or ()), *workers.due(pool.clock())])
+                            await self.next(feed, WORK_CHECK_S, can_feed)
+                            pool.wake()
                     except Exception as error:  # noqa: BLE001 - raised below, not in an exception group
                         pool.failure = pool.failure or error
                     finally:
@@ -257,7 +262,7 @@ class AsyncHeartbeats:
 
 
 class _WorkerTasks:
-    """The tasks of one ``run``, and the records that are ready for them."""
+    """The tasks of one ``run``; ``feeder`` wakes the task that takes records for them."""
 
     def __init__(
         self,
@@ -266,6 +271,7 @@ class _WorkerTasks:
         handle: Callable[[Record], Any],
         dead_letter: Callable[[Task, BaseException], Awaitable[Any]] | None,
         clock: Callable[[], float],
+        feeder: Signal,
     ) -> None:
         self.failure: Exception | None = None
         self.clock = clock
@@ -273,14 +279,13 @@ class _WorkerTasks:
         self._workers = workers
         self._handle = handle
         self._dead_letter = dead_letter
-        self._ready: deque[Task] = deque()
+        self._feeder = feeder
         self._more = Signal()
         self._ending = False
 
-    def put(self, tasks: list[Task]) -> None:
-        """Queue records for the workers."""
-        if tasks:
-            self._ready += tasks
+    def wake(self) -> None:
+        """Wake the idle workers if a record is ready."""
+        if self._workers.ready:
             self._more.notify()
 
     def end(self) -> None:
@@ -290,24 +295,19 @@ class _WorkerTasks:
 
     async def work(self, give_turn: Callable[[], Awaitable[None]]) -> None:
         """Run one worker's loop."""
-        membership = self._group.membership
+        group, workers, clock = self._group, self._workers, self.clock
         while not self._ending:
-            if not self._ready or not membership.may_read(self.clock()):
-                await self._more.wait(CHECK_S)
+            task = group.begin_task(workers, clock())
+            if task is None:
+                if workers.has_backlog and not workers.ready:
+                    self._feeder.notify()
+                await self._more.wait()
                 continue
-            task = self._ready.popleft()
-            if self._group.may_begin(task.claim):
-                task.claim.worker_begins(task.record.offset, self.clock())
-                try:
-                    done = await self._try(task)
-                finally:
-                    task.claim.worker_ends(task.record.offset, self.clock())
-                if not done:
-                    continue
-                self._group.handled(task.claim, task.record.offset)
-            following = self._workers.finished(task)
-            if following is not None:
-                self.put([following])
+            handled = False
+            try:
+                handled = await self._try(task)
+            finally:
+                group.end_task(workers, task, clock(), handled=handled)
             await give_turn()
 
     async def _try(self, task: Task) -> bool:
@@ -315,7 +315,7 @@ class _WorkerTasks:
         HANDLING.set((task.claim, task.record.offset))
         try:
             result = self._handle(task.record)
-            if inspect.isawaitable(result):
+            if result is not None and inspect.isawaitable(result):
                 await _uncancelled(result)
         except Exception as error:  # noqa: BLE001 - raised by `work`, or tried again
             if self._workers.failed(task, self.clock()):

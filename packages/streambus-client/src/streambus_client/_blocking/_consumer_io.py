@@ -7,13 +7,14 @@ last delivered positions.
 
 from __future__ import annotations
 
+import math
 import time
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
 from streambus_client._arguments import partitions_of
 from streambus_client._blocking._driver import Client
-from streambus_client._blocking._pending_fetch import FastFetch, Flight, readable
+from streambus_client._blocking._pending_fetch import FastFetch, Flight, Wakeup, readable
 from streambus_client._consumer.core import ConsumerCore, all_offsets
 from streambus_client._consumer.fast_fetch import FetchTemplate
 from streambus_client._network.connection import Arrival
@@ -223,25 +224,32 @@ class FetchingClient(Client):
                 self._fast_fetch(quick, clock(), timeout, fetcher.took)
                 if fetcher.has_records():
                     return True
-        left_s = deadline - clock()
+        now = clock()
         while True:
             self._check_open()
-            fetcher.raise_failure()
-            self._settle(deadline)
-            fetcher.raise_failure()
-            self._send_due()
-            if self._flights:
-                self._receive(self._wait_limit_s(left_s))
-                self._handle_overdue()
-            else:
-                self._idle(left_s)
+            self._fetch_once(now, deadline - now)
             if fetcher.has_records():
                 return True
-            left_s = deadline - clock()
-            if left_s <= 0:
+            now = clock()
+            if now >= deadline:
                 fetcher.raise_failure()
                 self._raise_unreachable()
                 return False
+
+    def _fetch_once(self, now: float, left_s: float, wakeup: Wakeup | None = None) -> None:
+        """Send the fetches that are due, and wait for the first bytes of any response."""
+        fetcher = self._core.fetcher
+        fetcher.raise_failure()
+        if self._core.needs_settling(now):
+            self._settle(now + left_s)
+            fetcher.raise_failure()
+        self._send_due()
+        if self._flights or wakeup is not None:
+            self._receive(self._wait_limit_s(left_s), wakeup)
+            if self._flights:
+                self._handle_overdue()
+        else:
+            self._idle(left_s)
 
     def _may_fast_fetch(self, quick: FastFetch, now: float) -> bool:
         """Whether a prepared request still equals the request of the general path."""
@@ -296,7 +304,7 @@ class FetchingClient(Client):
         if connection.core.broker is None:
             return None
         version = connection.core.version(ApiKey.FETCH)
-        template = FetchTemplate(fetcher.request([reader], now), version)
+        template = FetchTemplate(fetcher.lone_request(reader, now), version)
         response = plain_fetched(version)
         until = min(reader.place.settled_until(now), connection.renew_at)
         self._quick = FastFetch(
@@ -317,7 +325,8 @@ class FetchingClient(Client):
             left_s = min(left_s, due - now)
         for flight in self._flights.values():
             left_s = min(left_s, flight.looks.at - now)
-        return max(left_s, 0.0)
+        # Whole milliseconds let most receives reuse the socket's current timeout.
+        return math.ceil(left_s * 1000) / 1000 if left_s > 0 else 0.0
 
     def _handle_overdue(self) -> None:
         """Abandon overdue fetches whose partitions have moved to another broker."""
@@ -379,12 +388,12 @@ class FetchingClient(Client):
         self._flights[call.node_id] = flight
         return flight
 
-    def _receive(self, timeout_s: float) -> None:
+    def _receive(self, timeout_s: float, wakeup: Wakeup | None) -> None:
         """Receive once from each ready connection, waiting until one is ready."""
-        if len(self._flights) == 1:
+        if len(self._flights) == 1 and wakeup is None:
             ready = list(self._flights.values())
         else:
-            ready = readable(list(self._flights.values()), max(timeout_s, 0.0))
+            ready = readable(list(self._flights.values()), timeout_s, wakeup)
             timeout_s = 0.0
         for flight in ready:
             self._arrived(flight, partial(flight.connection.receive, timeout_s))

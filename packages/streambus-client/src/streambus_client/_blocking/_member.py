@@ -17,6 +17,7 @@ from streambus_client._admin.groups import committed_offsets
 from streambus_client._arguments import check_function
 from streambus_client._blocking._consumer_io import FetchingClient
 from streambus_client._blocking._heartbeats import Heartbeats
+from streambus_client._blocking._pending_fetch import Wakeup
 from streambus_client._blocking._worker_pool import WorkerThreads
 from streambus_client._callbacks import renotify_if_interrupted
 from streambus_client._consumer.core import names_of
@@ -158,7 +159,7 @@ class MemberClient(FetchingClient):
             return super()._poll(records_max, timeout)
         group = member.group
         take = partial(group.take, records_max)
-        return self._whole(lambda: self._next(member, take, timeout)) or []
+        return self._whole(partial(self._next, member, take, timeout)) or []
 
     def _batches(self, timeout: float | None) -> Iterator[RecordColumns]:
         if self._member is None:
@@ -200,7 +201,11 @@ class MemberClient(FetchingClient):
                 group.delivers = False
 
     def _next(
-        self, member: Heartbeats, take: Callable[[float], T | None], timeout: float | None
+        self,
+        member: Heartbeats,
+        take: Callable[[float], T | None],
+        timeout: float | None,
+        wakeup: Wakeup | None = None,
     ) -> T | None:
         """Finish the records in progress, and wait for more; None on timeout."""
         group, clock = member.group, time.monotonic
@@ -228,7 +233,8 @@ class MemberClient(FetchingClient):
                 return None
             polled = True
             if self._core.fetcher.readers and group.membership.may_read(now):
-                self._wait(left_s)
+                self._fetch_once(now, left_s, wakeup)
+                self._raise_unreachable()
             else:
                 member.wait(left_s)
 
@@ -317,13 +323,14 @@ class MemberClient(FetchingClient):
                 if dead_letters is not None:
                     dead_letter = stack.enter_context(open_sink(dead_letters)).dead_letter
                 workers = Workers(count, order, retry)
+                wakeup = stack.enter_context(contextlib.closing(Wakeup()))
                 threads = WorkerThreads(
-                    count, workers, member.group, self._lock, handle, dead_letter
+                    count, workers, member.group, self._lock, handle, dead_letter, wakeup.set
                 )
                 stack.callback(threads.end)
                 self._running = threads
                 threads.start()
-                self._feed(member, workers, threads)
+                self._feed(member, workers, threads, wakeup)
         finally:
             self._running, self._stopped = None, False
             with self._lock:
@@ -333,14 +340,17 @@ class MemberClient(FetchingClient):
         if threads.failure is not None:
             raise threads.failure
 
-    def _feed(self, member: Heartbeats, workers: Workers, threads: WorkerThreads) -> None:
+    def _feed(
+        self, member: Heartbeats, workers: Workers, threads: WorkerThreads, wakeup: Wakeup
+    ) -> None:
         """Give the workers records, until ``stop``, ``close`` or a failure."""
+        feed = partial(
+            self._next, member, partial(member.group.feed, workers), WORK_CHECK_S, wakeup
+        )
         while threads.failure is None and not self._stopped and not self._closing:
-            take = partial(member.group.take_for_workers, workers.room)
-            taken = self._whole(partial(self._next, member, take, WORK_CHECK_S))
-            threads.add(taken or ())
-            if not workers.room:
-                time.sleep(WORK_CHECK_S)
+            self._whole(feed)
+            with self._lock:
+                threads.wake()
 
     def _health(self) -> ConsumerHealth:
         member = self._member

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import select
+import socket
 import time
 from typing import TYPE_CHECKING
 
 from streambus_client._network.operations import LeaderCheckSchedule
+from streambus_client._network.sockets import SelfClosingSocket
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -40,10 +43,42 @@ class Flight:
         self.arrival = arrival
 
 
-def readable(flights: Sequence[Flight], timeout_s: float) -> list[Flight]:
+class Wakeup:
+    """Lets other threads end a wait in `readable`."""
+
+    def __init__(self) -> None:
+        self._receiver, self._sender = (
+            SelfClosingSocket(fileno=end.detach()) for end in socket.socketpair()
+        )
+        self._is_set = False
+        self.number = self._receiver.fileno()
+
+    def set(self) -> None:
+        """End the current wait, or else the next one."""
+        if not self._is_set:
+            self._is_set = True
+            with contextlib.suppress(OSError):  # closed by an interrupted `run`
+                self._sender.send(b"\0")
+
+    def clear(self) -> None:
+        """Consume the wakeup; call only when its socket is readable."""
+        self._receiver.recv(4096)
+        self._is_set = False
+
+    def close(self) -> None:
+        """Close the sockets."""
+        self._sender.close()
+        self._receiver.close()
+
+
+def readable(
+    flights: Sequence[Flight], timeout_s: float, wakeup: Wakeup | None = None
+) -> list[Flight]:
     """Wait for the first responses; return each readable or overdue flight once."""
     numbers = [flight.connection.socket.fileno() for flight in flights]  # -1: it was closed
-    ready = _wait_readable(numbers, timeout_s)
+    ready = _wait_readable(numbers if wakeup is None else [*numbers, wakeup.number], timeout_s)
+    if wakeup is not None and wakeup.number in ready:
+        wakeup.clear()
     now = time.monotonic()
     return [
         flight

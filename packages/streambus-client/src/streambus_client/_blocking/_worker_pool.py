@@ -2,24 +2,23 @@
 
 from __future__ import annotations
 
-import inspect
 import threading
 import time
 from queue import SimpleQueue
+from types import CoroutineType
 from typing import TYPE_CHECKING, Any
 
 from streambus_client._arguments import not_awaited
 from streambus_client._group.core import HANDLING
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable
 
-    from streambus_client._consumer.membership import Claim
     from streambus_client._group.core import GroupCore
     from streambus_client._group.workers import Task, Workers
     from streambus_client._types import Record
 
-_POLL_INTERVAL_S = 0.02
+_LOCK_RETRY_S = 0.0002
 
 
 class WorkerThreads:
@@ -32,6 +31,7 @@ class WorkerThreads:
         lock: guards ``workers`` and ``group``.
         handle: the program's function.
         dead_letter: stores a record whose retries are exhausted; None stops the run instead.
+        wake_feeder: makes the thread that called ``run`` take more records.
 
     Attributes:
         caller: the thread that called ``run``.
@@ -46,6 +46,7 @@ class WorkerThreads:
         lock: threading.RLock,
         handle: Callable[[Record], Any],
         dead_letter: Callable[[Task, BaseException], Any] | None,
+        wake_feeder: Callable[[], None],
     ) -> None:
         self.failure: BaseException | None = None
         self._workers = workers
@@ -55,7 +56,9 @@ class WorkerThreads:
         self._dead_letter = dead_letter
         self._ending = False
         self.caller = threading.current_thread()
-        self._ready: SimpleQueue[Task | None] = SimpleQueue()
+        self._wake_feeder = wake_feeder
+        self._idle_count = 0
+        self._wakeups: SimpleQueue[None] = SimpleQueue()
         self._threads = [
             threading.Thread(target=self._work, name=f"streambus-worker-{number}", daemon=True)
             for number in range(count)
@@ -66,18 +69,17 @@ class WorkerThreads:
         for thread in self._threads:
             thread.start()
 
-    def add(self, records: Iterable[tuple[Record, Claim]]) -> None:
-        """Give the workers new records and due retries."""
-        with self._lock:
-            ready = [*self._workers.add(records), *self._workers.due(time.monotonic())]
-        for task in ready:
-            self._ready.put(task)
+    def wake(self) -> None:
+        """Wake an idle worker if a record is ready; it wakes the next one. Call under the lock."""
+        if self._idle_count and self._workers.ready:
+            self._idle_count -= 1
+            self._wakeups.put(None)
 
     def end(self) -> None:
         """Start no further records, and wait for those in progress."""
         self._ending = True
         for _ in self._threads:
-            self._ready.put(None)
+            self._wakeups.put(None)
         for thread in self._threads:
             if thread.ident is not None:
                 thread.join()
@@ -87,34 +89,32 @@ class WorkerThreads:
         return threading.current_thread() in (self.caller, *self._threads)
 
     def _work(self) -> None:
-        while (task := self._ready.get()) is not None:
-            following = self._do(task)
-            if following is not None:
-                self._ready.put(following)
-
-    def _do(self, task: Task) -> Task | None:
-        """Handle a record; return the next record with the same ordering key."""
-        group, lock, claim = self._group, self._lock, task.claim
-        while not group.membership.may_read(time.monotonic()) and not self._ending:
-            time.sleep(_POLL_INTERVAL_S)  # disconnected: the partition may have been reassigned
-        with lock:
-            if self._ending:
-                return None
-            if not group.may_begin(claim):
-                return self._workers.finished(task)
-            claim.worker_begins(task.record.offset, time.monotonic())
-        done = False
-        try:
-            done = self._try(task)
-        finally:
-            with lock:  # one step: a partition with no busy worker may be released at once
-                if done:
-                    group.handled(claim, task.record.offset)
-                claim.worker_ends(task.record.offset, time.monotonic())
-        if not done:
-            return None
-        with lock:
-            return self._workers.finished(task)
+        group, workers, lock = self._group, self._workers, self._lock
+        task, handled = None, False
+        while True:
+            # A thread that blocks on the lock gets it without the GIL. That starts a lock convoy,
+            # with a thread switch for each record.
+            while not lock.acquire(False):
+                time.sleep(_LOCK_RETRY_S)
+            try:
+                now = time.monotonic()
+                if task is not None:
+                    group.end_task(workers, task, now, handled=handled)
+                if self._ending:
+                    return
+                task = group.begin_task(workers, now)
+                if task is None:
+                    self._idle_count += 1
+                elif self._idle_count:
+                    self.wake()
+            finally:
+                lock.release()
+            if task is not None:
+                handled = self._try(task)
+                continue
+            if workers.has_backlog and not workers.ready:
+                self._wake_feeder()
+            self._wakeups.get()
 
     def _try(self, task: Task) -> bool:
         """Run the handler on a record; return whether the record is finished."""
@@ -126,7 +126,7 @@ class WorkerThreads:
                 if isinstance(error, Exception) and self._workers.failed(task, time.monotonic()):
                     return False
             return self._give_up(task, error)
-        if inspect.iscoroutine(result):  # such as a lambda around an async function
+        if type(result) is CoroutineType:  # such as from a lambda around an async function
             result.close()
             self.failure = self.failure or not_awaited("handler")
             return False
@@ -136,7 +136,7 @@ class WorkerThreads:
         if self._dead_letter is not None and isinstance(error, Exception):
             try:
                 self._dead_letter(task, error)
-            except Exception as pending_dead_letters:  # noqa: BLE001 - raised by `run`
+            except BaseException as pending_dead_letters:  # noqa: BLE001 - raised by `run`
                 error = pending_dead_letters
             else:
                 return True

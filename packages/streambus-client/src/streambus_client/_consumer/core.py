@@ -196,7 +196,9 @@ class ConsumerCore:
         """Refresh the leaders of these calls' partitions from brokers that are not overdue."""
         session = self.session
         addresses = [session.cluster.brokers.get(call.node_id) for call in calls]
-        topics = sorted({reader.where.topic for call in calls for reader, _ in call.readers})
+        topics = sorted(
+            {reader.where.topic for call in calls for reader in call.session.readers.values()}
+        )
         silent = [address for address in addresses if address is not None]
         yield from refresh_leaders(session, silent, topics)
 

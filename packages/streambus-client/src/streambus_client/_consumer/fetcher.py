@@ -4,8 +4,9 @@ Rules:
     1. Pure, and not thread-safe.
     2. A partition's *position* is the offset of the caller's next record. Its *fetch offset* is
        where the next request starts. The fetched batches lie between them.
-    3. A seek, a new assignment, or a reset begins a new *generation* of the partition: responses to
-       requests of an older one are dropped.
+    3. A partition is *routed* to the fetch session of one broker, and costs nothing while it is
+       idle. A seek, a pause or an error takes it out; a seek drops its results in flight. All
+       routes are checked only when the metadata changes or a backoff ends.
     4. A broker responds to a fetch within ``fetch_wait_ms``. An overdue broker may be paused or
        partitioned. The consumer asks other brokers for the leader, and abandons the fetch if the
        leader has changed (``has_moved``). Otherwise it keeps waiting for the response.
@@ -18,11 +19,12 @@ Rules:
 
 from __future__ import annotations
 
-from collections import deque
+import math
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from streambus_client._consumer.fetch_buffer import CONTROL, FetchBuffer
+from streambus_client._consumer.fetch_session import FetchSession
 from streambus_client._consumer.partition_reader import PartitionReader
 from streambus_client._consumer.read_replica import ReadReplica
 from streambus_client._network.metadata import NO_NODE, OUTDATED_CODES
@@ -43,13 +45,13 @@ from streambus_protocol import (
     FetchPartition,
     FetchRequest,
     FetchResponse,
-    iterate_batches,
+    read_batch_header,
     read_lone_record,
 )
 from streambus_protocol.errors import BatchError
 
 if TYPE_CHECKING:
-    from collections.abc import Container, Iterable
+    from collections.abc import Callable, Container, Iterable
 
     from streambus_client._backoff import Backoff
     from streambus_client._network.operations import Session
@@ -58,17 +60,19 @@ if TYPE_CHECKING:
 
 REMINDER_S = 60.0
 """How often a missing topic is reported to a caller that reads other topics."""
+WITHHELD_WAIT_MS = 20
+"""The longest fetch wait while a partition is withheld: it can rejoin only with the next fetch."""
 
 _new_tuple = tuple.__new__
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class FetchCall:
-    """A fetch request to one broker, with its partitions and their generations."""
+    """A fetch request to one broker, and its session."""
 
     node_id: int
     request: FetchRequest
-    readers: tuple[tuple[PartitionReader, int], ...]
+    session: FetchSession[PartitionReader]
 
 
 class TopicFailure:
@@ -101,6 +105,10 @@ class Fetcher(FetchBuffer):
         self._options = options
         self.overdue_s = options.fetch_wait_ms / 1000 + OVERDUE_S  # measured from the send
         self._busy: dict[int, FetchCall] = {}  # the latest fetch, by broker
+        self._sessions: dict[int, list[FetchSession[PartitionReader]]] = {}  # the last used first
+        self._routed_changes = -1  # `ClusterView.changes` when all routes were last checked
+        self._routed_until = math.inf
+        self._withheld: dict[PartitionReader, None] = {}
         self._node_blocked_until: dict[int, float] = {}
         self._node_backoffs: dict[int, Backoff] = {}
         self._failures: dict[str, TopicFailure] = {}
@@ -116,12 +124,13 @@ class Fetcher(FetchBuffer):
         self.changes += 1
         wanted = dict.fromkeys(partitions)
         for gone in [where for where in self._readers if where not in wanted]:
-            self._readers.pop(gone)._drop()
+            self._withheld.pop(self._readers[gone], None)
+            self._readers[gone].close()
+            del self._readers[gone]
         for where in wanted:
             if where not in self._readers:
                 backoff, place = self._session.backoff(), ReadReplica(self._session.slow_backoff())
-                self._readers[where] = PartitionReader(where, start, backoff, place)
-        self._turn = deque(self._readers.values())
+                self._readers[where] = PartitionReader(where, start, backoff, place, self.lists)
         if self.in_group:
             for topic in self._failures.keys() - {where.topic for where in wanted}:
                 self.topic_is_well(topic)
@@ -147,15 +156,34 @@ class Fetcher(FetchBuffer):
         """Rewind to the last delivered positions after an interrupted call."""
         for reader, position in reversed(self.undo):
             reader.position = position
-        self._open = None
         self._busy.clear()
-        self._turn = deque(self._readers.values())
-        for reader in self._turn:
+        self._end_sessions()
+        for reader in self._readers.values():
             if reader.start is None:
                 reader.go_back(reader.position)
             else:
                 reader.begin_at(reader.start)
+        self.lists.ready_bytes = 0
         self.changes += 1
+
+    def withhold(self, reader: PartitionReader, buffers_max: int) -> None:
+        """Neither fetch nor deliver a partition until `release`.
+
+        To bound memory, only the ``buffers_max`` partitions withheld last keep their batches.
+        """
+        self._withheld[reader] = None
+        reader.withhold(withheld=True)
+        if len(self._withheld) > buffers_max:
+            older = list(self._withheld)[-buffers_max - 1]
+            if older.batches or older.open:
+                older.go_back(older.position)
+
+    def release(self, has_room: Callable[[TopicPartition], object]) -> bool:
+        """Resume the withheld partitions that have room; return whether any others remain."""
+        for reader in [each for each in self._withheld if has_room(each.where)]:
+            reader.withhold(withheld=False)
+            del self._withheld[reader]
+        return bool(self._withheld)
 
     def positions(self) -> dict[TopicPartition, int]:
         """For each partition whose start is known the offset of the caller's next record."""
@@ -204,36 +232,66 @@ class Fetcher(FetchBuffer):
                 them.
         """
         calls = [] if calls is None else calls
-        wanted: dict[int, list[PartitionReader]] = {}
-        held = 0
-        for reader in self._turn:
-            if not reader.paused:
-                held += reader.buffered_bytes
-        if held >= max(self._options.prefetch_bytes_max, 1):
+        lists = self.lists
+        if lists.ready and lists.ready_bytes >= max(self._options.prefetch_bytes_max, 1):
             return calls
-        for reader in self._turn:
-            if not self._requestable(reader, now):
-                continue
-            node = self.node_for(reader, now)
-            if node is None or node in self._busy or self._node_blocked_until.get(node, 0.0) > now:
-                continue
-            readers = wanted.setdefault(node, [])
-            if readers and (
-                readers[0].place.keeps_to_leader(now) != reader.place.keeps_to_leader(now)
-            ):
-                continue  # a request has one rack setting; this partition goes first next
-            readers.append(reader)
-        self._turn.rotate(-1)
         try:
-            for node, readers in wanted.items():
-                calls.append(self._call(node, readers, now))
-        except BaseException:  # raised by a signal handler: these will never be sent
-            for node, readers in wanted.items():
-                self._busy.pop(node, None)
-                for reader in readers:
-                    reader.under_way = False
+            changes = self._session.cluster.changes
+            if changes != self._routed_changes or now >= self._routed_until:
+                lists.unrouted = dict.fromkeys(self._readers.values())
+                self._routed_changes, self._routed_until = changes, math.inf
+            if lists.unrouted:
+                for reader in list(lists.unrouted):
+                    self._route(reader, now)
+            for node, sessions in self._sessions.items():
+                if node in self._busy or self._node_blocked_until.get(node, 0.0) > now:
+                    continue
+                if len(sessions) > 1 and sessions[1].readers:
+                    sessions.reverse()  # a connection has one session, so the two take turns
+                    sessions[0].epoch = 0
+                if sessions[0].readers:
+                    calls.append(self._call(sessions[0]))
+        except BaseException:  # raised by a signal handler
+            self._end_sessions()
             raise
         return calls
+
+    def _route(self, reader: PartitionReader, now: float) -> None:
+        """Put a partition into the session that should fetch it now, if there is one."""
+        if reader.start is not None or not reader.active:
+            if reader.session is not None and reader.session.node_id in self._busy:
+                return  # a paused partition keeps the result that is in flight
+            reader.leave_session()
+        elif reader.blocked_until > now:
+            self._routed_until = min(self._routed_until, reader.blocked_until)
+        elif (node := self.node_for(reader, now)) is not None:
+            self._routed_until = min(self._routed_until, reader.place.settled_until(now))
+            self._join(reader, node, self._rack_for(reader, now))
+        del self.lists.unrouted[reader]
+
+    def _join(
+        self, reader: PartitionReader, node: int, rack: str | None
+    ) -> FetchSession[PartitionReader]:
+        sessions = self._sessions.setdefault(node, [])
+        for session in sessions:
+            if session.rack == rack:
+                break
+        else:
+            session = FetchSession(node, rack)
+            sessions.append(session)
+        if reader.session is not session:
+            reader.leave_session()
+            reader.session, reader.slot = session, session.add(reader)
+        return session
+
+    def _end_sessions(self) -> None:
+        """Discard all sessions, whose state an interruption has left unknown."""
+        for reader in self._readers.values():
+            reader.leave_session()
+        self._sessions.clear()
+
+    def _rack_for(self, reader: PartitionReader, now: float) -> str | None:
+        return None if reader.place.keeps_to_leader(now) else self._options.client_rack
 
     def node_for(self, reader: PartitionReader, now: float) -> int | None:
         """The broker to fetch this partition from; None if its leader is unknown."""
@@ -258,34 +316,34 @@ class Fetcher(FetchBuffer):
 
     def has_moved(self, call: FetchCall, now: float) -> bool:
         """Whether any partition of a call must now be fetched from another broker."""
-        if call.node_id not in self._session.cluster.brokers:
+        readers = call.session.readers.values()
+        if call.node_id not in self._session.cluster.brokers or not readers:
             return True
-        return any(
-            self.node_for(reader, now) not in (call.node_id, None)
-            for reader, generation in call.readers
-            if reader.generation == generation
-        )
+        return any(self.node_for(reader, now) not in (call.node_id, None) for reader in readers)
 
     def lone_reader(self) -> PartitionReader | None:
         """The only assigned partition, if it can be fetched immediately; otherwise None."""
-        if len(self._turn) != 1 or not self._no_backoff or self._busy or self._open is not None:
+        if len(self._readers) != 1 or not self._no_backoff or self._busy or self.lists.ready:
             return None
-        reader = self._turn[0]
-        if reader.start is not None or reader.paused or reader.under_way or reader.batches:
-            return None
-        return reader
+        [reader] = self._readers.values()
+        return reader if reader.start is None and reader.active else None
 
     def is_at_the_end(self) -> bool:
         """Whether one partition is assigned, and its last response reached the high watermark."""
-        turn = self._turn
-        return len(turn) == 1 and turn[0].fetch_offset >= turn[0].high_watermark >= 0
+        if len(self._readers) != 1:
+            return False
+        [reader] = self._readers.values()
+        return reader.fetch_offset >= reader.high_watermark >= 0
 
     def began(self, reader: PartitionReader, node: int, now: float) -> FetchCall:
-        """Record that a single-partition fetch is in flight."""
-        return self._call(node, [reader], now)
+        """Record that a `lone_request` is in flight."""
+        session = self._join(reader, node, self._rack_for(reader, now))
+        session.epoch = 0
+        return self._call(session)
 
     def took(self, reader: PartitionReader, high_watermark: int, batches: bytes) -> None:
-        """Process the response for a single partition."""
+        """Process the response to a `lone_request`."""
+        reader.leave_session()
         if reader.leader_epoch < 0:
             reader.leader_epoch = self.leader_epoch(reader.where)
         reader.high_watermark = high_watermark
@@ -301,6 +359,8 @@ class Fetcher(FetchBuffer):
             self.took(reader, high_watermark, batches)
             return None
         offset, timestamp_ms, key, value = record
+        if reader.session is not None:
+            reader.leave_session()
         if reader.leader_epoch < 0:
             reader.leader_epoch = self.leader_epoch(reader.where)
         reader.high_watermark = high_watermark
@@ -321,45 +381,29 @@ class Fetcher(FetchBuffer):
         self._no_backoff = due is None
         return due
 
-    def _requestable(self, reader: PartitionReader, now: float) -> bool:
-        return (
-            reader.start is None
-            and not reader.paused
-            and not reader.under_way
-            and reader.blocked_until <= now
-        )
-
-    def request(self, readers: list[PartitionReader], now: float) -> FetchRequest:
-        """Build a request for these partitions at their fetch offsets."""
+    def lone_request(self, reader: PartitionReader, now: float) -> FetchRequest:
+        """Build a request for one partition, outside its session."""
         options = self._options
-        rack = options.client_rack
-        if rack is not None and readers[0].place.keeps_to_leader(now):
-            rack = None
-        requested = tuple(
-            FetchPartition(
-                reader.where.topic,
-                reader.where.partition,
-                reader.fetch_offset,
-                self.leader_epoch(reader.where),
-                options.partition_bytes_max,
-            )
-            for reader in readers
-        )
         return FetchRequest(
             options.fetch_wait_ms,
             options.fetch_bytes_min,
             options.fetch_bytes_max,
-            requested,
-            rack,
+            (self._describe(reader),),
+            self._rack_for(reader, now),
             options.committed,
         )
 
-    def _call(self, node: int, readers: list[PartitionReader], now: float) -> FetchCall:
-        request = self.request(readers, now)
-        requested = tuple((reader, reader.generation) for reader in readers)
-        call = self._busy[node] = FetchCall(node, request, requested)
-        for reader in readers:
-            reader.under_way = True
+    def _describe(self, reader: PartitionReader) -> FetchPartition:
+        reader.requested_epoch = epoch = self.leader_epoch(reader.where)
+        bytes_max = self._options.partition_bytes_max
+        return FetchPartition(*reader.where, reader.fetch_offset, epoch, bytes_max)
+
+    def _call(self, session: FetchSession[PartitionReader]) -> FetchCall:
+        wait_ms = self._options.fetch_wait_ms
+        if self._withheld:
+            wait_ms = min(wait_ms, WITHHELD_WAIT_MS)
+        request = session.request(self._options, wait_ms, self._describe)
+        call = self._busy[session.node_id] = FetchCall(session.node_id, request, session)
         return call
 
     def lost(self, known: Container[int]) -> list[FetchCall]:
@@ -376,38 +420,47 @@ class Fetcher(FetchBuffer):
         if response.throttle_ms:  # over the user's quota: the broker says how long to wait
             self._node_blocked_until[call.node_id] = now + response.throttle_ms / 1000
             self._no_backoff = False
-        if len(response.partitions) != len(call.readers):
+        session = call.session
+        slots = call.request.slots if response.session_epoch < 0 else response.slots
+        if len(response.partitions) != len(slots):
             violation = ProtocolViolationError(
                 "a fetch response does not match the requested partitions"
             )
             self.failed(call, violation, now)
             return
-        rows = zip(call.readers, call.request.partitions, response.partitions, strict=True)
-        for (reader, generation), requested, result in rows:
-            if reader.generation != generation:
+        session.epoch = max(response.session_epoch, 0)
+        for slot, result in zip(slots, response.partitions, strict=True):
+            reader = session.readers.get(slot)
+            if reader is None:
                 continue
-            reader.under_way = False
-            is_fenced = result.error == ErrorCode.FENCED_LEADER_EPOCH
-            if is_fenced and self._validate(reader, result.next_offset, now):
+            if result.error:
+                self._partition_failed(reader, call.node_id, result, now)
                 continue
-            if result.error != ErrorCode.NONE:
-                if reader.place.replica == call.node_id:
-                    self._leave(reader, result.error, now)
-                else:
-                    self._refused(reader, result, now)
-                continue
-            reader.leader_epoch = requested.leader_epoch
+            reader.leader_epoch = reader.requested_epoch
+            reader.high_watermark = result.high_watermark
             reader.backoff.succeeded()
             reader.place.served()
-            reader.high_watermark = result.high_watermark
-            if result.preferred_read_replica not in (NO_NODE, call.node_id):
-                self._send_on(reader, result.preferred_read_replica, now)
-            if result.batches:
+            if result.batches or result.next_offset >= 0:
                 self._keep(reader, result.batches)
-            if result.next_offset > reader.fetch_offset:  # the response is incomplete
-                reader.fetch_offset = result.next_offset
-                if not reader.batches and (self._open is None or self._open[0] is not reader):
-                    reader.position = result.next_offset
+                if result.next_offset > reader.fetch_offset:  # the broker has omitted records
+                    reader.skip_to(result.next_offset)
+                session.moved[slot] = reader.fetch_offset
+            if result.preferred_read_replica != NO_NODE:
+                reader.leave_session()
+                if result.preferred_read_replica != call.node_id:
+                    self._send_on(reader, result.preferred_read_replica, now)
+
+    def _partition_failed(
+        self, reader: PartitionReader, node: int, result: FetchedPartition, now: float
+    ) -> None:
+        reader.leave_session()
+        is_fenced = result.error == ErrorCode.FENCED_LEADER_EPOCH
+        if is_fenced and self._validate(reader, result.next_offset, now):
+            return
+        if reader.place.replica == node:
+            self._leave(reader, result.error, now)
+        else:
+            self._refused(reader, result, now)
 
     def failed(self, call: FetchCall, error: ClientError, now: float) -> None:
         """Handle a failed request: its partitions are fetched again after a backoff."""
@@ -416,10 +469,9 @@ class Fetcher(FetchBuffer):
         self._node_blocked_until[call.node_id] = now + backoff.next_wait_s()
         self._session.waits.note(f"records of broker {call.node_id}", error)
         self._no_backoff = False
-        for reader, generation in call.readers:
-            if reader.generation != generation:
-                continue
-            reader.under_way = False
+        call.session.epoch = 0
+        for reader in list(call.session.readers.values()):
+            reader.leave_session()
             if reader.place.replica == call.node_id:
                 self._leave(reader, ErrorCode.NONE, now)  # the leader may be healthy
             else:
@@ -442,7 +494,8 @@ class Fetcher(FetchBuffer):
             self._session.waits.note(f"topic {topic!r}", error)
             readers = [reader for reader in self._readers.values() if reader.where.topic == topic]
             for reader in readers:
-                reader.blocked_until = failure.until
+                if reader.start is not None or self._session.cluster.leader(reader.where) is None:
+                    reader.blocked_until = failure.until
             if self.in_group and isinstance(error, TopicNotFoundError | PartitionNotFoundError):
                 continue
             if not error.retriable and (
@@ -493,16 +546,18 @@ class Fetcher(FetchBuffer):
             cluster.mark_stale(reader.where.topic)
 
     def _keep(self, reader: PartitionReader, data: bytes) -> None:
+        view, start, end = memoryview(data), 0, len(data)
         try:
-            for header, view in iterate_batches(data):
-                if header.next_offset <= reader.fetch_offset:
-                    continue
-                reader.fetch_offset = header.next_offset
-                if header.flags & CONTROL and not reader.batches and self._open is None:
-                    reader.position = header.next_offset  # no earlier record is buffered
-                    continue
-                reader.batches.append(view)
-                reader.buffered_bytes += len(view)
+            while start < end:
+                header = read_batch_header(data, start)
+                stop, next_offset = start + header.length, header.next_offset
+                if next_offset > reader.fetch_offset:
+                    if header.flags & CONTROL and not reader.batches:
+                        reader.skip_to(next_offset)
+                    else:
+                        reader.fetch_offset = next_offset
+                        reader.keep(header, view[start:stop])
+                start = stop
         except BatchError as error:
             self._failure = ProtocolViolationError(f"{reader.where}: {error}")
             self._failure.__cause__ = error
@@ -519,7 +574,7 @@ class Fetcher(FetchBuffer):
             return True
         self._no_backoff = False
         reader.blocked_until = now + reader.backoff.next_wait_s()
-        if reader.batches or (self._open is not None and self._open[0] is reader):
+        if reader.batches or reader.open:
             return True  # the caller takes the fetched records first
         loss = f"the log has lost its records from offset {lost_from} on"
         cluster.changes += 1

@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import math
 from enum import Enum
+from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING
 
@@ -57,6 +58,10 @@ class Stage(Enum):
     ASKED_BACK = "asked back"
 
 
+READ = Stage.READ
+"""For checks per record: looking up a member of an enum is slow."""
+
+
 class Claim:
     """A partition that belongs to this member.
 
@@ -90,7 +95,9 @@ class Claim:
         "working",
     )
 
-    def __init__(self, reported: GroupClaim, now: float) -> None:
+    def __init__(
+        self, reported: GroupClaim, now: float, touched: dict[TopicPartition, None]
+    ) -> None:
         self.where = TopicPartition(reported.topic, reported.partition)
         self.epoch = reported.epoch
         self.begins = reported.offset
@@ -98,12 +105,17 @@ class Claim:
         self.stage = Stage.GAINED
         self.awaits_seek = False
         finished = tuple((start, stop) for start, stop in reported.finished)
-        self.progress = Progress(max(reported.offset, UNKNOWN), finished)
+        touch = partial(dict.setdefault, touched, self.where)
+        self.progress = Progress(max(reported.offset, UNKNOWN), finished, touch)
         self.working = 0
         self.taken_from = UNKNOWN
         self.moved_s = now
         self.with_workers: dict[int, float] = {}
         self.handled: set[int] = set()
+
+    def is_idle(self) -> bool:
+        """Whether every delivered record is finished, and none is in progress."""
+        return not (self.working or self.handled or self.progress.done_to < self.progress.handed_to)
 
     def begun(self, now: float) -> None:
         """Note that processing of a record, or a run of records, has started."""
@@ -184,6 +196,10 @@ class Membership:
         self._interval_ms = FIRST_INTERVAL_MS
         self._hurries = True  # the next heartbeat asks for an immediate response
         self._sequence = 0
+        self._touched: dict[TopicPartition, None] = {}  # see `active`
+        self._listed_changes = -1  # `changes` when the next two were built
+        self._held: tuple[int, ...] = ()
+        self._returning: tuple[int, ...] = ()
         self._leaves = False
         self._returned: set[int] = set()
         self.lost: list[Claim] = []
@@ -204,11 +220,10 @@ class Membership:
         """
         self._give_up_stalled(now)
         self._sequence += 1
-        stages: dict[Stage, list[int]] = {stage: [] for stage in Stage}
-        for claim in self.claims.values():
-            stages[claim.stage].append(claim.epoch)
+        if self._listed_changes != self.changes:
+            self._list_claims()
         wait_ms = self._interval_ms
-        if self._hurries or stages[Stage.ASKED_BACK] or self._returned:
+        if self._hurries or self._returning or self._returned:
             wait_ms = min(wait_ms, URGENT_INTERVAL_MS)
         elif self._maybe_unmatched != self.unmatched:
             wait_ms = min(wait_ms, SUSPECT_MS)
@@ -223,14 +238,20 @@ class Membership:
             client_id=self._client_id,
             rack=self._rack,
             topics=self.topics,
-            held=(*stages[Stage.GAINED], *stages[Stage.READ]),
-            returning=tuple(stages[Stage.ASKED_BACK]),
+            held=self._held,
+            returning=self._returning,
             returned=tuple(self._returned),
             takes_more=not self.stalled(now),
             busy_ms=int(self.busy_s(now) * 1000),
             wait_max_ms=wait_ms,
             busy_at=self._busy_at() if self.busy_s(now) >= BUSY_REPORTED_S else (),
         )
+
+    def _list_claims(self) -> None:
+        claims = self.claims.values()
+        self._held = tuple(each.epoch for each in claims if each.stage is not Stage.ASKED_BACK)
+        self._returning = tuple(each.epoch for each in claims if each.stage is Stage.ASKED_BACK)
+        self._listed_changes = self.changes
 
     def answered(
         self, request: GroupHeartbeatRequest, response: GroupHeartbeatResponse, sent: float
@@ -246,13 +267,17 @@ class Membership:
         self._returned.difference_update(request.returned)
         self._note_unmatched(response.unmatched, sent)
         self.matched.update(topic for topic in request.topics if topic not in response.unmatched)
+        if response.taken or response.gained or response.asked_back:
+            self._reassign(response, sent)
+
+    def _reassign(self, response: GroupHeartbeatResponse, sent: float) -> None:
         known = {claim.epoch: claim for claim in self.claims.values()}
         for epoch in response.taken:
             if epoch in known:
                 self._lose(known.pop(epoch))
         for reported in response.gained:
             if reported.epoch not in known and reported.epoch not in self._returned:
-                claim = Claim(reported, sent)
+                claim = Claim(reported, sent, self._touched)
                 if claim.where in self.claims:  # revoked and reassigned to this member
                     self._lose(self.claims[claim.where])
                 self.claims[claim.where] = claim
@@ -319,11 +344,15 @@ class Membership:
     def reads(self, where: TopicPartition) -> Claim | None:
         """The claim whose records may be delivered; None if there is none."""
         claim = self.claims.get(where)
-        return claim if claim is not None and claim.stage is Stage.READ else None
+        return claim if claim is not None and claim.stage is READ else None
 
     def owns(self, claim: Claim) -> bool:
         """Whether this member may still commit for a claim, even one that is being revoked."""
         return self.claims.get(claim.where) is claim
+
+    def active(self) -> list[Claim]:
+        """The claims that may have unfinished records or uncommitted progress."""
+        return list(filter(None, map(self.claims.get, self._touched)))
 
     def gained(self) -> list[Claim]:
         """Newly assigned partitions; the program has them once their stage is ``READ``."""
@@ -370,14 +399,14 @@ class Membership:
         """How long the program, or its slowest worker, has spent on one record; 0 if idle."""
         if slowest := self._slowest_worker():
             return max(now - slowest[0], 0.0)
-        is_busy = self._stalled_at or any(claim.working for claim in self.claims.values())
+        is_busy = self._stalled_at or any(claim.working for claim in self.active())
         return max(now - self._requested_s, 0.0) if is_busy else 0.0
 
     def _busy_at(self) -> tuple[BusyRange, ...]:
         """The records in progress; with workers, only the oldest."""
         if slowest := self._slowest_worker():
             return (slowest[1],)
-        working = [claim for claim in self.claims.values() if claim.working]
+        working = [claim for claim in self.active() if claim.working]
         if not working:
             return self._stalled_at
         return tuple(
@@ -388,7 +417,7 @@ class Membership:
         """The oldest record that a worker is processing, with its start time."""
         oldest = (
             (began_s, BusyRange(*claim.where, offset, offset + 1))
-            for claim in self.claims.values()
+            for claim in self.active()
             for offset, began_s in islice(claim.with_workers.items(), 1)
         )
         return min(oldest, default=None)
@@ -401,7 +430,7 @@ class Membership:
         stalled, timeout_s = self.stalled(now), self._handler_timeout_s
         if stalled:
             self._stalled_at = self._busy_at()
-        for claim in list(self.claims.values()):
+        for claim in list(self.claims.values()) if stalled else self.active():
             stuck = self.parallel and claim.working and now - claim.moved_s >= timeout_s
             if stuck or stalled:
                 self._lose(claim)
@@ -411,8 +440,16 @@ class Membership:
 
     def commits(self, only: Iterable[Claim] | None = None) -> list[tuple[Claim, Committable]]:
         """The uncommitted progress of these claims, or of all claims."""
-        claims = self.claims.values() if only is None else only
-        return [(claim, ready) for claim in claims if (ready := claim.progress.committable())]
+        if only is not None:
+            return [(claim, ready) for claim in only if (ready := claim.progress.committable())]
+        found = []
+        for where in list(self._touched):
+            claim = self.claims.get(where)
+            if claim is not None and (ready := claim.progress.committable()):
+                found.append((claim, ready))
+            elif claim is None or claim.is_idle():
+                self._touched.pop(where, None)
+        return found
 
 
 def claim_offset(claim: Claim, ready: Committable, leader_epoch: int) -> ClaimOffset:

@@ -2,14 +2,36 @@
 
 from __future__ import annotations
 
-from collections import deque
+from collections import OrderedDict, deque
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from streambus_client._backoff import Backoff
+    from streambus_client._consumer.fetch_session import FetchSession
+    from streambus_client._consumer.open_batch import OpenBatch
     from streambus_client._consumer.read_replica import ReadReplica
     from streambus_client._options import Start
     from streambus_client._types import TopicPartition
+    from streambus_protocol import BatchHeader
+
+
+class Worklists:
+    """The readers that need attention. Readers enlist themselves, so idle ones cost nothing.
+
+    Attributes:
+        ready: readers with records to deliver, in the order of their turns.
+        ready_bytes: the size of their unopened batches.
+        unrouted: readers that may have to join or leave a fetch session.
+        advanced: readers whose position has changed, for a group's progress.
+    """
+
+    __slots__ = ("advanced", "ready", "ready_bytes", "unrouted")
+
+    def __init__(self) -> None:
+        self.ready: OrderedDict[PartitionReader, None] = OrderedDict()
+        self.ready_bytes = 0
+        self.unrouted: dict[PartitionReader, None] = {}
+        self.advanced: dict[PartitionReader, None] = {}
 
 
 class PartitionReader:
@@ -20,8 +42,13 @@ class PartitionReader:
         position: offset of the next record for the caller.
         fetch_offset: the offset at which the next request starts.
         leader_epoch: the epoch in which a broker last accepted the fetch offset; -1 for none.
-        generation: see rule 3 of ``_consumer.fetcher``.
-        paused: whether fetching and delivery are suspended.
+        requested_epoch: the leader epoch that its fetch session names.
+        generation: counts seeks and resets.
+        active: whether it is fetched and delivered: neither paused nor withheld.
+        batches: the fetched batches that are not decoded yet.
+        open: the batch that is partly delivered, if any.
+        session: the fetch session that has the partition, if any.
+        slot: its number in that session.
         high_watermark: offset after the last readable record, as last reported; -1 if unknown.
         blocked_until: the earliest time to fetch again after a failure, in seconds.
         place: the replica to fetch from.
@@ -31,6 +58,10 @@ class PartitionReader:
     """
 
     __slots__ = (
+        "_lists",
+        "_paused",
+        "_withheld",
+        "active",
         "backoff",
         "batches",
         "blocked_until",
@@ -39,35 +70,71 @@ class PartitionReader:
         "generation",
         "high_watermark",
         "leader_epoch",
-        "paused",
+        "open",
         "place",
         "position",
+        "requested_epoch",
+        "session",
+        "slot",
         "start",
         "suspected",
         "topic_id",
-        "under_way",
         "where",
     )
 
     def __init__(
-        self, where: TopicPartition, start: Start, backoff: Backoff, place: ReadReplica
+        self,
+        where: TopicPartition,
+        start: Start,
+        backoff: Backoff,
+        place: ReadReplica,
+        lists: Worklists,
     ) -> None:
+        self._lists = lists
         self.where = where
         self.start: Start | None = start
         self.position = -1
         self.fetch_offset = -1
         self.generation = 0
-        self.leader_epoch = -1
-        self.paused = False
+        self.leader_epoch = self.requested_epoch = -1
+        self._paused = self._withheld = False
+        self.active = True
         self.high_watermark = -1
         self.blocked_until = 0.0
-        self.under_way = False
+        self.session: FetchSession[PartitionReader] | None = None
+        self.slot = 0
         self.buffered_bytes = 0
-        self.batches: deque[memoryview] = deque()
+        self.batches: deque[tuple[BatchHeader, bytes | memoryview]] = deque()
+        self.open: OpenBatch | None = None
         self.backoff = backoff
         self.place = place
         self.topic_id = b""
         self.suspected = -1
+
+    @property
+    def paused(self) -> bool:
+        """Whether the program has suspended fetching and delivery."""
+        return self._paused
+
+    @paused.setter
+    def paused(self, paused: bool) -> None:
+        self._paused = paused
+        self._update_active()
+
+    def withhold(self, *, withheld: bool) -> None:
+        """Suspend or resume the partition for flow control, independently of `paused`."""
+        self._withheld = withheld
+        self._update_active()
+
+    def _update_active(self) -> None:
+        lists, active = self._lists, not (self._paused or self._withheld)
+        lists.ready_bytes += (active - self.active) * self.buffered_bytes
+        self.active = active
+        lists.unrouted[self] = lists.advanced[self] = None
+        if active and (self.batches or self.open):
+            lists.ready[self] = None
+        else:
+            lists.ready.pop(self, None)
 
     def begin(self, offset: int) -> None:
         """Continue reading from ``offset``; prefetched batches are dropped."""
@@ -86,17 +153,51 @@ class PartitionReader:
         self._drop()
         self.start = start
 
+    def keep(self, header: BatchHeader, batch: bytes | memoryview) -> None:
+        """Buffer a fetched batch."""
+        self.batches.append((header, batch))
+        self.buffered_bytes += header.length
+        if self.active:
+            self._lists.ready_bytes += header.length
+            self._lists.ready[self] = None
+
+    def skip_to(self, offset: int) -> None:
+        """Move the fetch offset past offsets that have no records."""
+        self.fetch_offset = offset
+        if not self.batches and self.open is None:
+            self.passed(offset)
+
     def passed(self, offset: int) -> None:
-        """Advance to an offset; all earlier records must be delivered or skipped.
+        """Advance to the end of a batch, which also ends this partition's turn.
 
         The broker may have omitted records after the last batch.
         """
+        lists = self._lists
+        lists.advanced[self] = self.open = None
         self.position = offset if self.batches else self.fetch_offset
+        lists.ready.pop(self, None)
+        if self.batches and self.active:
+            lists.ready[self] = None
+
+    def leave_session(self) -> None:
+        """Stop fetching until the partition is routed again; results in flight are dropped."""
+        self._lists.unrouted[self] = None
+        if self.session is not None:
+            self.session.remove(self.slot)
+            self.session = None
+
+    def close(self) -> None:
+        """Stop reading: the partition is no longer assigned."""
+        self._drop()
+        del self._lists.unrouted[self], self._lists.advanced[self]
 
     def _drop(self) -> None:
         self.generation += 1
         self.leader_epoch = -1
-        self.under_way = False
+        self.leave_session()
         self.batches.clear()
+        self.open = None
+        self._lists.ready_bytes -= self.active * self.buffered_bytes
         self.buffered_bytes = 0
         self.blocked_until = 0.0
+        self._update_active()

@@ -11,7 +11,7 @@ from bisect import bisect_left
 from typing import TYPE_CHECKING, NamedTuple
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable, Sequence
 
 UNKNOWN = -1
 """The position before the start of a partition was resolved to an offset."""
@@ -32,6 +32,7 @@ class Progress:
     Args:
         offset: The next offset to be delivered; `UNKNOWN` until ``begin``.
         finished: Already finished ranges beyond that offset, ascending.
+        on_change: Called before each change that a commit may have to store.
 
     Attributes:
         done_to: Everything below this is finished.
@@ -39,9 +40,23 @@ class Progress:
         rewound: Whether the program has rewound to before an offset that may be committed.
     """
 
-    __slots__ = ("_committed", "_finished", "_reached", "done_to", "handed_to", "rewound")
+    __slots__ = (
+        "_committed",
+        "_finished",
+        "_on_change",
+        "_reached",
+        "done_to",
+        "handed_to",
+        "rewound",
+    )
 
-    def __init__(self, offset: int, finished: tuple[tuple[int, int], ...] = ()) -> None:
+    def __init__(
+        self,
+        offset: int,
+        finished: tuple[tuple[int, int], ...] = (),
+        on_change: Callable[[], object] = lambda: None,
+    ) -> None:
+        self._on_change = on_change
         self.done_to = self.handed_to = offset
         self.rewound = False
         self._finished = [*finished]
@@ -55,6 +70,7 @@ class Progress:
 
     def begin(self, offset: int) -> None:
         """Restart at another offset, which may be `UNKNOWN`; earlier progress is forgotten."""
+        self._on_change()
         self._reached = max(self._reached, self.done_to)
         self.rewound = UNKNOWN < offset < self._reached
         self.done_to = self.handed_to = offset
@@ -74,9 +90,22 @@ class Progress:
 
         Offsets between the last record and this one do not exist, and count as finished.
         """
+        self._on_change()
         if start > self.handed_to:
             self.done(self.handed_to, start)
-        self.handed_to = max(self.handed_to, stop)
+        if stop > self.handed_to:
+            self.handed_to = stop
+
+    def deliver(self, offsets: Sequence[int]) -> None:
+        """Mark the records at these ascending offsets as delivered."""
+        start, stop = offsets[0], offsets[-1] + 1
+        if self.done_to == UNKNOWN:
+            self.begin(start)
+        if stop - start == len(offsets):
+            self.hand(start, stop)
+        else:  # the log has gaps
+            for offset in offsets:
+                self.hand(offset, offset + 1)
 
     def take_back(self, offset: int) -> None:
         """Undo the delivery of records from this offset on: they never reached the program."""
@@ -103,6 +132,10 @@ class Progress:
 
     def done(self, start: int, stop: int) -> None:
         """Mark the records from ``start`` to ``stop`` (exclusive) as finished."""
+        self._on_change()
+        if start == self.done_to < stop <= self.handed_to and not self._finished:
+            self.done_to = stop
+            return
         start = max(start, self.done_to)
         if start >= stop:
             return
@@ -129,5 +162,6 @@ class Progress:
 
     def committed(self, stored: Committable) -> None:
         """Record a successful commit."""
+        self._on_change()
         self._committed, self._reached = stored, stored.offset
         self.rewound = self.rewound and self.done_to < stored.offset

@@ -13,11 +13,10 @@ from __future__ import annotations
 
 import contextlib
 from contextvars import ContextVar
-from itertools import groupby
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from streambus_client._backoff import FAILOVER_S
-from streambus_client._consumer.membership import Membership, Stage
+from streambus_client._consumer.membership import READ, Membership, Stage
 from streambus_client._consumer.polled import Polled
 from streambus_client._consumer.progress import UNKNOWN
 from streambus_client._group.requests import LEAVE_S, beat, commit, cut_below, leave
@@ -39,8 +38,10 @@ if TYPE_CHECKING:
     from streambus_client._consumer.membership import Claim
     from streambus_client._consumer.polled import Loop
     from streambus_client._group.options import GroupOptions
+    from streambus_client._group.workers import Task, Workers
     from streambus_client._network.operations import Operation
 
+_new_tuple = tuple.__new__
 _UNFINISHED_WARNED = 10_000
 HANDLING: ContextVar[tuple[Claim, int] | None] = ContextVar("handling", default=None)
 """The claim and offset of the record that the current handler is processing."""
@@ -98,6 +99,7 @@ class GroupCore:
         self.delivers = False
         self._unsaved: list[TopicPartition] = []  # lost while records were unfinished
         self._announced: list[Claim] = []  # being revoked, and listed in `revoked`
+        self._revoking: list[Claim] = []  # as of `_seen_changes`
         self._seen_changes = -1
         self._reported_unmatched: tuple[str, ...] = ()
         self._failures = 0
@@ -170,17 +172,18 @@ class GroupCore:
 
     def has_updates(self) -> bool:
         """Whether `follow` has something to do. An open transaction keeps its partitions."""
-        keeps = self.consumption is not None
-        return (
+        return bool(
             self.failure is not None
-            or bool(self.revoked or self.assigned or self._out_of_range)
-            or bool(self._core.fetcher.set_back)
+            or self.revoked
+            or self.assigned
+            or self._out_of_range
+            or self._core.fetcher.set_back
             or self.membership.changes != self._seen_changes
-            or any(
-                claim.stage is Stage.ASKED_BACK and not (keeps and claim.working)
-                for claim in self.membership.claims.values()
-            )
+            or (self._revoking and not self._transaction_keeps(self._revoking))
         )
+
+    def _transaction_keeps(self, claims: list[Claim]) -> bool:
+        return self.consumption is not None and all(claim.working for claim in claims)
 
     def raise_failure(self) -> None:
         """Raise the pending error, once.
@@ -240,6 +243,8 @@ class GroupCore:
                 reader.paused = claim.awaits_seek = True
                 self._out_of_range[claim] = _expired(self.options.group, claim.where)
             claim.stage = Stage.READ
+        self._revoking = [each for each in membership.claims.values() if each.stage is not READ]
+        core.fetcher.lists.advanced = dict.fromkeys(core.fetcher.readers.values())
         del membership.lost[: len(lost)]
         self._seen_changes = changes
 
@@ -293,15 +298,17 @@ class GroupCore:
         Otherwise a member that dies before its first record would begin at another "latest".
         Offsets without a record before the next record, such as transaction markers, count as done.
         """
-        for where, claim in self.membership.claims.items():
-            reader = self._core.fetcher.readers.get(where)
-            if claim.stage is not Stage.READ or reader is None or reader.start is not None:
+        advanced, claims = self._core.fetcher.lists.advanced, self.membership.claims
+        for reader in advanced:
+            claim = claims.get(reader.where)
+            if claim is None or claim.stage is not READ or reader.start is not None:
                 continue
             if claim.progress.done_to == UNKNOWN:
                 if not (reader.paused and claim.awaits_seek):
                     claim.progress.begin(reader.position)
             elif reader.position > claim.progress.handed_to:
                 claim.progress.hand(reader.position, reader.position)
+        advanced.clear()
 
     def check_seek(self, where: TopicPartition) -> None:
         """Reject a seek that would commit an open transaction's offsets outside it.
@@ -441,7 +448,7 @@ class GroupCore:
             record = self._core.fetcher.take_one()
             if record is None:
                 return None
-            if self._hand([record], now):
+            if self._hand(_new_tuple(TopicPartition, record[:2]), [record], now):
                 return record
         return None
 
@@ -449,11 +456,16 @@ class GroupCore:
         """Take a limited number of records for the program."""
         if self.membership.parallel:
             self.work(parallel=False)
-        if not self.membership.may_read(now):
+        fetcher = self._core.fetcher
+        ready = fetcher.lists.ready
+        if not ready or not self.membership.may_read(now):
             return []
         self._polled = taken = Polled()
-        for _, run in groupby(self._core.fetcher.take_records(records_max), key=_partition):
-            taken += self._hand(list(run), now)
+        while ready and records_max:
+            reader = next(iter(ready))
+            run = fetcher.take_from(reader, records_max, first=not taken)
+            records_max -= len(run)
+            taken += self._hand(reader.where, run, now)
         return taken
 
     def take_columns(self, now: float) -> RecordColumns | None:
@@ -468,7 +480,7 @@ class GroupCore:
             if claim is None:
                 continue
             if claim.progress.has_ranges:
-                kept = self._hand(list(columns.records()), now)
+                kept = self._hand(claim.where, list(columns.records()), now)
                 if kept:
                     return _columns(kept)
                 continue
@@ -476,31 +488,25 @@ class GroupCore:
             return columns
         return None
 
-    def _hand(self, run: list[Record], now: float) -> list[Record]:
+    def _hand(self, where: TopicPartition, run: list[Record], now: float) -> list[Record]:
         """Deliver records of one partition, skipping those already done or no longer owned."""
-        claim = self.membership.reads(TopicPartition(run[0].topic, run[0].partition))
+        claim = self.membership.reads(where)
         if claim is None:
             return []
         if claim.progress.has_ranges:
             run = [record for record in run if not claim.progress.is_finished(record.offset)]
         if run:
-            self._hold(claim, [record.offset for record in run], now)
+            self._hold(claim, _offsets(run), now)
         return run
 
     def _hold(self, claim: Claim, offsets: Sequence[int], now: float) -> None:
         start, stop = offsets[0], offsets[-1] + 1
-        if claim.progress.done_to == UNKNOWN:
-            claim.progress.begin(start)
-        if stop - start == len(offsets):
-            claim.progress.hand(start, stop)
-        else:  # the log has gaps
-            for offset in offsets:
-                claim.progress.hand(offset, offset + 1)
+        claim.progress.deliver(offsets)
         if not claim.working:
             claim.taken_from = start
         claim.begun(now)
         self.delivers = True
-        self._in_hand.append(Span(claim, start, stop))
+        self._in_hand.append(_new_tuple(Span, (claim, start, stop)))
 
     # --- Workers ----------------------------------------------------------------------------------
 
@@ -511,6 +517,7 @@ class GroupCore:
         an interruption leaves worker mode on, the next call resets it.
         """
         if self.membership.parallel:
+            self._core.fetcher.release(lambda _: True)
             for claim in self.membership.claims.values():
                 unhandled = claim.progress.after((at, at + 1) for at in claim.handled).offset
                 if UNKNOWN < unhandled < claim.progress.handed_to:
@@ -518,8 +525,25 @@ class GroupCore:
                     claim.progress.take_back(unhandled)
         self.membership.parallel = parallel
 
-    def handled(self, claim: Claim, offset: int) -> None:
-        """A record's handler has returned: that finishes it, unless commits are manual."""
+    def begin_task(self, workers: Workers, now: float) -> Task | None:
+        """The next record for a worker, if any; records of revoked partitions are skipped."""
+        membership, ready = self.membership, workers.ready
+        while ready and membership.may_read(now):
+            task = ready.popleft()
+            claim = task.claim
+            if membership.reads(claim.where) is claim:
+                claim.worker_begins(task.record.offset, now)
+                return task
+            workers.finished(task)
+        return None
+
+    def end_task(self, workers: Workers, task: Task, now: float, *, handled: bool) -> None:
+        """A worker has left a record. A handled record is finished, unless commits are manual."""
+        claim, offset = task.claim, task.record.offset
+        claim.worker_ends(offset, now)
+        if not handled:
+            return
+        workers.finished(task)
         if not self.options.manual:
             claim.progress.done(offset, offset + 1)
         elif not claim.progress.is_finished(offset):
@@ -536,25 +560,36 @@ class GroupCore:
                 ' and neither was: call one of them, or use commit="done"'
             )
 
-    def take_for_workers(self, records_max: int, now: float) -> list[tuple[Record, Claim]]:
-        """Take a limited number of records, each of which is finished individually."""
-        if not records_max or not self.membership.may_read(now):
-            return []
-        taken = []
-        for record in self._core.fetcher.take_records(records_max):
-            claim = self.membership.reads(TopicPartition(record.topic, record.partition))
-            if claim is None:
-                continue
-            if claim.progress.done_to == UNKNOWN:
-                claim.progress.begin(record.offset)
-            if not claim.progress.is_finished(record.offset):
-                claim.progress.hand(record.offset, record.offset + 1)
-                taken.append((record, claim))
-        return taken
+    def can_feed(self, workers: Workers) -> bool:
+        """Whether `feed` has records to take."""
+        self._core.fetcher.release(workers.room)
+        return self._core.fetcher.has_records() and workers.wants_more()
 
-    def may_begin(self, claim: Claim) -> bool:
-        """Whether a worker may begin with a record that was taken earlier."""
-        return self.membership.reads(claim.where) is claim
+    def feed(self, workers: Workers, now: float) -> bool:
+        """Give the workers due retries and the records that fit; return whether there were any."""
+        fetcher = self._core.fetcher
+        ready = fetcher.lists.ready
+        withholds, fed = fetcher.release(workers.room), workers.retry_due(now)
+        while ready and workers.wants_more() and self.membership.may_read(now):
+            reader = next(iter(ready))
+            room = workers.room(reader.where)
+            if not room:
+                fetcher.withhold(reader, 2 * workers.count)
+                withholds = True
+                continue
+            run = fetcher.take_from(reader, room, first=not fed)
+            claim = self.membership.reads(reader.where)
+            if claim is None or not run:
+                continue
+            if claim.progress.has_ranges or run[0].offset < claim.progress.done_to:
+                run = [record for record in run if not claim.progress.is_finished(record.offset)]
+            if run:
+                claim.progress.deliver(_offsets(run))
+                workers.add(claim, run)
+                fed = True
+        fetcher.undo.clear()  # `work` redelivers the records that workers leave unfinished
+        workers.has_backlog = withholds or bool(ready)
+        return fed
 
     # --- Finishing --------------------------------------------------------------------------------
 
@@ -582,7 +617,7 @@ class GroupCore:
         """Finish the records of returned handlers, and that of the handler that commits."""
         if self.options.manual and (own := HANDLING.get()) and self.membership.owns(own[0]):
             own[0].handled.add(own[1])
-        for claim in self.membership.claims.values():
+        for claim in self.membership.active():
             for offset in sorted(claim.handled):
                 claim.progress.done(offset, offset + 1)
             claim.handled.clear()
@@ -611,7 +646,7 @@ class GroupCore:
             unsaved = []  # records queued for workers were never delivered to the caller
         else:
             stops = self._undelivered() if in_call or self.delivers else {}
-            for claim in claims.values():
+            for claim in self.membership.active():
                 progress = claim.progress
                 stop = min(stops.get(claim, progress.handed_to), progress.handed_to)
                 progress.done(progress.done_to, stop)
@@ -631,6 +666,11 @@ def _note(partitions: list[TopicPartition], more: Iterable[TopicPartition]) -> N
 def _unfinished(claims: Iterable[Claim]) -> list[TopicPartition]:
     """The partitions with records that were delivered and are not done."""
     return [each.where for each in claims if each.progress.done_to < each.progress.handed_to]
+
+
+def _offsets(run: list[Record]) -> Sequence[int]:
+    offsets = range(run[0].offset, run[-1].offset + 1)
+    return offsets if len(offsets) == len(run) else [record.offset for record in run]
 
 
 def _partition(record: Record) -> tuple[str, int]:

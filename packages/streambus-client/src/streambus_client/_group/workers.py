@@ -4,9 +4,9 @@ Rules:
     1. Records with the same *ordering key* are handled sequentially. An ordering key covers a key
        of a partition, or a whole partition, or a single record.
     2. A record that awaits a retry blocks later records with its ordering key; other keys continue.
-
-Methods return the records that become ready, and the caller passes them to its workers. Workers
-skip records of revoked partitions, which the new owner receives.
+    3. Records are taken ahead until the *window* is full, and beyond that while a worker would be
+       idle. A partition may hold as many records as remain free of twice the window, and always one
+       for each worker. So blocked partitions never stop the others, and memory stays bounded.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from streambus_client._consumer.membership import Claim
     from streambus_client._group.options import Order, Retry
-    from streambus_client._types import Record
+    from streambus_client._types import Record, TopicPartition
 
 WINDOW_PER_WORKER = 100
 """Records taken ahead for each worker: a slow key does not keep the others waiting."""
@@ -37,15 +37,17 @@ class Task:
         claim: The claim on its partition.
         ordering_key: Records with the same ordering key are handled in order.
         failures: How often its handler has raised.
+        following: The next record with the same ordering key, if any.
     """
 
-    __slots__ = ("claim", "failures", "ordering_key", "record")
+    __slots__ = ("claim", "failures", "following", "ordering_key", "record")
 
     def __init__(self, record: Record, claim: Claim, ordering_key: Hashable) -> None:
         self.record = record
         self.claim = claim
         self.ordering_key = ordering_key
         self.failures = 0
+        self.following: Task | None = None
 
 
 class _Later(NamedTuple):
@@ -65,53 +67,60 @@ class Workers:
         retry: How often, and after how long, a record is retried; None for never.
 
     Attributes:
-        open_count: Records that were taken and are not finished.
+        count: The number of workers.
+        ready: The records that a worker may begin now.
+        has_backlog: Whether fetched records wait for room; an idle worker then wakes the feeder.
     """
 
     def __init__(self, count: int, order: Order, retry: Retry | None) -> None:
-        self.open_count = 0
+        self.count = count
+        self.ready: deque[Task] = deque()
+        self.has_backlog = False
+        self._open_count = 0
+        self._open_counts: dict[TopicPartition, int] = {}
         self._window = count * WINDOW_PER_WORKER
         self._order = order
         self._retry = retry
-        self._by_ordering_key: dict[Hashable, deque[Task]] = {}
+        self._last: dict[Hashable, Task] = {}  # by ordering key
         self._later: list[_Later] = []
         self._number = 0
 
-    @property
-    def room(self) -> int:
-        """How many more records may be taken now."""
-        return max(self._window - self.open_count, 0)
+    def wants_more(self) -> bool:
+        """Whether to take more records, of any partition with `room` (rule 3)."""
+        return self._open_count < self._window or len(self._last) - len(self._later) < self.count
 
-    def add(self, records: Iterable[tuple[Record, Claim]]) -> list[Task]:
-        """Queue records in order; return those that are first for their ordering key."""
-        ready = []
-        for record, claim in records:
-            task = Task(record, claim, self._ordering_key(record, claim))
-            self.open_count += 1
-            queue = self._by_ordering_key.get(task.ordering_key)
-            if queue is None:
-                self._by_ordering_key[task.ordering_key] = deque((task,))
-                ready.append(task)
+    def room(self, where: TopicPartition) -> int:
+        """How many more records of a partition may be taken (rule 3)."""
+        held = self._open_counts.get(where, 0)
+        return max((2 * self._window - self._open_count - held) // 2, self.count - held, 0)
+
+    def add(self, claim: Claim, records: list[Record]) -> None:
+        """Queue records of one partition, in order."""
+        self._open_count += len(records)
+        self._open_counts[claim.where] = self._open_counts.get(claim.where, 0) + len(records)
+        last, order, epoch = self._last, self._order, claim.epoch
+        for record in records:
+            key: Hashable = epoch
+            if order == "key" and record.key is not None:
+                key = epoch, record.key
+            elif order != "partition":
+                key = epoch, record.offset
+            before = last.get(key)
+            last[key] = task = Task(record, claim, key)
+            if before is None:
+                self.ready.append(task)
             else:
-                queue.append(task)
-        return ready
+                before.following = task
 
-    def _ordering_key(self, record: Record, claim: Claim) -> Hashable:
-        if self._order == "partition":
-            return claim.epoch
-        if self._order == "key" and record.key is not None:
-            return claim.epoch, record.key
-        return claim.epoch, record.offset
-
-    def finished(self, task: Task) -> Task | None:
-        """Finish a record; return the next record with the same ordering key."""
-        self.open_count -= 1
-        queue = self._by_ordering_key[task.ordering_key]
-        queue.popleft()
-        if queue:
-            return queue[0]
-        del self._by_ordering_key[task.ordering_key]
-        return None
+    def finished(self, task: Task) -> None:
+        """Finish a record; the next record with its ordering key becomes ready."""
+        self._open_count -= 1
+        self._open_counts[task.claim.where] -= 1
+        following, task.following = task.following, None
+        if following is None:
+            del self._last[task.ordering_key]
+        else:
+            self.ready.append(following)
 
     def failed(self, task: Task, now: float) -> bool:
         """Record a handler failure; return whether the record will be retried."""
@@ -123,16 +132,12 @@ class Workers:
         heapq.heappush(self._later, _Later(at, self._number, task))
         return True
 
-    def due(self, now: float) -> list[Task]:
-        """The records whose retry is due."""
-        found = []
+    def retry_due(self, now: float) -> bool:
+        """Make the records whose retry is due ready; return whether there were any."""
+        waiting = len(self._later)
         while self._later and self._later[0].at <= now:
-            found.append(heapq.heappop(self._later).task)
-        return found
-
-    def next_due(self) -> float | None:
-        """The time of the next retry, in seconds."""
-        return self._later[0].at if self._later else None
+            self.ready.append(heapq.heappop(self._later).task)
+        return len(self._later) < waiting
 
 
 def busy_running() -> InvalidArgumentError:

@@ -1,0 +1,135 @@
+"""Turns the columns of a decoded batch into records. Pure."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from itertools import repeat
+from typing import TYPE_CHECKING, Any
+
+from streambus_client._types import Record, RecordColumns
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    from streambus_client._types import TopicPartition
+    from streambus_protocol import Columns
+
+_MADE_MAX = 200
+_new_tuple: Any = tuple.__new__  # twice as fast as the Python-level constructor
+_RECORD, _NO_KEYS, _NO_HEADERS = repeat(Record), repeat(None), repeat(())
+
+
+def make_records(
+    where: TopicPartition,
+    offsets: Sequence[int],
+    timestamps_ms: Sequence[int],
+    keys: Sequence[bytes | None] | None,
+    values: Sequence[bytes | None],
+    flat_headers: Sequence[Any] | None,
+) -> Iterator[Record]:
+    """Build a record from each row of these columns."""
+    rows = zip(
+        repeat(where[0]),
+        repeat(where[1]),
+        offsets,
+        timestamps_ms,
+        keys or _NO_KEYS,
+        values,
+        _paired(flat_headers) if flat_headers else _NO_HEADERS,
+    )
+    return map(_new_tuple, _RECORD, rows)
+
+
+def _paired(flat_headers: Sequence[Any]) -> list[Any]:
+    """Each record's headers as pairs. Consecutive records with equal headers share them."""
+    column = []
+    previous = None
+    pairs: tuple[Any, ...] = ()
+    for flat in flat_headers:
+        if flat != previous:
+            previous, items = flat, iter(flat or ())
+            pairs = tuple(zip(items, items))  # noqa: B905 - the decoder has checked the length
+        column.append(pairs)
+    return column
+
+
+class OpenBatch:
+    """A decoded batch and the delivery position within it.
+
+    Attributes:
+        offsets: the offset of each record.
+        index: the index of the next record.
+        next_offset: the offset that follows the batch.
+    """
+
+    __slots__ = (
+        "_columns",
+        "_made",
+        "_made_from",
+        "_timestamps_ms",
+        "index",
+        "next_offset",
+        "offsets",
+    )
+
+    def __init__(self, columns: Columns, position: int) -> None:
+        self._columns = columns
+        self._timestamps_ms = columns.timestamps_ms
+        self._made: list[Record] = []
+        self._made_from = 0
+        self.offsets = offsets = columns.offsets
+        self.next_offset = columns.header.next_offset
+        self.index = bisect_left(offsets, position) if position > offsets[0] else 0
+
+    def take_remaining(self, where: TopicPartition) -> RecordColumns:
+        """Take all undelivered records."""
+        _, values, keys, _, flat_headers, _ = self._columns
+        columns: list[Any] = [
+            self.offsets,
+            self._timestamps_ms,
+            keys or [None] * len(values),
+            values,
+            flat_headers and _paired(flat_headers),
+        ]
+        if self.index:
+            columns = [column and column[self.index :] for column in columns]
+        self.index = len(values)
+        return RecordColumns(*where, *columns)
+
+    def one(self, where: TopicPartition) -> Record:
+        """Take the next record."""
+        place = self._make_next(where)
+        self.index += 1
+        return self._made[place]
+
+    def ahead(self, where: TopicPartition) -> list[Record]:
+        """Peek at the next records without advancing ``index``."""
+        place = self._make_next(where)
+        return self._made[place:]
+
+    def _make_next(self, where: TopicPartition) -> int:
+        """Ensure that the next record is built; return its index in ``_made``.
+
+        Records are built a few hundred at a time, which is much cheaper and keeps them short-lived.
+        """
+        index = self.index
+        place = index - self._made_from
+        if not 0 <= place < len(self._made):
+            self._made = list(self.records(where, _MADE_MAX))
+            self._made_from = self.index = index
+            return 0
+        return place
+
+    def records(self, where: TopicPartition, records_max: int) -> Iterator[Record]:
+        """Take up to ``records_max`` records."""
+        _, values, keys, _, flat_headers, _ = self._columns
+        part = slice(self.index, min(self.index + records_max, len(values)))
+        self.index = part.stop
+        return make_records(
+            where,
+            self.offsets[part],
+            self._timestamps_ms[part],
+            keys and keys[part],
+            values[part],
+            flat_headers and flat_headers[part],
+        )
