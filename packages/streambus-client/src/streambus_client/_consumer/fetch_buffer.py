@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from streambus_client._consumer.open_batch import OpenBatch, make_records
 from streambus_client._consumer.partition_reader import Worklists
 from streambus_client.errors import ClientError, ProtocolViolationError
-from streambus_protocol import BatchFlags, decode_columns
+from streambus_protocol import BatchFlags, decode_columns, read_batch_header
 from streambus_protocol.errors import BatchError
 
 if TYPE_CHECKING:
@@ -175,18 +175,20 @@ class FetchBuffer:
         taken: list[Record] = []
         batches = reader.batches
         try:
-            while batches and reader.open is None:
-                header = batches[0][0]
-                if header.record_count > records_max or header.base_offset < reader.position:
-                    break
-                if columns := self._decode_next(reader):
-                    _, values, keys, _, headers, _ = columns
-                    taken += make_records(
-                        reader.where, columns.offsets, columns.timestamps_ms, keys, values, headers
-                    )
-                    records_max -= header.record_count
-                    reader.position = header.next_offset
-            if taken:
+            while batches and reader.open is None and batches[0][0] <= records_max:
+                columns = self._decode_next(reader)
+                if columns is None:
+                    continue
+                header, values, keys, _, headers, _ = columns
+                if header.base_offset < reader.position:
+                    self._open(reader, columns)
+                    continue
+                taken += make_records(
+                    reader.where, columns.offsets, columns.timestamps_ms, keys, values, headers
+                )
+                records_max -= len(values)
+                reader.position = header.next_offset
+            if taken and reader.open is None:
                 reader.passed(reader.position)
             elif batch := reader.open or self._open_next(reader):
                 taken += batch.records(reader.where, records_max)
@@ -210,24 +212,27 @@ class FetchBuffer:
         if not reader.batches:
             self.lists.ready.pop(reader, None)
         elif columns := self._decode_next(reader):
-            reader.open = batch = OpenBatch(columns, reader.position)
-            if batch.index == len(batch.offsets):
-                reader.passed(batch.next_offset)
+            self._open(reader, columns)
         return reader.open
+
+    def _open(self, reader: PartitionReader, columns: Columns) -> None:
+        reader.open = batch = OpenBatch(columns, reader.position)
+        if batch.index == len(batch.offsets):
+            reader.passed(batch.next_offset)
 
     def _decode_next(self, reader: PartitionReader) -> Columns | None:
         """Remove a ready partition's next batch and decode it; None for a control batch."""
-        header, batch = reader.batches[0]
+        count, batch = reader.batches[0]
         try:
-            columns = None if header.flags & CONTROL else decode_columns(batch)
+            columns = decode_columns(batch) if count else None
         except BatchError as error:
             reader.begin(reader.position)
             raise ProtocolViolationError(
                 f"{reader.where} at offset {reader.position}: {error}"
             ) from error
         reader.batches.popleft()
-        reader.buffered_bytes -= header.length
-        self.lists.ready_bytes -= header.length
+        reader.buffered_bytes -= len(batch)
+        self.lists.ready_bytes -= len(batch)
         if columns is None:
-            reader.passed(header.next_offset)
+            reader.passed(read_batch_header(batch).next_offset)
         return columns

@@ -552,11 +552,12 @@ class Fetcher(FetchBuffer):
                 header = read_batch_header(data, start)
                 stop, next_offset = start + header.length, header.next_offset
                 if next_offset > reader.fetch_offset:
-                    if header.flags & CONTROL and not reader.batches:
+                    count = 0 if header.flags & CONTROL else header.record_count
+                    if not count and not reader.batches:
                         reader.skip_to(next_offset)
                     else:
                         reader.fetch_offset = next_offset
-                        reader.keep(header, view[start:stop])
+                        reader.keep(count, view[start:stop])
                 start = stop
         except BatchError as error:
             self._failure = ProtocolViolationError(f"{reader.where}: {error}")

@@ -12,7 +12,6 @@ if TYPE_CHECKING:
     from streambus_client._consumer.read_replica import ReadReplica
     from streambus_client._options import Start
     from streambus_client._types import TopicPartition
-    from streambus_protocol import BatchHeader
 
 
 class Worklists:
@@ -45,7 +44,7 @@ class PartitionReader:
         requested_epoch: the leader epoch that its fetch session names.
         generation: counts seeks and resets.
         active: whether it is fetched and delivered: neither paused nor withheld.
-        batches: the fetched batches that are not decoded yet.
+        batches: the fetched batches that are not decoded yet, each after its record count.
         open: the batch that is partly delivered, if any.
         session: the fetch session that has the partition, if any.
         slot: its number in that session.
@@ -104,7 +103,7 @@ class PartitionReader:
         self.session: FetchSession[PartitionReader] | None = None
         self.slot = 0
         self.buffered_bytes = 0
-        self.batches: deque[tuple[BatchHeader, bytes | memoryview]] = deque()
+        self.batches: deque[tuple[int, memoryview]] = deque()
         self.open: OpenBatch | None = None
         self.backoff = backoff
         self.place = place
@@ -153,12 +152,12 @@ class PartitionReader:
         self._drop()
         self.start = start
 
-    def keep(self, header: BatchHeader, batch: bytes | memoryview) -> None:
-        """Buffer a fetched batch."""
-        self.batches.append((header, batch))
-        self.buffered_bytes += header.length
+    def keep(self, record_count: int, batch: memoryview) -> None:
+        """Buffer a fetched batch; a control batch counts as having no records."""
+        self.batches.append((record_count, batch))
+        self.buffered_bytes += len(batch)
         if self.active:
-            self._lists.ready_bytes += header.length
+            self._lists.ready_bytes += len(batch)
             self._lists.ready[self] = None
 
     def skip_to(self, offset: int) -> None:

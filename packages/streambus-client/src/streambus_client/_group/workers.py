@@ -27,6 +27,8 @@ if TYPE_CHECKING:
 
 WINDOW_PER_WORKER = 100
 """Records taken ahead for each worker: a slow key does not keep the others waiting."""
+WINDOW_MIN = 500
+"""The smallest window: each refill costs two thread switches."""
 
 
 class Task:
@@ -78,7 +80,7 @@ class Workers:
         self.has_backlog = False
         self._open_count = 0
         self._open_counts: dict[TopicPartition, int] = {}
-        self._window = count * WINDOW_PER_WORKER
+        self._window = max(count * WINDOW_PER_WORKER, WINDOW_MIN)
         self._order = order
         self._retry = retry
         self._last: dict[Hashable, Task] = {}  # by ordering key

@@ -9,7 +9,7 @@ A record's headers are one flat array: name, value, name, value ...
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from itertools import chain
+from operator import countOf
 from typing import Any, TypeAlias
 
 import msgpack
@@ -42,6 +42,7 @@ _BYTES_OR_NONE = frozenset({bytes, type(None)})
 _DELTA_MAX = 2**62
 HEADERS_MAX = 1000
 """The maximum number of headers in a record."""
+_FLAT_MAX = 2 * HEADERS_MAX
 _ALL_DEFAULT = [None, None, None, None]
 _COLUMNS = 5
 _GAPS = "the last offset does not match the header"
@@ -128,7 +129,7 @@ def flatten_headers(headers: Iterable[tuple[str, bytes | None]]) -> list[str | b
         if not name.isascii() and any("\ud800" <= each <= "\udfff" for each in name):
             raise InvalidRecordError(f"header {name!r} has half a surrogate pair in its name")
         flat += (name, value)
-    if len(flat) > 2 * HEADERS_MAX:
+    if len(flat) > _FLAT_MAX:
         raise InvalidRecordError(f"{len(flat) // 2} headers are over the limit of {HEADERS_MAX}")
     return flat
 
@@ -172,7 +173,7 @@ def encode_batch(
     count = len(values)
     if not 0 < count <= RECORDS_MAX:
         raise InvalidRecordError(f"a batch holds 1 to {RECORDS_MAX} records, not {count}")
-    if verify and not set(map(type, values)) <= _BYTES_OR_NONE:
+    if verify and not _are_bytes_or_none(values):
         raise InvalidRecordError("every value must be bytes or None: encode other types first")
     max_timestamp_ms = base_timestamp_ms
     columns = [values, keys, timestamp_deltas, flat_headers, offset_deltas]
@@ -220,7 +221,7 @@ def check_columns(
     for column in columns:
         if column is not None and len(column) != count:
             raise InvalidRecordError(f"a column has {len(column)} entries for {count} values")
-    if verify and keys is not None and not set(map(type, keys)) <= _BYTES_OR_NONE:
+    if verify and keys is not None and not _are_bytes_or_none(keys):
         raise InvalidRecordError("every key must be bytes or None: encode other types first")
     _, _, deltas, flat_headers, offset_deltas = columns
     problem = _invalid_other_columns(deltas, flat_headers if verify else None, offset_deltas)
@@ -255,7 +256,7 @@ def _is_ascending(numbers: Any, *, thinned: bool) -> bool:
 
 
 def _are_deltas(numbers: Any) -> bool:
-    if set(map(type, numbers)) != {int}:
+    if not numbers or countOf(map(type, numbers), int) != len(numbers):
         return False
     ordered = sorted(numbers)  # deltas mostly ascend: then this is faster than min and max
     return bool(ordered[0] >= -_DELTA_MAX and ordered[-1] <= _DELTA_MAX)
@@ -263,13 +264,18 @@ def _are_deltas(numbers: Any) -> bool:
 
 def _are_flat_headers(column: Any) -> bool:
     """Validate all headers in one pass: a call per record would double the cost."""
-    given = [flat for flat in column if flat is not None]
-    if not set(map(type, given)) <= {list}:
-        return False
-    if any(length % 2 or length > 2 * HEADERS_MAX for length in set(map(len, given))):
-        return False
-    every = list(chain.from_iterable(given))
-    return set(map(type, every[::2])) <= {str} and set(map(type, every[1::2])) <= _BYTES_OR_NONE
+    every: list[Any] = []
+    for flat in column:
+        if flat is not None:
+            if type(flat) is not list or (length := len(flat)) % 2 or length > _FLAT_MAX:
+                return False
+            every += flat
+    return 2 * countOf(map(type, every[::2]), str) == len(every) and _are_bytes_or_none(every[1::2])
+
+
+def _are_bytes_or_none(column: Any) -> bool:
+    are_bytes = countOf(map(type, column), bytes) == len(column)  # faster than hashing the types
+    return are_bytes or set(map(type, column)) <= _BYTES_OR_NONE
 
 
 def decode_native_columns(
@@ -280,16 +286,15 @@ def decode_native_columns(
     if header.codec or len(payload) != header.columns_length:
         payload = decompress(header.codec, payload, header.columns_length, decompressed_bytes_max)
     count = header.record_count
-    hooks: dict[str, Any] = {}
-    if len(payload) > SMALL_BYTES:
-        hooks = {"list_hook": ListBudget(count + _COLUMNS + 1), "object_hook": no_maps}
+    is_large = len(payload) > SMALL_BYTES
     try:
         columns = msgpack.unpackb(
             payload,
-            max_array_len=max(count, 2 * HEADERS_MAX),
+            max_array_len=count if count > _FLAT_MAX else _FLAT_MAX,
             max_map_len=0,
             max_ext_len=0,
-            **hooks,
+            list_hook=ListBudget(count + _COLUMNS + 1) if is_large else None,
+            object_hook=no_maps if is_large else None,
         )
     except (ValueError, MemoryError, msgpack.UnpackException) as error:
         raise CorruptBatchError(f"the columns of a batch cannot be read: {error}") from error
@@ -299,26 +304,16 @@ def decode_native_columns(
         if column is not None and (type(column) is not list or len(column) != count):
             raise CorruptBatchError(f"a column does not have the {count} entries of its batch")
     values, keys, deltas, flat_headers, offset_deltas = columns
-    if values is None or not set(map(type, values)) <= _BYTES_OR_NONE:
+    if values is None or not _are_bytes_or_none(values):
         raise CorruptBatchError("a value is neither bytes nor nil")
-    if columns[1:] != _ALL_DEFAULT:
-        _check_decoded(header, keys, deltas, flat_headers, offset_deltas)
-    elif header.last_offset_delta != count - 1:
-        raise CorruptBatchError(_GAPS)
-    return Columns(header, values, keys, deltas, flat_headers, offset_deltas)
-
-
-def _check_decoded(
-    header: BatchHeader, keys: Any, deltas: Any, flat_headers: Any, offset_deltas: Any
-) -> None:
-    """Validate the optional columns."""
-    if keys is not None and not set(map(type, keys)) <= _BYTES_OR_NONE:
+    if keys is not None and not _are_bytes_or_none(keys):
         raise CorruptBatchError("a key is neither bytes nor nil")
     thinned = bool(header.flags & THINNED)
     problem = _invalid_other_columns(deltas, flat_headers, offset_deltas, thinned=thinned)
     if problem is None:
-        last = header.record_count - 1 if offset_deltas is None else offset_deltas[-1]
+        last = count - 1 if offset_deltas is None else offset_deltas[-1]
         fits = last <= header.last_offset_delta if thinned else last == header.last_offset_delta
         problem = None if fits else _GAPS
     if problem:
         raise CorruptBatchError(problem)
+    return tuple.__new__(Columns, (header, values, keys, deltas, flat_headers, offset_deltas))

@@ -149,12 +149,23 @@ def newest_version(shape: Shape) -> int:
             return 0
 
 
+@cache
+def _downgrade_plan(message_type: type[tuple[Any, ...]], version: int) -> tuple[int, list[int]]:
+    """The number of fields in ``version``, and the indexes of those that contain later fields."""
+    present = message_shape(message_type).present(version)
+    changed = [at for at, field in enumerate(present) if newest_version(field.shape) > version]
+    return len(present), changed
+
+
 def downgrade(shape: Shape, value: Any, version: int) -> Any:
     """Leave out the fields that a body of ``version`` does not have, at every depth."""
     match shape:
         case MessageShape():
-            present = shape.present(version)
-            return [downgrade(field.shape, value[i], version) for i, field in enumerate(present)]
+            count, changed = _downgrade_plan(shape.type, version)
+            fields = list(value[:count])
+            for index in changed:
+                fields[index] = downgrade(shape.fields[index].shape, fields[index], version)
+            return fields
         case OptionalShape(inner):
             return None if value is None else downgrade(inner, value, version)
         case ListShape(inner):
