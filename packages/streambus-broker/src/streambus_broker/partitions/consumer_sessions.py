@@ -28,7 +28,6 @@ RACK_CHARACTERS_MAX = 255
 EVICTABLE_AFTER_S = 120.0
 """An unused session may be evicted after this time, as in Kafka."""
 _EPOCH_MAX = 2**31 - 1
-_RECENT_S = 0.1
 _RECHECK_S = 0.4
 _RECHECKED_MAX = 500
 
@@ -186,19 +185,12 @@ class SessionCache:
         self.subscriptions = subscriptions
         self.partition_count = self.started_count = 0
         self.sessions: dict[ConsumerSession, None] = {}
-        self._evict_s = self._written_s = 0.0
-        self._sequence = -1
+        self._evict_s = 0.0
 
     def new_id(self) -> int:
         """Return a positive 32-bit session id."""
         self.started_count += 1
         return self.started_count % _EPOCH_MAX + 1
-
-    def has_recent_writes(self, sequence: int, now_s: float) -> bool:
-        """Whether the data tree's sequence number was seen to change a moment ago."""
-        if sequence != self._sequence:
-            self._sequence, self._written_s = sequence, now_s
-        return now_s - self._written_s < _RECENT_S
 
     def has_room(self, count: int, now_s: float) -> bool:
         """Whether ``count`` more partitions fit, after evicting unused sessions if necessary.

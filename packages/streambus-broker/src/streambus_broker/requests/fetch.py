@@ -28,6 +28,7 @@ from streambus_broker.network.duplicate_entries import refuse_repeated_partition
 from streambus_broker.partitions.consumer_sessions import NO_REPLICA
 from streambus_broker.partitions.replica_selector import InSyncReplica, closest_replica
 from streambus_broker.requests.fast_path import remember_fetch
+from streambus_broker.requests.fetch_turns import FetchTurns
 from streambus_broker.requests.native_session import fetch_in_session
 from streambus_broker.requests.session_fetch import Poll, SessionFetch
 from streambus_protocol import (
@@ -65,6 +66,7 @@ class FetchApi:
 
     Attributes:
         bytes_max: The limit on the batches of one response.
+        turns: Gives the fetches of sessions their time slices.
         record_bytes: Bytes of batches sent.
         waited: Fetches that had to wait.
         sent_on: How often a consumer was sent from a leader here to a closer replica.
@@ -77,6 +79,7 @@ class FetchApi:
         self.record_bytes = self.waited = self.sent_on = 0
         self.follower_reads = self.follower_read_bytes = self.follower_refusals = 0
         self._node = node
+        self.turns = FetchTurns(node)
         self.bytes_max = min(node.config.fetch_bytes_max, FRAME_BYTES_MAX - _ROOM_BYTES)
         node.server.complete_fetches = self.complete_fetches
 

@@ -5,10 +5,7 @@ Rules:
 - Partitions are read in the order in which they became ready. Those that do not fit into a
   response come first in the next one.
 - The due partitions share a response equally, in whole batches.
-- A long read, such as that of a backlog, yields to the event loop between partitions. Each slice
-  lasts as long as the other work before it did, within bounds, so neither starves the other.
-  After a slice that read from the tree it also pauses, if the broker has recently taken writes:
-  the thread that syncs them needs the interpreter lock.
+- A fetch yields to the event loop between partitions: see `requests.fetch_turns`.
 - A session keeps one timer across its requests. Most waits end long before their deadline.
 """
 
@@ -17,12 +14,12 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Protocol
 
 from streambus_broker.log.delayed_fetch import Wait
-from streambus_broker.network.calls import TURN_S, Later
+from streambus_broker.network.calls import Later
 from streambus_broker.partitions.consumer_sessions import NO_REPLICA
 from streambus_protocol import NamedTuple
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
     from streambus_broker.network.calls import Call
     from streambus_broker.network.connection import Connection
@@ -33,10 +30,9 @@ if TYPE_CHECKING:
         Wanted,
     )
     from streambus_broker.partitions.node import Node
+    from streambus_broker.requests.fetch_turns import FetchTurns
     from streambus_protocol import FetchPartition, FetchRequest
 
-_SLICE_S_MIN = 0.002
-_PAUSE_S = 0.003
 _NO_ROOM = -1  # not even for the first batch, which may exceed the limits
 _RESPONSE_BYTES = 4 * 1024 * 1024
 """Limits a response, unless the consumer's minimum needs more: it is copied without yielding."""
@@ -62,6 +58,7 @@ class Reader(Protocol):
 
     bytes_max: int
     record_bytes: int
+    turns: FetchTurns
     waited: int
 
     def read_one(
@@ -84,7 +81,6 @@ class Poll:
     )  # fmt: skip
     _found: dict[Entry, Any]
     _left_out: dict[Entry, None]
-    _unread: list[Entry]  # the next one is last
 
     def __init__(
         self,
@@ -100,35 +96,33 @@ class Poll:
         self._call = call
         self._request = request
         self._later: Later | None = None
+        self._unread: list[Entry] = []
         wait_ms = min(request.wait_max_ms, node.config.fetch_wait_ms_max)
         self.deadline_s = session.used_s + wait_ms / 1000
 
     def start(self, *, may_wait: bool = True) -> Any:
         """Return the response's message; None if it is sent later."""
-        session, request = self._session, self._request
-        self._begin(session.used_s, is_final=not (may_wait and request.wait_max_ms))
-        response = self._proceed(_SLICE_S_MIN)
+        self._is_final = not (may_wait and self._request.wait_max_ms)
+        response = self._proceed()
         if response is None:
-            self._later, session.poll = Later(self._call), self
+            self._later, self._session.poll = Later(self._call), self
         return response
 
     def wake(self) -> None:
         """End the wait: enough has arrived, a partition has moved, or the time is up."""
         if self._session.poll is self and self._session.wait is not None:
             self._end_wait()
-            self._continue(_SLICE_S_MIN)
+            self._continue(self._proceed)
 
     def interrupt(self) -> None:
         """Respond now, without reading more records."""
-        if self._session.wait is not None:
-            self._end_wait()
-        self._room_bytes, self._is_final = _NO_ROOM, True
-        self._continue(float("inf"))
+        self._end_wait()
+        self._continue(self._cut_short)
 
-    def _begin(self, now_s: float, *, is_final: bool) -> None:
-        """Take the due partitions. Later changes make them due again."""
+    def _begin(self) -> list[Entry]:
+        """Take the due partitions, the first one last. Later changes make them due again."""
         node, session = self._node, self._session
-        has_lapsed = node.lapsed()
+        has_lapsed, now_s = node.lapsed(), node.loop.time()
         if has_lapsed or now_s >= session.recheck_s:
             session.recheck(now_s, everything=has_lapsed)
         _, bytes_min, bytes_max = self._request[:3]
@@ -140,20 +134,37 @@ class Poll:
         self._found, self._left_out, self._size_bytes = {}, {}, 0
         if self._call.withholds_records:
             self._room_bytes = _NO_ROOM
-        self._is_final = is_final or node.closing
+        self._is_final |= node.closing
         session.begin_response()
+        return self._unread
 
-    def _proceed(self, slice_s: float) -> Any:
-        """Read for one slice; then yield, wait, or return the response's message."""
-        node, session, found = self._node, self._session, self._found
-        if unread := self._unread:
-            tree_reads, stop_s = node.store.tree_reads, node.steady_s() + slice_s
+    def _proceed(self) -> Any:
+        """Read for the rest of the slice; then queue, wait, or return the response's message."""
+        node, turns = self._node, self._reader.turns
+        if turns.left_s <= 0 and self._session.due:
+            turns.add(self._resume)
+            return None
+        tree_reads, stop_s = node.store.tree_reads, node.steady_s() + turns.left_s
+        unread = self._unread or self._begin()
+        while unread:
             self._read(unread.pop())
-            while unread:
-                if node.steady_s() >= stop_s:
-                    self._yield(has_read_tree=node.store.tree_reads > tree_reads)
-                    return None
-                self._read(unread.pop())
+            turns.left_s = stop_s - node.steady_s()
+            if unread and turns.left_s <= 0:
+                add = turns.add_backlog if node.store.tree_reads > tree_reads else turns.add
+                add(self._resume)
+                return None
+        return self._finish()
+
+    def _cut_short(self) -> Any:
+        unread = self._unread or self._begin()
+        self._room_bytes = _NO_ROOM
+        while unread:
+            self._read(unread.pop())
+        return self._finish()
+
+    def _finish(self) -> Any:
+        """After reading: wait for more, or return the response's message."""
+        session, found = self._session, self._found
         missing_bytes = self._request.bytes_min - self._size_bytes
         # A wait would miss the changes that came between the slices.
         waits = missing_bytes > 0 and self._room_bytes > 0 and not (self._is_final or session.due)
@@ -206,22 +217,14 @@ class Poll:
             if batches:
                 self._room_bytes = _NO_ROOM
 
-    def _yield(self, *, has_read_tree: bool) -> None:
-        node, now_s = self._node, self._node.steady_s()
-        has_writes = self._session.cache.has_recent_writes(node.store.tree.last_sequence, now_s)
-        pause_s = _PAUSE_S if has_writes and has_read_tree else 0
-        node.loop.call_later(pause_s, self._resume, now_s + pause_s)
-
-    def _resume(self, due_s: float) -> None:
+    def _resume(self) -> None:
         node, session = self._node, self._session
         if session.poll is not self:
             return
         if node.closing or session.access != access_of(node, session.connection):
             self.interrupt()
         else:
-            slice_s = min(max(node.steady_s() - due_s, _SLICE_S_MIN), TURN_S)
-            self._continue(slice_s)
-        node.server.flush_dirty()
+            self._continue(self._proceed)
 
     def _wait(self, missing_bytes: int) -> None:
         node, session = self._node, self._session
@@ -232,19 +235,17 @@ class Poll:
             _set_timer(node, session, self.deadline_s)
 
     def _end_wait(self) -> None:
-        node, session = self._node, self._session
-        assert session.wait is not None
-        node.waits.remove(session.wait)
-        session.wait = None
-        self._begin(node.loop.time(), is_final=True)
+        if self._session.wait is not None:
+            self._node.waits.remove(self._session.wait)
+        self._session.wait, self._is_final = None, True
 
-    def _continue(self, slice_s: float) -> None:
+    def _continue(self, step: Callable[[], Any]) -> None:
         """Proceed with a deferred request, and send its response once that is ready."""
         later = self._later
         assert later is not None
         try:
             if not later.is_gone:
-                if (response := self._proceed(slice_s)) is not None:
+                if (response := step()) is not None:
                     later.respond(response)
                 return
         except Exception as error:  # noqa: BLE001 - one bad response must not affect others

@@ -289,6 +289,9 @@ def _records(broker: BrokerView) -> Iterator[Metric]:
     yield _counter("fetched_bytes", "Bytes of batches sent to consumers.", fetch.record_bytes)
     yield _counter("fetch_waits", "Fetches that had to wait.", fetch.waited)
     yield _gauge("fetches_waiting", "Fetches currently waiting.", node.waits.count)
+    cache = node.consumer_sessions
+    yield _gauge("fetch_sessions", "Fetch sessions of consumers.", len(cache.sessions))
+    yield _gauge("fetch_session_partitions", "Partitions in fetch sessions.", cache.partition_count)
     reads = {"memory": node.store.tail_reads, "tree": node.store.tree_reads}
     yield _labelled("log_reads", "Reads of a partition, by where they were served.", "from", reads)
     deleted = node.retention_deleted_bytes
