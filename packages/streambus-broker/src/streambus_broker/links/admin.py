@@ -136,7 +136,9 @@ async def _create_copies(node: Node, name: str) -> None:
 def _check(request: AlterLinkRequest) -> None:
     for what, name in (("name", request.name), ("profile", request.profile or "none")):
         if not _NAME.fullmatch(name):
-            raise _invalid(f"the {what} needs 1 to 100 letters, digits, '.', '_' or '-'; no path")
+            raise _invalid(
+                f"the {what} must be 1 to 100 letters, digits, '.', '_' or '-'; no paths allowed"
+            )
     if request.topics == ():
         raise _invalid("name at least one topic, or '*' for all")
     for pattern in request.topics or ():

@@ -35,7 +35,7 @@ def why_broken(offset: int, cleaned_to: int | None, data: LinkData) -> str | Non
 
     Args:
         offset: The copy's end. A new copy, at 0, begins where the source begins.
-        cleaned_to: The partition's entry in `CopyRecord.cleaned`; None for none.
+        cleaned_to: The partition's entry in `CopyRecord.cleaned`, if any.
         data: The source's response.
     """
     if data.error == ErrorCode.IMPORT_CONFLICT:

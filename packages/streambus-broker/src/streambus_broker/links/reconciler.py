@@ -74,7 +74,7 @@ def plan_for(node: Node, link: Link, listing: Listing) -> Plan:
 
 
 def promotion_blocker(node: Node, link: Link, listing: Listing) -> str | None:
-    """Name a topic that keeps a link from being promoted without loss; None for none."""
+    """Name a topic that keeps a link from being promoted without loss, if any."""
     problems = plan_for(node, link, listing).conflicts
     for topic, copy in link.copies(node.state):
         if copy.problem or topic.name not in listing.topics:
@@ -89,7 +89,7 @@ def promotion_blocker(node: Node, link: Link, listing: Listing) -> str | None:
 
 
 def moved_elsewhere(node: Node, listing: Listing) -> str | None:
-    """Name a topic that the source has closed for a third cluster's copy; None for none."""
+    """Describe a source topic that is closed because it moved to a third cluster, if any."""
     for name, source in listing.topics.items():
         origin = source.settings["imported_from"]
         closed = source.settings["importing"] == "true" and MOVED_TO in origin

@@ -257,7 +257,7 @@ class SourceHandlers:
         if log is None:
             raise RefusedError(*node.why_not(requested.topic, requested.partition))
         if node.state.topic(requested.topic).topic_id != requested.topic_id:
-            raise RefusedError(ErrorCode.UNKNOWN_TOPIC, "another topic has this name")
+            raise RefusedError(ErrorCode.UNKNOWN_TOPIC, "the topic was deleted and recreated")
         return node.replicas[log.partition_id]
 
     def _read(

@@ -101,7 +101,7 @@ class Compaction(NamedTuple):
         return mark.clean_to > self.cleaned_to or mark.forget_to > self.forgotten_to
 
     def found(self, mark: Mark, high_watermark: int) -> Compaction:
-        """Record a mark that was appended to the log, or found in it."""
+        """Return this state with a compaction mark added, dropping superseded marks."""
         if self.marks and mark.offset <= self.marks[-1].offset:
             return self
         in_force = self.mark(high_watermark).offset
@@ -287,7 +287,7 @@ def next_mark(
         dirty_range: The log's dirty part.
         settings: The topic's settings.
         now_ms: The time.
-        copied_to: The lowest log end of the followers that are catching up; None for none.
+        copied_to: The lowest log end of the followers that are catching up, if any.
             Deletions from there on stay until those followers have them.
 
     Returns:

@@ -373,8 +373,8 @@ class MetadataQuorum:
         )
         if found.raft_group != self.name:
             raise PeerError(
-                f"broker {link.broker_id} is of another cluster, {found.cluster_id!r}; to have this"
-                " broker join it, empty its data directory and start it with --join",
+                f"broker {link.broker_id} is a member of another cluster, {found.cluster_id!r};"
+                " to move this broker there, empty its data directory and start it with --join",
                 ErrorCode.WRONG_CLUSTER,
             )
 
