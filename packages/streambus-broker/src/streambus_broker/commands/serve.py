@@ -34,14 +34,17 @@ if TYPE_CHECKING:
 
 EXIT_OK, EXIT_FAILED, EXIT_USAGE = 0, 1, 2
 SETTINGS = [*settings_of(BrokerConfig), *RENAMED_SETTINGS]
-"""The settings that this command reads from the environment; other commands do not warn of them."""
+"""The settings that ``serve`` reads from environment variables.
+
+Other commands do not warn that these variables are unknown.
+"""
 
 
 def run_arguments(arguments: Sequence[str]) -> int:
     """Run the command; returns the exit code.
 
     Args:
-        arguments: Without the program's name and without ``serve``.
+        arguments: The command-line arguments that follow ``streambus serve``.
     """
     gc.disable()  # imports create no garbage; enabled again once the broker is ready
     given = vars(_parser().parse_args(arguments))

@@ -37,10 +37,16 @@ SCHEMAS_AHEAD = 100_000
 
 _SPARE_LEVEL = 3
 _RANGE_IDS, _RANGES = math.lcm(*range(1, 17)) << 12, 1 << 20
-"""Ranges of partition ids. Placement rotates with the id, and starts identically in each range."""
+"""The size and the number of the id ranges from which `spare_partition_id` chooses.
+
+Replica placement depends on the partition id. The size makes it start identically in every range.
+"""
 _SOURCE = "backup "
 _WRITERS_MAX = 8
-"""Recent writer ids kept per repository: their manifests may still be in flight."""
+"""How many recent writer ids are kept for each backup repository.
+
+Manifests that were written under these ids may still be uploading.
+"""
 
 
 def set_backup(state: ClusterState, command: c.SetBackup) -> Changes:
@@ -54,7 +60,7 @@ def set_backup(state: ClusterState, command: c.SetBackup) -> Changes:
 
 
 def add_writer(state: ClusterState, command: c.AddBackupWriter) -> Changes:
-    """Record a writer id. The writer of the last manifest is never evicted."""
+    """Record a new backup writer id, without evicting the id that wrote the last manifest."""
     recent = state.backup_writers.get(command.url, ())[-_WRITERS_MAX:]
     kept = (command.follows,) if command.follows and command.follows not in recent else ()
     writers = {command.url: (*kept, *recent, command.writer)}
@@ -72,7 +78,9 @@ def source_of(time_ms: int, topic: str = "") -> str:
 
 
 def other_moment(source: str, wanted: str) -> str | None:
-    """Return the running restore's point in `--at` format; None if it is the requested point.
+    """Return the restore point of a conflicting restore in progress, formatted for `--at`.
+
+    The result is None if the restore in progress uses the requested restore point.
 
     Args:
         source: The `imported_from` of a topic that still waits for records.
@@ -91,7 +99,10 @@ def moment_text(time_ms: int) -> str:
 
 
 def marked(state: ClusterState, time_ms: int) -> bytes:
-    """Encode saved metadata. Topics are tagged with the restore point, so restores cannot mix."""
+    """Encode a backup's metadata, with each topic tagged with the restore point.
+
+    The tag keeps restores to different points in time from being mixed.
+    """
     marked = type(state)()
     marked.load(state.encode())
     for name, topic in state.topics.items():
@@ -107,13 +118,17 @@ def restored_epoch(saved: ClusterState) -> int:
 
 
 def is_restoring(state: ClusterState) -> bool:
-    """Whether a cluster that had groups is being restored; its logs are still incomplete."""
+    """Whether a restore of a cluster with consumer groups is still copying records."""
     topic = state.topics.get(COORDINATION_TOPIC)
     return topic is not None and bool(topic.overrides.get("importing"))
 
 
 def spare_partition_id(state: ClusterState) -> int:
-    """The first partition id for a coordination log that is the first topic; else 0."""
+    """Choose the first partition id of the coordination log if it is the first topic.
+
+    The id is derived from the cluster id, to avoid the ids in a backup that may be restored later.
+    In all other cases the result is 0, which selects the next free id.
+    """
     if state.cluster.level < _SPARE_LEVEL or state.cluster.next_partition_id > 1:
         return 0
     return _own_range(state) * _RANGE_IDS + 1
@@ -124,7 +139,11 @@ def _own_range(state: ClusterState) -> int:
 
 
 def _has_had_topics(state: ClusterState, saved: ClusterState) -> bool:
-    """Whether the cluster has used partition ids, apart from spare ones that the backup lacks."""
+    """Whether this cluster has ever had topics that rule out restoring the ``saved`` metadata.
+
+    The coordination log is exempt if its ids come from `spare_partition_id` and are not in the
+    backup.
+    """
     if state.cluster.next_partition_id == 1:
         return False
     own = _own_range(state)
@@ -209,10 +228,10 @@ def restore(state: ClusterState, command: c.Restore) -> Changes:
 
 
 def _is_begun(state: ClusterState, saved: ClusterState) -> bool:
-    """Whether the topics match the saved topics and still wait for their records.
+    """Whether a restore has already created the saved topics, and has yet to fill them.
 
     Raises:
-        RefusedError: They wait for a restore to another restore point.
+        RefusedError: The topics belong to a restore to a different restore point.
     """
     for name, topic in saved.topics.items():
         here = state.topics.get(name)

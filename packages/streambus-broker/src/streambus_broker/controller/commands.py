@@ -30,11 +30,11 @@ _CommandT = TypeVar("_CommandT")
 KINDS: dict[int, type[Any]] = {}
 LEVEL_OF: dict[type[Any], int] = {}
 LATER_FIELDS: dict[type[Any], tuple[Any, ...]] = {}
-"""The trailing fields of each command that later levels introduced."""
+"""For each command class, the trailing fields that were added at a later cluster level."""
 
 
 def level_of_field(command: type[Any], name: str) -> int:
-    """The level that introduced one of a command's later fields."""
+    """Return the cluster level at which a field was added to an existing command."""
     [level] = (each.metadata["level"] for each in LATER_FIELDS[command] if each.name == name)
     return int(level)
 
@@ -60,7 +60,7 @@ def _show(command: Any) -> str:
 
 @dataclass_transform(frozen_default=True, field_specifiers=(field,))
 def _kind(number: int, *, level: int = 1) -> Callable[[type[_CommandT]], type[_CommandT]]:
-    """Make a class a command: an immutable record with this number in the log.
+    """Return a class decorator that defines and registers an immutable metadata command.
 
     Only the type checker enforces immutability. `dataclass` would generate six methods for each
     class, and all commands together would take a twentieth of a broker's start. So the commands
@@ -105,15 +105,17 @@ class RegisterBroker:
     Attributes:
         level_min: The oldest level of metadata that its release supports.
         level_max: The newest supported level. The range must overlap every other broker's.
-        alone: Whether it is the only metadata voter; then the duplicate check is skipped.
+        alone: Whether the broker is the only metadata voter. If so, the check for another broker
+            with the same node id is skipped.
         kafka_host: The host advertised to Kafka clients.
         kafka_port: The port for Kafka clients; 0 without a Kafka listener.
-        is_older_copy: Whether its data directory is known to have lost records: it lacks the noted
-            stamp (`NoteStamp`), or it was repaired.
+        is_older_copy: Whether the data directory is known to have lost records, because it is older
+            than the last `NoteStamp` or was repaired.
         short_logs: The ids of the partitions whose other in-sync replicas have more records;
             ignored from level 3 on.
-        stopped_cleanly: The incarnation whose clean stop its data directory records, if any.
-        stamp: A stamp to note, as by `NoteStamp`; 0 for none.
+        stopped_cleanly: The incarnation id of the process whose clean shutdown is recorded in the
+            data directory, if any.
+        stamp: The data directory's generation number to record (see `NoteStamp`); 0 for none.
         unknown_id_max: The highest partition id in its data directory, if the metadata has not
             allocated that id; else 0.
         repaired_ends: (partition id, end offset) of the repaired logs of a cluster's only broker.
@@ -140,7 +142,10 @@ class RegisterBroker:
 
 @_kind(26, level=2)
 class NoteStamp:
-    """Record a stamp that is durable in a broker's data directory; older copies lack it."""
+    """Record the generation number (stamp) that a broker has synced to its data directory.
+
+    A directory with a lower number is later recognized as an outdated copy.
+    """
 
     broker_id: int
     epoch: int
@@ -192,9 +197,10 @@ class AlterInSync:
     """A leader's request to shrink or expand the in-sync replica set (ISR).
 
     Attributes:
-        members: (broker, its epoch as the leader knows it). A broker that has registered again may
-            have come back without its disk (KIP-903). An unproven member becomes proven by being
-            named with its epoch; until it has caught up, the leader names it with -1.
+        members: The requested ISR, as (broker id, broker epoch known to the leader). The epoch
+            detects a broker that has registered again, possibly without its disk (KIP-903). For a
+            member that has not caught up since an unclean shutdown, the leader sends -1. Sending
+            the real epoch confirms that the member has every committed record.
     """
 
     topic: str
@@ -243,10 +249,10 @@ class ElectLeaders:
 
     Attributes:
         partitions: (topic, partition); None for all.
-        unclean: Take any live replica for a partition without a leader, and accept that
-            acknowledged records may be lost.
-        fullest: (topic, partition, broker id) of the replicas that an unclean election takes.
-            If it names any, other partitions get only clean elections.
+        unclean: Elect any live replica of a leaderless partition, even if acknowledged records may
+            be lost.
+        fullest: (topic, partition, broker id) of the replicas to elect in an unclean election. If
+            the list is not empty, unlisted partitions get only clean elections.
         log_ends: The end offset of each log in ``fullest``.
     """
 
@@ -258,7 +264,9 @@ class ElectLeaders:
 
 @_kind(27, level=3)
 class ElectByLogs:
-    """Elect leaders for partitions without a live, proven member, by their members' logs.
+    """Elect leaders by comparing the logs of the in-sync replicas.
+
+    This is used for partitions in which no live replica is known to have every committed record.
 
     Attributes:
         compared: (topic, partition, partition id, partition epoch, logs). Each log is (broker id,
@@ -293,7 +301,7 @@ class CancelReplace:
 
 @_kind(15)
 class SetClusterSettings:
-    """Set settings of the whole cluster, already typed; None resets one."""
+    """Set cluster-wide settings to already parsed values; None resets a setting."""
 
     settings: tuple[tuple[str, int | str | None], ...]
 
@@ -396,7 +404,8 @@ class SetPassword:
         is_new: True to add a user that must not exist; False to change an existing one.
         keys: The SCRAM credentials: (mechanism, salt, iterations, stored key, server key). Empty to
             remove the user's password.
-        secret: Random; kept only by the first of these commands (`controller.users`).
+        secret: Random bytes from which fake credentials for unknown users are derived
+            (`controller.users`). Only the first secret that the cluster receives is stored.
     """
 
     user: str
@@ -470,7 +479,8 @@ class ChangeSchemas:
     """Change schemas as the registry has decided (`controller.schemas`).
 
     Attributes:
-        revision: The revision that the decision was based on; at any other, nothing changes.
+        revision: The registry revision that the change is based on. The command has no effect if
+            the current revision differs.
         records: Schemas with their new values, as `schemas.SchemaRecord`.
         subjects: Subjects with their new values, as `schemas.SubjectRecord`; None removes a
             subject.
@@ -564,7 +574,10 @@ class SetBackup:
 
 @_kind(71, level=2)
 class Restore:
-    """Restore saved metadata into an empty cluster; without metadata, open restored topics."""
+    """Restore a backup's metadata into an empty cluster.
+
+    If the command carries no metadata, it opens the restored topics to clients instead.
+    """
 
     metadata: bytes = field(repr=False)
     topics: tuple[str, ...] = ()
@@ -640,7 +653,7 @@ class CopyTopic:
 
 @_kind(92, level=2)
 class ChangeCopy:
-    """Move a copy from one state to another.
+    """Change the state of a topic that a cluster link copies.
 
     Attributes:
         link: The link's name.
@@ -667,7 +680,9 @@ class ChangeCopy:
 
 @_kind(93, level=2)
 class CutCopy:
-    """Truncate the log of every replica of a partition; the leader has saved the tail.
+    """Truncate all replicas of a partition when a cluster link is reversed.
+
+    The leader has already saved the records that are removed.
 
     Attributes:
         link: The link's name.

@@ -49,7 +49,10 @@ def placement_key(record: PartitionRecord, topic: TopicRecord) -> object:
 
 
 def troubles(state: ClusterState) -> Iterator[PartitionTrouble]:
-    """Every partition that needs attention. Reassignments come last: responses are truncated."""
+    """List every partition that needs an operator's attention.
+
+    Partitions that are only being reassigned come last, because a response may truncate the list.
+    """
     alive, moves = state.live_brokers, []
     sound: set[object] = set()  # most partitions share their placement with many others
     for topic in state.topics.values():

@@ -22,26 +22,26 @@ DRAINING = "draining"
 SEALED = "sealed"
 """Leaders have stopped copying. Each topic is promoted once its end offsets are committed."""
 PROMOTED = "promoted"
-"""Producers may write here."""
+"""The copy has become an ordinary topic that accepts writes from producers."""
 REWINDING = "rewinding"
-"""A former source saves and truncates the records that its promoted copy lacks."""
+"""After a link reversal, the former source saves and truncates records that were never copied."""
 STOPPED = "stopped"
-"""The source's log does not continue the copy. Only an operator ends this state."""
+"""Copying has stopped because the source's log no longer matches. An operator must intervene."""
 
 ATOMIC_LEVEL = 4
 """The level that both clusters of an atomic link need."""
 
 OWN_SETTINGS = frozenset({"min_insync_replicas", "schema_validation"})
-"""Settings that a copy does not take from its source: they depend on its own cluster."""
+"""Topic settings that a link does not copy, because they depend on the destination cluster."""
 
 
 class LinkRecord(NamedTuple):
-    """One link. It holds no secret.
+    """The configuration and state of one cluster link. It contains no credentials.
 
     Attributes:
         source: The addresses that the operator gave, comma-separated.
         topics: Patterns of the topics to copy.
-        groups: Patterns of the groups whose offsets follow.
+        groups: Name patterns of the consumer groups whose offsets are copied.
         profile: The name of the folder with credentials; empty for a source without TLS.
         reverses: Whether topics here are truncated to follow their promoted copies.
         cluster_id: The source cluster's id; brokers of any other cluster are refused.
@@ -72,12 +72,13 @@ class LinkRecord(NamedTuple):
 
 
 class Cut(NamedTuple):
-    """How a reversal truncates one partition.
+    """The truncation of one partition of the former source when a cluster link is reversed.
 
     Attributes:
         offset: Records from this offset on are void, unless they are of ``first_epoch`` or later.
-        first_epoch: The leader epoch that began with the cut.
-        common_offset: Both clusters had the same records below it; at least ``offset``.
+        first_epoch: The first leader epoch after the truncation.
+        common_offset: The offset below which both clusters had identical records; at least
+            ``offset``.
         shortens: Whether the log was longer than ``offset``.
         record_count: How many records came after ``common_offset``.
         file: Which broker keeps these records, in which file; empty if there were none.
@@ -134,9 +135,9 @@ class CopyRecord(NamedTuple):
             records. A reversal never truncates the higher one.
         state: The copy's state; the module's docstring lists the states.
         problem: Why the copy has stopped, or what it lacked at its promotion.
-        forks: Where each partition ended at a promotion: the source's while this copy rewinds, its
-            own once it is promoted.
-        cuts: How a reversal has truncated partitions, by their numbers.
+        forks: The end offset of each partition at the time of a promotion. These are the source
+            topic's offsets in state REWINDING, and this topic's own in state PROMOTED.
+        cuts: The truncations made by a link reversal, by partition number.
         cleaned: The offset up to which the source had compacted partitions when their copying
             began. A partition that was empty then has 0: its copy must not miss the first records.
             An empty partition that waits for an import has no entry.

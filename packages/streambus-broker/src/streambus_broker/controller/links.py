@@ -31,7 +31,10 @@ if TYPE_CHECKING:
     from streambus_broker.controller.state import ClusterState
 
 _LINKS_LEVEL = 2
-"""Below this level brokers do not support links, and all must refuse the same commands."""
+"""The first cluster level that supports links.
+
+Below it, brokers must reject exactly the commands that releases without links reject.
+"""
 
 
 def set_link(state: ClusterState, command: c.SetLink) -> Changes:
@@ -68,7 +71,7 @@ def set_checkpoint(state: ClusterState, command: c.SetCheckpoint) -> Changes:
 
 
 def copy_topic(state: ClusterState, command: c.CopyTopic) -> Changes:
-    """Create a copy, bring one up to date, or begin to rewind a former source.
+    """Create or update the copy of a linked topic, or start rewinding a former source topic.
 
     Raises:
         RefusedError: The link or the topic has changed, or the partitions cannot be placed.
@@ -102,7 +105,7 @@ def copy_topic(state: ClusterState, command: c.CopyTopic) -> Changes:
 
 
 def change_copy(state: ClusterState, command: c.ChangeCopy) -> Changes:
-    """Move a copy to another state; a promoted one is opened to producers.
+    """Change the state of a copied topic; a promotion opens the topic to producers.
 
     Raises:
         RefusedError: The link or the copy has changed since the command was decided.
@@ -121,7 +124,8 @@ def cut_copy(state: ClusterState, command: c.CutCopy) -> Changes:
     """Discard a partition's tail, and start a leader epoch for the records that replace it.
 
     Raises:
-        RefusedError: The partition is cut already, or has had another leader since it was saved.
+        RefusedError: The partition is already truncated, or its leader has changed since the
+            discarded records were saved.
     """
     topic, copy = _copy_of(state, command, REWINDING)
     number, cut = command.partition, Cut._make(command.cut)
@@ -155,7 +159,10 @@ def drop_records(state: ClusterState, command: c.DropRecords) -> Changes:
 
 
 def alter_topic(state: ClusterState, command: AlterTopic) -> Changes:
-    """Alter a topic for a client. A copy is changed only by its link, or opened if it has none.
+    """Alter a topic at a client's request.
+
+    A read-only copy can be changed only by its link. If the link was deleted, a client may make the
+    copy writable.
 
     Raises:
         RefusedError: A link copies the topic, another cluster's link has closed it first, or as
@@ -179,13 +186,13 @@ def alter_topic(state: ClusterState, command: AlterTopic) -> Changes:
 
 
 def _moved_to(topic: TopicRecord) -> str:
-    """The cluster for whose promotion a topic is closed; empty for none."""
+    """The address of the cluster to which a link promotion moved the topic; otherwise empty."""
     origin = topic.overrides.get("imported_from", "") if topic.overrides.get("importing") else ""
     return str(origin).partition(MOVED_TO)[2]
 
 
 def refuse_copy(state: ClusterState, name: str) -> None:
-    """Keep clients from changing a copy.
+    """Reject a client's change to a topic that is a read-only copy made by a cluster link.
 
     Raises:
         RefusedError: The topic is a copy, and has not been promoted.

@@ -18,7 +18,9 @@ if TYPE_CHECKING:
 
 
 class PartitionRecord(NamedTuple):
-    """One partition. A tuple for speed: a broker failure can change ten thousand at once.
+    """The metadata of one partition.
+
+    It is a tuple for speed, because a broker failure can change ten thousand records at once.
 
     Attributes:
         partition_id: Number within the cluster, from 1, never reused.
@@ -75,13 +77,13 @@ class TopicRecord:
 
     @property
     def replication_factor(self) -> int:
-        """The number of replicas of its first partition, without those that a move takes away."""
+        """The replica count of the first partition, excluding replicas that are being removed."""
         first = self.partitions[0]
         return len(first.replicas) - len(first.removing)
 
     @property
     def read_only_copy(self) -> CopyRecord | None:
-        """The `copy` record; None once the topic is promoted."""
+        """The topic's `copy` record if it is a read-only copy of a linked topic; else None."""
         return None if self.copy is None or self.copy.state == PROMOTED else self.copy
 
     def encode(self) -> bytes:
@@ -134,7 +136,7 @@ class ClusterRecord(NamedTuple):
         return partition_id < self.next_partition_id and not self.has_skipped(partition_id)
 
     def has_skipped(self, partition_id: int) -> bool:
-        """Whether lost metadata may have allocated this id."""
+        """Whether this partition id may belong to a topic whose metadata was lost."""
         return any(first <= partition_id <= last for first, last in self.skipped_ids)
 
 
@@ -158,7 +160,8 @@ class JoinToken(NamedTuple):
     Attributes:
         digest: The hash of its secret.
         ends_ms: When it expires, milliseconds since 1970.
-        keys: Broker → hash of the key that it joined with; empty until then.
+        keys: For each broker id that may use the token, the hash of the key that the broker joined
+            with. The hash is empty until the broker has joined.
     """
 
     digest: bytes

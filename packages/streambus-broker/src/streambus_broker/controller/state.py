@@ -62,7 +62,7 @@ class Changes(NamedTuple):
         revoked: For each owner, the time before which its certificates are revoked; None if
             unchanged.
         audited: The newest known entry of each broker's audit log; None if unchanged.
-        stamps: The newest stamp of each broker's data directory; None if unchanged.
+        stamps: The latest generation number of each broker's data directory; None if unchanged.
         users: The users that have a password; None if unchanged.
         join_tokens: The tokens with which new brokers may join; None if unchanged.
         schemas: The change of the schemas; None if there is none.
@@ -71,7 +71,7 @@ class Changes(NamedTuple):
         backup_writers: The writer ids of each backup repository; None if unchanged.
         links: The links to other clusters, by name; None if unchanged.
         checkpoints: The checkpoints of the atomic links; None if unchanged.
-        truncations: The possible losses of all partitions; None if unchanged.
+        truncations: Where partitions may have lost committed records; None if unchanged.
         result: The result for the proposer; any value that msgpack can encode.
         warnings: Warnings for the operator.
     """
@@ -131,7 +131,8 @@ class ClusterState:
         revoked: Owner → second since 1970; certificates issued earlier are refused.
         audited: For each broker, the number and hash of the newest audit entry that it has
             reported.
-        stamps: For each broker, the newest stamp that is durable in its data directory.
+        stamps: The latest durable generation number of each broker's data directory. It detects a
+            broker that starts from an outdated copy.
         schemas: The contents of the schema registry.
         backup: The backup configuration; None if there is no backup.
         backup_writers: For each backup repository, the recent ids under which this cluster wrote.
@@ -139,7 +140,8 @@ class ClusterState:
         checkpoints: The checkpoint of each atomic link, by name; other links have no entry.
         truncations: Where partitions may have lost committed records, by partition id.
         index: Position in the log of the last command.
-        changed_index: As ``index``, but stamps and refused commands do not count.
+        changed_index: The log index of the last command, ignoring `NoteStamp` and rejected
+            commands.
     """
 
     cluster: ClusterRecord = field(default_factory=ClusterRecord)
@@ -203,7 +205,7 @@ class ClusterState:
         return {each.broker_id for each in self.brokers.values() if each.leads}
 
     def electable(self, changed: BrokerRecord | None = None) -> election.Electable:
-        """The brokers that may lead, with ``changed`` in place of that broker's record."""
+        """The brokers that may lead, assuming that the broker record ``changed`` is applied."""
         brokers = dict(self.brokers)
         if changed is not None:
             brokers[changed.broker_id] = changed

@@ -182,7 +182,7 @@ def _change_schemas(state: ClusterState, command: c.ChangeSchemas) -> Changes:
 
 
 def _report_topic_defaults(state: ClusterState, command: c.ReportTopicDefaults) -> Changes:
-    """Apply a broker's report.
+    """Record a broker's ``default_*`` settings, and update the cluster's topic defaults.
 
     Raises:
         RefusedError: The broker's registration has ended.

@@ -64,9 +64,12 @@ TICK_S = 0.05
 ELECTION_TICKS = 12
 HEARTBEAT_TICKS = 3
 QUORUM_TICKS = 48
-"""How long a controller waits for late responses of a majority. Its lease ends long before."""
+"""Raft ticks that a controller waits for a majority to respond; its lease expires much earlier."""
 STALL_TICKS = 100
-"""How long a controller's sync may take before it steps down: two queued syncs of 2 s fit."""
+"""Raft ticks that a disk sync may take before the controller steps down.
+
+The limit allows for two queued syncs of 2 s each.
+"""
 SLOW_SYNC_S = 0.5
 SNAPSHOT_LOG_BYTES = 4 * 1024 * 1024
 _PROMOTE_TICKS = 100  # a broker that has just joined may not have answered the controller yet
@@ -74,7 +77,10 @@ _HANDSHAKE_TIMEOUT_S = 2.0
 _BOOTSTRAP_BYTES = 1024 * 1024
 """The bootstrap command lies within this many bytes of the start of the log."""
 _RESPONSE_TIMEOUT_S = 10.0
-"""The proposal timeout: an isolated leader learns an outcome only after reconnecting, if ever."""
+"""The timeout of a metadata proposal.
+
+Without it, an isolated leader would wait for the outcome until it reconnects, possibly forever.
+"""
 _SHORT_LOG = (
     "this broker's metadata log has lost entries: it votes only for a broker that has them;"
     " start all voters"
@@ -82,7 +88,7 @@ _SHORT_LOG = (
 
 
 class MetadataMachine:
-    """``StateMachine`` of streambus_raft over `ClusterState`.
+    """The Raft state machine that applies metadata commands to `ClusterState`.
 
     Another thread reads a snapshot. The state changes only on the event loop, in one step, so no
     task sees a partial state.
@@ -318,7 +324,7 @@ class MetadataQuorum:
         return self.server.leadership.term
 
     def no_confirmed_leader_between(self, former: int, term: int) -> bool:
-        """Whether no controller of a term between these two was ever confirmed by a majority.
+        """Whether no controller was confirmed by a majority between ``former`` and ``term``.
 
         A confirmed controller has committed an entry of its term, which every later leader has in
         its log. To be called by the controller of the later term.
@@ -327,7 +333,7 @@ class MetadataQuorum:
 
     @property
     def has_quorum(self) -> bool:
-        """Whether a leader is known; a leader without its quorum steps down by itself."""
+        """Whether a controller is known. A controller that loses its majority steps down."""
         return self.controller is not None
 
     async def catch_up(self, within_s: float) -> bool:
@@ -344,7 +350,7 @@ class MetadataQuorum:
         return True
 
     def why_no_quorum(self) -> str:
-        """Why a majority of the voters cannot agree, as far as this broker knows."""
+        """Explain why the metadata quorum is unavailable, as far as this broker knows."""
         if self.vote_floor.is_log_short:
             return _SHORT_LOG
         voters = self.membership.voters
@@ -361,7 +367,7 @@ class MetadataQuorum:
         return f"no majority of the voters can be reached: {reasons}"
 
     async def _do_handshake(self, link: PeerConnection) -> None:
-        """Check that the peer is in this group. Once known, the cluster id does that instead.
+        """Check that a peer belongs to this Raft group, while the cluster id is still unknown.
 
         Raises:
             PeerError: The peer belongs to another group.
@@ -524,7 +530,7 @@ class MetadataQuorum:
         self.transport.arrived(request)
 
     def use_node(self, node: Node) -> None:
-        """Hand changes to the node, and its commands to the group."""
+        """Connect the node to the quorum, so that it receives changes and can propose commands."""
         self.vote_floor = floor = VoteFloor(
             node.store.tree, self._storage, lambda: set(self.membership.voters) - {self.node_id}
         )
@@ -555,7 +561,7 @@ class MetadataQuorum:
     async def propose_warned(
         self, command: Command, *, term: int | None = None
     ) -> tuple[Any, list[str]]:
-        """As `propose`; return the warnings too."""
+        """Propose a command like `propose`, and return its warnings as well as its result."""
         self._check_level(command)
         encoded, server = encode_command(command), self.server
         proposed = (

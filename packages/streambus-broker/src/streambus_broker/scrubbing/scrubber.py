@@ -60,7 +60,8 @@ class Finding:
         damage: The damaged file and key range.
         parts: The ranges within it that are still to be repaired.
         source: The broker whose batches are right; None for any in-sync replica.
-        dispute: The range to vote on again, while the vote has not determined a source.
+        dispute: The offset range to compare again, if the replicas differ and no correct copy has
+            been determined yet.
         reason: Why the last repair failed; None before the first attempt.
         due_s: When to try again.
     """
@@ -111,7 +112,10 @@ class Scrubber:
         self._repairer = Repairer(node, link)
         self._met: dict[str, CorruptionError] = {}
         self._repaired: set[tuple[str, int]] = set()
-        """Places repaired during this round. The round may have read them before the repair."""
+        """The (file, offset) of each corruption repaired during the current scrub.
+
+        The scrub may have read these locations before the repair.
+        """
         self._own = read_own(meta)
         self._due = asyncio.Event()
         self.done_ms = last_scrub_ms(meta) or node.clock_ms()
@@ -177,7 +181,7 @@ class Scrubber:
             self._due.set()
 
     async def _try(self, place: tuple[str, int], finding: Finding) -> None:
-        """Repair one damaged place, or record why that failed."""
+        """Repair one corrupt location, or record why the repair failed."""
         damage = finding.damage
         try:
             if os.path.dirname(damage.path) == self._meta.path:
@@ -335,7 +339,7 @@ class Scrubber:
         self._paused_s = node.loop.time()
 
     async def _read_through(self, replica: Replica) -> None:
-        """Check each batch of a log, and compare it with another replica: the leader, if any."""
+        """Verify each batch of a log, and compare it with another replica, preferably the leader."""
         node, log = self._node, replica.stored.log
         position = comparable_from(log)
         while position < log.high_watermark:
@@ -403,7 +407,9 @@ class Scrubber:
             self._note(self._damage(replica, start, stop, why), source)
 
     async def _settle(self, replica: Replica, request: ReplicaDigestRequest) -> int | None:
-        """Repeat an undecided vote; return the broker to copy from, None if no repair is needed.
+        """Compare differing replicas again after an inconclusive comparison.
+
+        Return the broker to copy from, or None if no repair is needed.
 
         Raises:
             NotRepairedError: The vote is still undecided.
@@ -421,7 +427,10 @@ class Scrubber:
     async def _count_votes(
         self, replica: Replica, request: ReplicaDigestRequest
     ) -> tuple[int | None, int]:
-        """Return the result of `source_of` for a range, and the number of replicas that voted."""
+        """Compare a range on all replicas; return the repair source and the number of responses.
+
+        The source is the result of `source_of`.
+        """
         node, log, me = self._node, replica.stored.log, self._node.config.node_id
         digests = {me: await digest_of(node, request)}
         for broker_id in peers_of(replica, me):
@@ -447,7 +456,7 @@ class Scrubber:
 
 
 def _some_of(steps: Iterator[Scrubbed]) -> list[Scrubbed]:
-    """Take scrub steps until `_SLICE_BYTES` are read; return none at the end.
+    """Run scrub steps until `_SLICE_BYTES` are read; the result is empty once the scrub is done.
 
     A thread switch costs more than reading a block. The event loop can run during each read.
     """
