@@ -15,14 +15,14 @@ import argparse
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from bench.groups import beside_kafka, commits, isolation, many, moves
+from bench.groups import beside_kafka, commits, isolation, many, moves, workers
 from bench.report import Report
 from tests.support.kafka import KafkaMissingError
 
 if TYPE_CHECKING:
     from bench.report import Row
 
-PARTS = ("commits", "moves", "many", "isolation", "kafka")
+PARTS = ("commits", "moves", "many", "isolation", "workers", "kafka")
 
 
 def main(arguments: list[str]) -> int:
@@ -58,6 +58,8 @@ def main(arguments: list[str]) -> int:
         add("many", many.rows(given.groups))
     if "isolation" in given.only:
         add("isolation", isolation.rows())
+    if "workers" in given.only:
+        add("workers", workers.rows())
     if "kafka" in given.only:
         try:
             add("kafka", beside_kafka.rows(given.commits))

@@ -100,3 +100,22 @@ def test_blocked_key_does_not_stop_other_partitions(trouble):
         assert (blocked, sorted(good)) == ({0}, list(range(2000)))
 
     simulate(script)
+
+
+def test_failing_key_does_not_stop_worker_threads():
+    good, failed = [], set()
+
+    def handle(record):
+        if record.partition == 0:
+            if not failed:
+                stage.producer.submit_many("t", [b"y"] * 2000, partition=1).result()
+            failed.add(record.offset)
+            raise ConnectionError
+        good.append(record.offset)
+        if len(good) == 2000:
+            consumer.stop()
+
+    with Stage(2, records=0) as stage, stage.member() as consumer:
+        stage.producer.submit_many("t", [b"x"] * 2000, partition=0).result()
+        consumer.run(handle, workers=4, order="partition", retry=Retry(20))
+    assert (failed, good) == ({0}, list(range(2000)))

@@ -402,7 +402,10 @@ class FetchingClient(Client):
         """Process the result of ``receive`` for a fetch: nothing yet, a response or an error."""
         node, fetcher = flight.call.node_id, self._core.fetcher
         try:
-            responses = receive()
+            responses, core, received_bytes = receive(), flight.connection.core, 0
+            while not responses and core.unfinished_bytes > received_bytes:
+                received_bytes = core.unfinished_bytes  # the rest may have arrived, too
+                responses = flight.connection.receive(0.0)
             now = time.monotonic()
             if not responses and flight.arrival.is_late(now):
                 flight.connection.close()

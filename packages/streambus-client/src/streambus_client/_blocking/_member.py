@@ -86,6 +86,7 @@ class MemberClient(FetchingClient):
     def _begin(self) -> None:
         super()._begin()
         self._stopped = self._closing = False
+        self._start_at = -math.inf
         self._running: WorkerThreads | None = None
         options = self._group_options
         self._member = None if options is None else Heartbeats(self._runner, self._core, options)
@@ -209,11 +210,13 @@ class MemberClient(FetchingClient):
     ) -> T | None:
         """Finish the records in progress, and wait for more; None on timeout."""
         group, clock = member.group, time.monotonic
-        deadline = math.inf if timeout is None else clock() + timeout
+        now = clock()
+        deadline = math.inf if timeout is None else now + timeout
         with self._lock:
-            group.asks(clock())
-        if group.membership.topics:
-            member.start()
+            group.asks(now)
+        if now >= self._start_at and group.membership.topics:
+            member.start()  # also replaces a thread that has died
+            self._start_at = now + CHECK_S
         polled = False  # send and receive once, even with a zero timeout
         while True:
             self._check_open()

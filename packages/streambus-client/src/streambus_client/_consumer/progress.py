@@ -7,7 +7,7 @@ ranges.
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from typing import TYPE_CHECKING, NamedTuple
 
 if TYPE_CHECKING:
@@ -41,8 +41,8 @@ class Progress:
     """
 
     __slots__ = (
+        "_bounds",
         "_committed",
-        "_finished",
         "_on_change",
         "_reached",
         "done_to",
@@ -59,14 +59,22 @@ class Progress:
         self._on_change = on_change
         self.done_to = self.handed_to = offset
         self.rewound = False
-        self._finished = [*finished]
+        self._bounds = [bound for each in finished for bound in each]  # start, stop, start ...
         self._committed = Committable(offset, finished)
         self._reached = offset  # an unanswered commit may have stored an offset up to this
+
+    def has_finished_from(self, offset: int) -> bool:
+        """Whether any record at or after an offset is finished already."""
+        return offset < (self._bounds[-1] if self._bounds else self.done_to)
 
     @property
     def has_ranges(self) -> bool:
         """Whether records beyond the next one are finished already."""
-        return bool(self._finished)
+        return bool(self._bounds)
+
+    def _ranges(self) -> tuple[tuple[int, int], ...]:
+        bounds = self._bounds[: 2 * RANGES_MAX]
+        return tuple(zip(bounds[::2], bounds[1::2], strict=True)) if bounds else ()
 
     def begin(self, offset: int) -> None:
         """Restart at another offset, which may be `UNKNOWN`; earlier progress is forgotten."""
@@ -74,14 +82,15 @@ class Progress:
         self._reached = max(self._reached, self.done_to)
         self.rewound = UNKNOWN < offset < self._reached
         self.done_to = self.handed_to = offset
-        self._finished = []
+        self._bounds = []
 
     def move(self, offset: int) -> None:
         """Move to another offset; unfinished records before that offset stay unfinished."""
         if offset <= self.done_to or self.done_to == self.handed_to:
             self.begin(offset)
             return
-        self._finished = [(low, min(high, offset)) for low, high in self._finished if low < offset]
+        kept = bisect_left(self._bounds, offset)
+        self._bounds[kept:] = [offset] * (kept % 2)
         self.take_back(offset)
         self.hand(offset, offset)
 
@@ -113,10 +122,11 @@ class Progress:
 
     def after(self, spans: Iterable[tuple[int, int]]) -> Committable:
         """The commit that finishing these records would allow; changes nothing."""
-        ahead = Progress(self.done_to, tuple(self._finished))
+        ahead = Progress(self.done_to)
+        ahead._bounds = self._bounds.copy()
         for start, stop in spans:
             ahead.done(start, stop)
-        return Committable(ahead.done_to, tuple(ahead._finished[:RANGES_MAX]))
+        return Committable(ahead.done_to, ahead._ranges())
 
     def go_back(self) -> int:
         """Rewind to the first unfinished record, and return its offset."""
@@ -125,39 +135,29 @@ class Progress:
 
     def is_finished(self, offset: int) -> bool:
         """Whether an upcoming record is already finished, by this member or another."""
-        if offset < self.done_to:
-            return True
-        place = bisect_left(self._finished, (offset + 1,)) - 1
-        return place >= 0 and offset < self._finished[place][1]
+        return offset < self.done_to or bisect_right(self._bounds, offset) % 2 == 1
 
     def done(self, start: int, stop: int) -> None:
         """Mark the records from ``start`` to ``stop`` (exclusive) as finished."""
         self._on_change()
-        if start == self.done_to < stop <= self.handed_to and not self._finished:
-            self.done_to = stop
+        if stop <= start or stop <= self.done_to:
             return
-        start = max(start, self.done_to)
-        if start >= stop:
-            return
-        ranges = self._finished
-        first = bisect_left(ranges, (start,))
-        if first > 0 and ranges[first - 1][1] >= start:
-            first -= 1
-        last = first
-        while last < len(ranges) and ranges[last][0] <= stop:
-            last += 1
-        if first < last:
-            start, stop = min(start, ranges[first][0]), max(stop, ranges[last - 1][1])
-        ranges[first:last] = [(start, stop)]
-        if ranges[0][0] <= self.done_to:
-            self.done_to = ranges.pop(0)[1]
-            self.handed_to = max(self.handed_to, self.done_to)
+        bounds = self._bounds
+        last = bisect_right(bounds, stop)  # an odd index lies within a range, which is merged
+        if last % 2:
+            stop, last = bounds[last], last + 1
+        if start <= self.done_to:
+            self.done_to, bounds[:last] = stop, ()
+            self.handed_to = stop if stop > self.handed_to else self.handed_to
+        else:
+            first = bisect_left(bounds, start)
+            bounds[first:last] = (stop,) if first % 2 else (start, stop)
 
     def committable(self) -> Committable | None:
         """The progress to commit; None if it is committed already or still unknown."""
         if self.done_to == UNKNOWN:
             return None
-        now = Committable(self.done_to, tuple(self._finished[:RANGES_MAX]))
+        now = Committable(self.done_to, self._ranges())
         return None if now == self._committed and not self.rewound else now
 
     def committed(self, stored: Committable) -> None:

@@ -531,7 +531,7 @@ class GroupCore:
         while ready and membership.may_read(now):
             task = ready.popleft()
             claim = task.claim
-            if membership.reads(claim.where) is claim:
+            if claim.stage is READ and membership.claims.get(claim.where) is claim:
                 claim.worker_begins(task.record.offset, now)
                 return task
             workers.finished(task)
@@ -581,7 +581,7 @@ class GroupCore:
             claim = self.membership.reads(reader.where)
             if claim is None or not run:
                 continue
-            if claim.progress.has_ranges or run[0].offset < claim.progress.done_to:
+            if claim.progress.has_finished_from(run[0].offset):
                 run = [record for record in run if not claim.progress.is_finished(record.offset)]
             if run:
                 claim.progress.deliver(_offsets(run))

@@ -1,0 +1,30 @@
+"""A partition's finished ranges, compared with a set of offsets."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from streambus_client._consumer.progress import Progress
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_ranges_hold_exactly_the_finished_offsets(seed):
+    random, progress, finished = Random(seed), Progress(0), set()
+    for _ in range(60):
+        progress.hand(0, 50)
+        start = random.randrange(40)
+        if start > progress.done_to and random.random() < 0.1:
+            progress.move(start)
+            finished &= set(range(start))
+        else:
+            stop = start + random.randrange(5)
+            progress.done(start, stop)
+            finished |= set(range(start, stop))
+        offset, ranges = progress.after(())
+        bounds = [offset, *(bound for each in ranges for bound in each)]
+        assert bounds == sorted(set(bounds))
+        assert {at for each in ((0, offset), *ranges) for at in range(*each)} == finished
+        assert set(filter(progress.is_finished, range(50))) == finished
+        assert progress.has_finished_from(start) == any(at >= start for at in finished)
