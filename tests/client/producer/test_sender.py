@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from streambus_client._addresses import Address
 from streambus_client._network.operations import Session
 from streambus_client._options import ClientOptions, ProducerOptions
-from streambus_client._producer.core import GIVE_WAY_S, ProducerCore
+from streambus_client._producer.core import ProducerCore
 from streambus_client._types import TopicPartition
 from streambus_client.errors import (
     ClientError,
@@ -290,18 +290,3 @@ def test_empty_cluster_id_during_bootstrap_is_ignored() -> None:
     cluster.apply(MetadataResponse("real", 1, (), ()), ("t",), HERE, 0.0)
     cluster.apply(MetadataResponse("", -1, (), ()), ("t",), HERE, 0.0)
     assert cluster.cluster_id == "real"
-
-
-def test_caller_yields_only_while_full_batches_wait() -> None:
-    clock, where = Clock(), TopicPartition("t", 0)
-    core = make(clock)
-    for _ in range(10):  # five records fill a batch
-        submit(core, 0)
-        assert not core.gives_way(where)
-    submit(core, 0)
-    assert not core.gives_way(TopicPartition("t", 1))
-    assert core.gives_way(where)
-    clock.now += 2 * GIVE_WAY_S
-    assert not core.gives_way(where)
-    clock.now += 1
-    assert core.gives_way(where)

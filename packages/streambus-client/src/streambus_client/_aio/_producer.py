@@ -185,9 +185,7 @@ class AsyncProducer(AsyncSendingClient):
     ) -> AsyncSendFuture:
         """Queue one record to be sent in a batch in the background.
 
-        Waits while the buffer is full instead of failing. While full batches are waiting, a call
-        periodically yields to the background sender, for a millisecond at most. The arguments are
-        those of ``send``.
+        Waits while the buffer is full instead of failing. The arguments are those of ``send``.
 
         Returns:
             A future of the record's partition and offset.

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import math
 import time
 from contextlib import nullcontext
 from functools import partial
@@ -21,7 +20,6 @@ from streambus_client._network.operations import OVERDUE_S, partition_count, ref
 from streambus_client._options import EXIT_S, end_of_millisecond, wall_clock_ms
 from streambus_client._producer.core import (
     BURST_AFTER,
-    GIVE_WAY_S,
     RECORD_BYTES_MAX,
     OneRecord,
     ProducerCore,
@@ -80,7 +78,6 @@ class AsyncSendingClient(AsyncClient):
         self._sends = anyio.Semaphore(_SENDS_AT_ONCE_MAX)
         self._sequencers: list[Sequencer] = []  # idle sequencers
         self._pause_at = 0.0  # when ``submit`` next yields to the event loop
-        self._gives_way = False  # whether it then waits for a batch to complete
         self._closing = False  # once set, records are rejected: the last flush would miss them
         self._send_pool = AsyncConnectionPool(self._session, self._tasks)
         self._batch_pool = AsyncConnectionPool(self._session, self._tasks)
@@ -230,10 +227,7 @@ class AsyncSendingClient(AsyncClient):
         future = AsyncSendFuture()
         future._index = index
         future._origin = batch.outcome, batch.where, timestamp_ms, background.done
-        if batch.is_behind and core.gives_way(batch.where):
-            # The next call waits: a cancellation here would hide an accepted record.
-            self._gives_way, self._pause_at = True, -math.inf
-        elif index >= BURST_AFTER and may_burst:
+        if index >= BURST_AFTER and may_burst:
             core.open_burst(batch, future, key, end_of_millisecond, time.monotonic, _NO_LOCK)
         return future
 
@@ -274,11 +268,7 @@ class AsyncSendingClient(AsyncClient):
     async def _wait_for_room(self, size_bytes: int) -> None:
         """Wait while the buffer is full, and periodically yield to other tasks."""
         if self._session.clock() >= self._pause_at:
-            if self._gives_way:
-                self._gives_way = False
-                await self._background.done.wait(GIVE_WAY_S)
-            else:
-                await anyio.lowlevel.checkpoint()
+            await anyio.lowlevel.checkpoint()
             self._pause_at = self._session.clock() + _ALONE_S_MAX
         while not (self._closing or self._core.accumulator.has_room(size_bytes)):
             self._background.start_or_wake()

@@ -8,16 +8,16 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import os
 import threading
 import time
 from functools import partial
 from typing import TYPE_CHECKING
 
 from streambus_client._blocking import _finalizers
-from streambus_client._blocking._signal import Signal, owned
+from streambus_client._blocking._signal import Signal, wake
 from streambus_client._callbacks import call_back
 from streambus_client._network.operations import refresh
-from streambus_client._producer.core import GIVE_WAY_S
 from streambus_client._producer.encoding import encode_pending
 from streambus_client._producer.pacer import Pacer
 from streambus_client._producer.wakeups import UPKEEP, Loop
@@ -29,14 +29,15 @@ if TYPE_CHECKING:
     from streambus_client._blocking._driver import Runner
     from streambus_client._producer.core import ProducerCore
     from streambus_client._producer.sender import Callbacks, CallResult, ProduceCall
-    from streambus_client._types import TopicPartition
     from streambus_protocol import ProduceResponse
 
 _JOIN_S = 2.0
 _AFTER_BUG_S = 0.5
 """The delay before retrying a step that raised an unexpected exception."""
-_pacer = Pacer()
 _log = logging.getLogger("streambus_client")
+_pacer: Pacer[threading.Lock] = Pacer()
+if hasattr(os, "register_at_fork"):  # pragma: no branch - missing where nothing can fork
+    os.register_at_fork(after_in_child=_pacer.clear)
 
 
 class Background:
@@ -73,11 +74,6 @@ class Background:
         """Start the threads, or wake them all, so that due batches are sent."""
         self.start()
         self._wakeups.wake_all()
-
-    def give_way(self, where: TopicPartition) -> None:
-        """Yield briefly to the background threads, until they catch up with a partition."""
-        if not owned(self._lock):
-            self.ended.wait_for(lambda: not self._core.accumulator.is_behind(where), GIVE_WAY_S)
 
     def flush(self, timeout_s: float | None) -> bool:
         """Send all submitted records and wait for their outcomes; False on timeout."""
@@ -242,20 +238,35 @@ class Background:
                 pause_s = sender.pause_s(now, node)
         if call is None:
             return self._wait_idle(waiter, pause_s)
-        rest_until = now if self.ended.has_waiters else _pacer.charge(len(call.batches), now)
         try:
             result = self._deliver(call)
         except Exception as error:  # noqa: BLE001 - a bug fails only these batches
             result = ClientError(f"the background sender failed: {error!r}")
+        is_awaited = self.ended.has_waiters
         self._finish(self._report(call, result))
-        return clock() >= rest_until or self._rest(waiter, rest_until)
+        if not is_awaited:
+            self._rest(waiter, len(call.batches))
+        return True
 
-    def _rest(self, waiter: threading.Lock, until: float) -> bool:
-        """Let batches grow, unless a caller waits for them; False if no more work will come."""
-        with self._lock:
-            waiter.acquire(blocking=False)
-            rest_s = self._core.sender.rest_s(until, self._core.session.clock())
-        return rest_s <= 0 or self.ended.has_waiters or self._wait_idle(waiter, rest_s)
+    def _rest(self, waiter: threading.Lock, batch_count: int) -> None:
+        """Wait for this thread's turn in the pacer, unless a caller waits for its batches."""
+        now = began = time.monotonic()
+        _pacer.enter(waiter)
+        try:
+            while True:
+                waiter.acquire(blocking=False)
+                until = _pacer.turn_at(waiter)
+                if until > now:
+                    with self._lock:
+                        until = min(until, began + self._core.sender.rest_s_max())
+                if until <= now or self._stopping or self.ended.has_waiters:
+                    return
+                waiter.acquire(timeout=until - now)
+                now = time.monotonic()
+        finally:
+            successor = _pacer.leave(waiter, batch_count, now)
+            if successor is not None:
+                wake(successor)
 
     def _deliver(self, call: ProduceCall) -> CallResult:
         """Send a call; return its response or error, or None if there is neither."""

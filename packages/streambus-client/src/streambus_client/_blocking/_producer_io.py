@@ -409,8 +409,6 @@ class SendingClient(Client):
                     count = self._count_for_batches(topic, partition)
             if index == 0:
                 background.start()
-            if batch.is_behind and core.gives_way(batch.where):
-                background.give_way(batch.where)
         except BaseException:
             self._wake_after_interruption()
             raise

@@ -59,11 +59,7 @@ class Signal:
         Waiters stay enrolled, so the next call wakes the rest if this call is interrupted.
         """
         for waiter in list(self._waiters):
-            if waiter.locked():
-                try:
-                    waiter.release()
-                except RuntimeError:  # another thread was faster
-                    continue
+            wake(waiter)
 
     def wait_for(self, holds: Callable[[], bool], timeout_s: float | None) -> bool:
         """Wait for a condition, checked under the lock; False on timeout.
@@ -90,6 +86,15 @@ class Signal:
                 waiter.acquire(timeout=min(left_s, threading.TIMEOUT_MAX))
         finally:
             self.dismiss(waiter)
+
+
+def wake(waiter: threading.Lock) -> None:
+    """End the current or next wait on a locked waiter."""
+    try:
+        if waiter.locked():
+            waiter.release()
+    except RuntimeError:  # another thread was faster
+        pass
 
 
 def owned(lock: threading.RLock) -> bool:

@@ -76,11 +76,6 @@ class Accumulator:
         """Whether this partition has incomplete batches."""
         return where in self._queues
 
-    def is_behind(self, where: TopicPartition) -> bool:
-        """Whether this partition has more than two batches: the sender has fallen behind."""
-        queue = self._queues.get(where)
-        return queue is not None and len(queue) > 2
-
     def batch_limit(self, topic: str) -> int:
         """How large a batch of a topic may grow, in bytes."""
         return self._limits.get(topic, self._batch_bytes_max)
@@ -293,7 +288,6 @@ class Accumulator:
             queue = self._queues.setdefault(where, fresh)
             if queue is not fresh:
                 queue.append(batch)
-                batch.is_behind = self.is_behind(where)
         self._buffered_bytes += batch.size_bytes - before
         if batch.size_bytes >= batch.bytes_max:
             self._close(batch)

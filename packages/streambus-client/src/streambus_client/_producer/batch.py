@@ -39,7 +39,6 @@ class PendingBatch:
         attempts: how often it was sent.
         due_at: when its linger time or retry backoff ends, in seconds.
         in_flight: whether it is taken for a request whose result is not reported yet.
-        is_behind: whether the sender had fallen behind in its partition when it was opened.
         encoded: the wire form, once made; kept for retries.
         stamp: the producer id, epoch and sequence number, if idempotent; kept for retries.
         flags: the batch flags from the stamp's sequencer.
@@ -60,7 +59,6 @@ class PendingBatch:
         "flags",
         "headers",
         "in_flight",
-        "is_behind",
         "keys",
         "last_error",
         "opened_at",
@@ -99,7 +97,7 @@ class PendingBatch:
         self.closed = False
         self.attempts = 0
         self.due_at = now
-        self.in_flight = self.is_behind = False
+        self.in_flight = False
         self.encoded: bytes | None = None
         self.stamp: ProducerStamp | None = None
         self.flags = 0

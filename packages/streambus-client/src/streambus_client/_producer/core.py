@@ -64,9 +64,6 @@ if TYPE_CHECKING:
     from streambus_client._arguments import FlatHeaders
     from streambus_client._producer.outcome import Submitted
 
-GIVE_WAY_S = 0.0005
-"""How long ``submit`` yields to a sender that has fallen behind: see ``gives_way``."""
-_GIVE_WAY_EVERY_S = 0.002
 BURST_AFTER = 24
 """A burst pays for itself in a batch that gets this many records in about a millisecond."""
 _UNSEEN_MAX = 100
@@ -127,7 +124,6 @@ class ProducerCore:
         self._routes: dict[str, _Route] = {}
         session.cluster.on_change.append(self._routes.clear)
         self._unseen: list[PendingBatch] = []
-        self._gives_way_at = -math.inf
         self._age_s_max = session.options.metadata_age_s_max
         if options.acks == 0:
             self._age_s_max = min(self._age_s_max, IN_FLIGHT_AGE_S_MAX)
@@ -241,17 +237,6 @@ class ProducerCore:
         if index == 0 or batch.closed:
             self.sender.schedule(where)
         return batch, index
-
-    def gives_way(self, where: TopicPartition) -> bool:
-        """Whether ``submit`` should wait for a batch to complete, for `GIVE_WAY_S` at most.
-
-        If the caller never blocks, the background sender runs only once every 5 ms, and it needs
-        several runs per batch. Without this wait, records would pile up while the broker idles.
-        """
-        if not self.accumulator.is_behind(where) or self.session.clock() < self._gives_way_at:
-            return False
-        self._gives_way_at = self.session.clock() + _GIVE_WAY_EVERY_S
-        return True
 
     def open_burst(
         self,

@@ -1,34 +1,65 @@
 """Limits the rate of small requests over all sender threads of a process. Pure.
 
 A sender that always sends at once uses all the CPU time that it can get, at any record rate. Many
-such threads take the GIL from the program, and flood brokers and consumers with tiny batches. So
-each request is charged to one shared budget, and its thread rests until the charge is paid off.
-Records that arrive meanwhile make the next request larger. Under light load, the charge is paid off
-before the response arrives.
+such threads take the GIL from the program, and flood brokers and consumers with tiny batches. So a
+thread passes through one shared queue after each request. Records that arrive while it rests there
+make its next request larger.
+
+Rules:
+    1. The first thread may leave once the earlier requests are paid for, in time. Under light load
+       the queue is empty and nothing is owed, so no thread sleeps.
+    2. The next thread is woken only when the first has left, for which that one needs the GIL. So
+       the queue slows down while threads compete for the GIL, however fast the machine is.
+    3. No lock is needed: each queue operation is atomic, and a lost update forgives one charge.
 """
 
 from __future__ import annotations
 
 import math
+from collections import deque
+from typing import Generic, TypeVar
 
-REQUEST_S = 0.0005
+Waiter = TypeVar("Waiter")
+
+REQUEST_S = 0.0003
 """The charge for a request."""
-BATCH_S = 0.0001
+BATCH_S = 0.00008
 """The charge for each of its batches."""
-REST_S_MAX = 0.1
-"""The longest time from a request to the end of its thread's rest."""
+CREDIT_S = 0.002
+"""The most unused time that is saved up; responses to one sync arrive together."""
+DEBT_S_MAX = 0.02
+"""The most time that can be owed, and so the longest rest of a lone thread."""
+REST_S_MAX = 0.25
+"""A thread leaves the queue after this time, wherever it is."""
 
 
-class Pacer:
-    """The shared budget. It needs no lock: a lost update only forgives one charge."""
+class Pacer(Generic[Waiter]):
+    """The queue of resting threads, and the time that they owe."""
 
-    __slots__ = ("_paid_at",)
+    __slots__ = ("_paid_at", "_queue")
 
     def __init__(self) -> None:
         self._paid_at = -math.inf
+        self._queue: deque[Waiter] = deque()
 
-    def charge(self, batch_count: int, sent_at: float) -> float:
-        """Charge a request; return when its thread may send the next one, in seconds."""
-        paid_at = max(self._paid_at, sent_at) + REQUEST_S + BATCH_S * batch_count
-        self._paid_at = paid_at = min(paid_at, sent_at + REST_S_MAX)
-        return paid_at
+    def enter(self, waiter: Waiter) -> None:
+        """Queue a thread whose request has ended."""
+        self._queue.append(waiter)
+
+    def turn_at(self, waiter: Waiter) -> float:
+        """When a queued thread may leave, in seconds; infinite unless it is the first."""
+        return self._paid_at if self._queue[0] is waiter else math.inf
+
+    def leave(self, waiter: Waiter, batch_count: int, now: float) -> Waiter | None:
+        """Remove a thread and charge its request. Returns the thread to wake, if any."""
+        paid_at = max(self._paid_at, now - CREDIT_S) + REQUEST_S + BATCH_S * batch_count
+        self._paid_at = min(paid_at, now + DEBT_S_MAX)
+        self._queue.remove(waiter)
+        try:
+            return self._queue[0]
+        except IndexError:
+            return None
+
+    def clear(self) -> None:
+        """Forget all threads, in a forked child."""
+        self._queue.clear()

@@ -30,6 +30,7 @@ from streambus_client._network.operations import (
 )
 from streambus_client._options import REQUEST_OVERHEAD_BYTES, ProducerOptions
 from streambus_client._producer.idempotence import SEQUENCE_CODES, Verdict, classify
+from streambus_client._producer.pacer import REST_S_MAX
 from streambus_client._producer.reroute import move
 from streambus_client._producer.wakeups import UPKEEP, Loop, Wakeups
 from streambus_client.errors import (
@@ -185,11 +186,11 @@ class Sender:
         alarm = self.wakeups.set_alarm(loop, due_at, now)
         return None if alarm == math.inf else max(alarm - now, _PAUSE_S_MIN)
 
-    def rest_s(self, until: float, now: float) -> float:
-        """How much of the pacer's rest a loop takes: none if a batch is full or flushed."""
+    def rest_s_max(self) -> float:
+        """How long the pacer may hold a loop: not at all if a batch is full or flushed."""
         if any(batch.closed for batch in self._accumulator.waiting()):
             return 0.0
-        return min(until - now, self._options.delivery_timeout_s * _REST_SHARE_MAX)
+        return min(REST_S_MAX, self._options.delivery_timeout_s * _REST_SHARE_MAX)
 
     def lookup_timeouts(self, now: float) -> tuple[float, float]:
         """Return the deadline and per-attempt timeout for a metadata or producer id request.
