@@ -13,6 +13,7 @@ from crc32c import crc32c
 from streambus_broker.requests.meters import BYTES_IN, BYTES_OUT, CHANGES, HANDLER
 from streambus_protocol import (
     AlterUserRequest,
+    FetchPartition,
     FetchRequest,
     LinkFetchRequest,
     LinkPosition,
@@ -58,6 +59,11 @@ def test_a_reader_that_does_not_wait_gets_no_more_records(target: Target) -> Non
         assert len(client.fetch("mine", 0).batches) > LARGE
     with target.raw() as client:
         assert not client.fetch("mine", 0).batches
+    with target.raw() as client:
+        wanted = (FetchPartition("mine", 0, 0, -1, LARGE),)
+        response = client.call(FetchRequest(0, 1, LARGE, wanted, session_epoch=0, slots=(0,)), 3)
+        assert response.throttle_ms
+        assert not response.partitions[0].batches
     with target.kafka() as kafka_client:
         assert not kafka_client.fetch("mine").records
     assert target.embedded.broker is not None

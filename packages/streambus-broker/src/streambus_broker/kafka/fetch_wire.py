@@ -17,7 +17,7 @@ from streambus_protocol import kafka
 from streambus_protocol.kafka.messages.fetch import FetchResponse, NodeEndpoint
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Collection, Iterable
 
     from streambus_broker.kafka.leader_hints import Endpoint
 
@@ -129,7 +129,7 @@ class FetchWire:
             return found
         return [(number, -1, offset, bytes_max) for number, offset, bytes_max in found]
 
-    def changes(self, old: bytes, new: bytes) -> tuple[Iterable[Position], Iterable[int]]:
+    def changes(self, old: bytes, new: bytes) -> tuple[Iterable[Position], Collection[int]]:
         """Compare a topic's partitions in two full requests.
 
         Returns:
