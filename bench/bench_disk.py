@@ -54,7 +54,7 @@ def _serving(folder: Path) -> Iterator[tuple[str, int]]:
                 return client.connect_ex(("127.0.0.1", port)) == 0
 
         try:
-            _wait(listens, 0.01)
+            _wait(listens, 0.02)
             yield f"127.0.0.1:{port}", process.pid
         finally:
             process.terminate()
@@ -75,7 +75,7 @@ def _fill(address: str, partitions: int, total_bytes: float, batch_bytes: int) -
         admin.create_topic("large", partitions=partitions)
     value = MARK + random.Random(1).randbytes(max(0, batch_bytes - len(MARK)))
     written = 0
-    with Producer(address, acks=1) as producer:
+    with Producer(address, acks="all") as producer:
         while written < total_bytes:
             for partition in range(partitions):
                 producer.submit("large", value, partition=partition)
@@ -113,9 +113,9 @@ def measure(folder: Path, partitions: int, gigabytes: float, batch_bytes: int | 
         files = len(list(tree.iterdir()))
     began = time.monotonic()
     with _serving(folder) as (address, pid), Admin(address) as admin:
-        ends = [each.latest for each in admin.describe_topic("large").partitions]
+        ends = {each.latest for each in admin.describe_topic("large").partitions}
         start_s = time.monotonic() - began
-        assert ends == [written // max(batch_bytes, len(MARK)) // partitions] * partitions
+        assert ends == {written // max(batch_bytes, len(MARK)) // partitions}, ends
         began = time.monotonic()
         admin.delete_topic("large")
         _wait(lambda: _is_purged(tree), 0.5)
