@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 import msgpack
-from xxhash import xxh3_64_intdigest
+from xxhash import xxh3_64, xxh3_64_intdigest
 
 from streambus_storage._manifest.extents import Extents
 from streambus_storage._manifest.version import TableMeta, Version, VersionEdit, VersionError
@@ -131,9 +131,14 @@ def encode_manifest_header(number: int, version: int = MANIFEST_VERSION) -> byte
 
 def encode_edit(edit: ManifestEdit, number: int) -> bytes:
     """Return the record of an edit in manifest ``number``."""
-    version = edit.version
-    extents = [[t.number, *t.extents.encode()] for _, t in version.added if t.extents]
-    payload: bytes = msgpack.packb(
+    return b"".join(edit_parts(edit, number))
+
+
+def edit_parts(edit: ManifestEdit, number: int) -> list[bytes]:
+    """Return the record of an edit in parts, which spares copies of megabytes of extents."""
+    version, packer = edit.version, msgpack.Packer()
+    extents = [packer.pack([t.number, *t.extents.encode()]) for _, t in version.added if t.extents]
+    payload: bytes = packer.pack(
         {
             "add": [_table_row(level, table) for level, table in version.added],
             "remove": version.removed,
@@ -144,9 +149,15 @@ def encode_edit(edit: ManifestEdit, number: int) -> bytes:
             "next": [edit.next_table, edit.next_segment],
             "holes": [list(row) for row in edit.holes],
         }
-        | ({"extents": extents} if extents else {})
+        | ({"extents": []} if extents else {})
     )
-    return _RECORD.pack(xxh3_64_intdigest(payload, number), len(payload)) + payload
+    parts = [payload]
+    if extents:  # they replace the empty array in the last byte
+        parts = [payload[:-1], packer.pack_array_header(len(extents)), *extents]
+    checksum = xxh3_64(seed=number)
+    for part in parts:
+        checksum.update(part)
+    return [_RECORD.pack(checksum.intdigest(), sum(map(len, parts))), *parts]
 
 
 def _table_row(level: int, table: TableMeta) -> list[Any]:

@@ -19,6 +19,7 @@ from streambus_storage._manifest.format import (
     apply_edits,
     decode_current,
     decode_manifest,
+    edit_parts,
     encode_current,
     encode_edit,
     encode_manifest_header,
@@ -75,7 +76,7 @@ class Manifest:
             in_log = any(table.log is not None for _, table in self.state.version.tables())
             version = MANIFEST_VERSION if self._values_in_log or in_log else 1
             head = encode_manifest_header(number, version)
-            file.append(head + encode_edit(self.state.whole(), number))
+            file.append_parts([head, *edit_parts(self.state.whole(), number)])
             file.sync()
             fs.sync_directory(directory)
             temporary = os.path.join(directory, CURRENT + TEMPORARY)
