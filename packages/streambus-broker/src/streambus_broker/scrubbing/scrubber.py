@@ -339,7 +339,7 @@ class Scrubber:
         self._paused_s = node.loop.time()
 
     async def _read_through(self, replica: Replica) -> None:
-        """Verify each batch of a log, and compare it with another replica, preferably the leader."""
+        """Verify each batch of a log and compare it with another replica, preferably the leader."""
         node, log = self._node, replica.stored.log
         position = comparable_from(log)
         while position < log.high_watermark:
