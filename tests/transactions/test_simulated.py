@@ -37,6 +37,7 @@ def test_a_seed_repeats_exactly() -> None:
 
 
 def test_a_seeded_bug_is_found() -> None:
-    with planted(MUTANT), pytest.raises(CheckFailedError, match=r"copies differ|a reader got"):
+    symptoms = r"copies differ|a reader got|two readers differ"
+    with planted(MUTANT), pytest.raises(CheckFailedError, match=symptoms):
         for seed in range(5, 25):
             CopyScenario(seed).run()
