@@ -5,6 +5,7 @@ import random
 import pytest
 
 from streambus_storage import CorruptionError, InvalidArgumentError, LSMTree, Options
+from streambus_storage._compaction.write_stall import Pressure, measure
 from streambus_storage._manifest.extents import Extents
 from streambus_storage._manifest.sublevels import Sublevels
 from streambus_storage._manifest.version import TableMeta
@@ -236,3 +237,14 @@ def test_only_far_smaller_partitions_are_minor():
 def test_invalid_options_are_refused(options):
     with pytest.raises(InvalidArgumentError, match="compaction"):
         Options(**TIERED | options)
+
+
+def test_unmerged_extents_throttle_writers_but_never_stop_them():
+    with open_tree(new_world()) as tree:
+        append(tree, range(1, 31), range(10))
+        state = tree._store.state
+        found = [
+            measure(state, Options(**TIERED, extents_max=limit), prepared=True).pressure
+            for limit in (200, 100, 1)
+        ]
+        assert found == [Pressure.NONE, Pressure.SLOW, Pressure.SLOW]

@@ -10,15 +10,17 @@ from streambus_broker.controller.snapshots import worth_a_snapshot
 from streambus_broker.log.producers import IdleProducers
 from streambus_broker.log.retention import expired
 from streambus_raft.errors import RaftError
-from streambus_storage import StorageError
+from streambus_storage import StorageError, WriteStallError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
+    from streambus_broker.log.partition import PartitionLog
     from streambus_broker.partitions.node import Node
     from streambus_broker.telemetry.logs import Logger
 
 CHECKPOINT_S = 5.0
+_STALL_RETRY_S = 0.01
 
 
 class Housekeeping:
@@ -46,11 +48,10 @@ class Housekeeping:
             return
         now_ms = node.retention_now_ms()
         for log in list(node.logs.values()):
-            expiry = expired(log, now_ms)
-            if expiry is None:
+            if expired(log, now_ms) is None:
                 continue
             try:
-                deleted_bytes = node.store.expire(log, expiry)
+                deleted_bytes = await self._expire(log, now_ms)
             except StorageError as error:
                 node.storage.failed("retain", error)
                 return
@@ -65,6 +66,15 @@ class Housekeeping:
                     log_start_offset=log.log_start_offset,
                 )
             await asyncio.sleep(0)
+
+    async def _expire(self, log: PartitionLog, now_ms: int | None) -> int:
+        """Delete a log's expired records, waiting out write stalls; return how many bytes."""
+        node = self._node
+        while node.logs.get((log.topic, log.partition)) is log and (expiry := expired(log, now_ms)):
+            with contextlib.suppress(WriteStallError):
+                return node.store.expire(log, expiry)
+            await asyncio.sleep(_STALL_RETRY_S)
+        return 0
 
     async def checkpoint(self) -> None:
         """Checkpoint the replicas, and expire idle producers.
