@@ -25,6 +25,7 @@ from streambus_broker.backup.restore_test import CHECK_INTERVAL_S, RestoreTests,
 from streambus_broker.backup.retention import fold
 from streambus_broker.backup.upload import Uploader
 from streambus_broker.errors import BackupError
+from streambus_broker.network.calls import Turn
 from streambus_broker.network.peers import PeerError
 from streambus_protocol import (
     COORDINATION_TOPIC,
@@ -60,6 +61,7 @@ _PAUSE_MS = 500
 """The longest time that transaction commits are paused for a restore point."""
 _EXACT_S = 3.0
 """Inexact restore points are skipped for this long; later ones are recorded and marked."""
+_ENDS_AT_ONCE = 200
 _STORE_S = 60.0
 _FULL = 0
 """The token that asks for all partitions."""
@@ -253,6 +255,7 @@ class BackupCoordinator:
 
     async def _fetch_ends(self, ledger: Ledger, broker_id: int) -> bool:
         """Request end offsets from one leader; return whether it responded."""
+        turn = Turn(self._node.server, self._node.steady_s)
         request = BackupEndsRequest(self._node.config.node_id, self._tokens.pop(broker_id, _FULL))
         try:
             response: BackupEndsResponse = await self._ask(
@@ -263,7 +266,10 @@ class BackupCoordinator:
         if response.error or self.ledger is not ledger:
             return False
         self._tokens[broker_id] = response.token
-        ledger.observe(response.ends)
+        for start in range(0, len(response.ends), _ENDS_AT_ONCE):
+            if start:
+                await turn.wait_if_over()
+            ledger.observe(response.ends[start : start + _ENDS_AT_ONCE])
         for topic in self._node.state.topics.values():
             for drop in (*topic.copy.former_drops, *topic.copy.drops) if topic.copy else ():
                 ledger.note_drop(topic.partitions[drop.partition].partition_id, drop.first_epoch)

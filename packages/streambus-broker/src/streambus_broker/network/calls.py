@@ -24,6 +24,7 @@ _ResultT = TypeVar("_ResultT")
 
 _SWITCH_S = 0.000_2
 """The longest wait of the event loop for the interpreter lock during `in_thread`."""
+_FREED_ITEMS = 500
 _REST_S = 0.001
 """The sleep between two turns. A loop that never sleeps starves the thread that syncs the log."""
 TURN_S = 0.005
@@ -92,6 +93,13 @@ class Turn:
             result: _ResultT = done.value
             return result
         return self.run(steps)
+
+
+def free_gradually(items: list[Any]) -> None:
+    """Keep a long list alive, and empty it in later turns: freeing it at once would take long."""
+    del items[-_FREED_ITEMS:]
+    if items:
+        asyncio.get_running_loop().call_later(_REST_S, free_gradually, items)
 
 
 async def in_thread(work: Callable[..., _ResultT], *arguments: Any) -> _ResultT:

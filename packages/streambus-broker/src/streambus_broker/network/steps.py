@@ -44,14 +44,6 @@ def ordered(items: list[_ItemT], key: Callable[[_ItemT], Any]) -> Steps[list[_It
     return (yield from collected(heapq.merge(*runs, key=key)))
 
 
-def cleared(*lists: list[Any]) -> Steps[None]:
-    """Empty lists: freeing many objects at once takes long, too."""
-    for items in lists:
-        while items:
-            del items[-_BULK_ITEMS:]
-            yield
-
-
 def at_once(steps: Steps[_ResultT]) -> _ResultT:
     """Compute a result without any pause."""
     try:

@@ -15,7 +15,7 @@ from streambus_broker.coordinators.group.classic import assigned_partitions, cla
 from streambus_broker.coordinators.group.membership import check_name
 from streambus_broker.coordinators.group.offsets import NewOffset
 from streambus_broker.errors import RefusedError
-from streambus_broker.network.calls import Turn
+from streambus_broker.network.calls import Turn, free_gradually
 from streambus_broker.network.steps import Steps, collected, ordered
 from streambus_broker.requests.fast_path import heartbeat_fast_path
 from streambus_protocol import (
@@ -94,7 +94,10 @@ class GroupsApi:
                 found.append(_missing(name))
             else:
                 found.append(await turn.run(describe(coordinator, group)))
-        return DescribeGroupsResponse(0, None, tuple(found))
+        response = DescribeGroupsResponse(0, None, tuple(found))
+        await turn.wait_if_over()
+        free_gradually(found)
+        return response
 
     async def alter(self, call: Call, request: AlterGroupRequest) -> AlterGroupResponse:
         """Set a group's offsets, or delete it."""

@@ -15,6 +15,7 @@ import msgpack
 
 from streambus_protocol._messages.apis import APIS
 from streambus_protocol._wire.budget import (
+    ELEMENTS_IN_ALL_MAX,
     ELEMENTS_MAX,
     RESPONSE_ELEMENTS_MAX,
     SMALL_BYTES,
@@ -53,7 +54,7 @@ def decode_message(message_type: type[_MessageT], body: bytes, version: int) -> 
             if message_type in _RESPONSES:
                 entries_max = RESPONSE_ELEMENTS_MAX
                 check_budget(body, RESPONSE_ELEMENTS_MAX)
-            else:
+            elif len(body) > ELEMENTS_IN_ALL_MAX:  # each object takes a byte or more
                 check_budget(body)
         fields = msgpack.unpackb(body, max_array_len=entries_max, max_map_len=entries_max)
     except (ValueError, MemoryError, msgpack.UnpackException) as error:

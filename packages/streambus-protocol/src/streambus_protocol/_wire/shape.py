@@ -169,6 +169,8 @@ def downgrade(shape: Shape, value: Any, version: int) -> Any:
         case OptionalShape(inner):
             return None if value is None else downgrade(inner, value, version)
         case ListShape(inner):
+            if len(value) > 1 and newest_version(inner) <= version:
+                return value
             return [downgrade(inner, one, version) for one in value]
         case MapShape(_, inner):
             return {key: downgrade(inner, one, version) for key, one in value.items()}

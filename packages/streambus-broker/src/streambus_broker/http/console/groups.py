@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.http.console.formatting import format_duration
+from streambus_broker.network.calls import free_gradually
 from streambus_broker.network.peers import PeerError
-from streambus_broker.network.steps import cleared, collected, ordered
+from streambus_broker.network.steps import collected, ordered
 from streambus_broker.requests.groups import without_hidden_topics
 from streambus_protocol import (
     COORDINATION_TOPIC,
@@ -245,7 +246,7 @@ async def listed(visit: PageRequest, *, topic: str | None = None, find: str = ""
         if each.is_stalled:
             stalled.append(each)
     listing = Listing(matching[:ROWS_MAX], len(matching), stalled[:ROWS_MAX], problems)
-    await visit.turn.run(cleared(known, groups, matching, stalled))
+    free_gradually([*known, *groups])
     return listing
 
 
@@ -290,7 +291,7 @@ async def with_progress(
             )
             rows.sort(key=lambda row: (-(row.lag or 0), row.known.topic, row.known.partition))
             found.append(Group(group, tuple(rows)))
-    await turn.run(cleared(chosen))
+    free_gradually(chosen)
     return await _with_ages(visit, found, ends)
 
 

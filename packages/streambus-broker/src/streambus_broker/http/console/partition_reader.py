@@ -327,6 +327,8 @@ class Reader:
                         found[each.partition] = header.max_timestamp_ms
 
         await asyncio.gather(*(check(*each) for each in several.items()))
+        if not found:
+            return list(extents)
         return [
             each._replace(newest_ms=found.get(each.partition, each.newest_ms)) for each in extents
         ]

@@ -49,6 +49,7 @@ _OPENED_BYTES = 4 * _PIECE_BYTES
 """A piece ends with the batch that brings it to this size after decompression."""
 _STEP_FIRST, _STEP_MAX = 50, 1 << 40
 _SLICE_S = 0.003
+_CURSORS_AT_ONCE = 1_000
 _QUICK_CONDITIONS = 4
 """A search with more conditions also yields to the event loop within one record."""
 _NOT_KNOWN_MS = 1 << 62
@@ -264,7 +265,9 @@ async def find(
     heap: list[tuple[tuple[int, int], _ReverseCursor]] = []
     cursors = []
     problems = {each.partition: each.problem for each in extents if each.problem}
-    for each in extents:
+    for number, each in enumerate(extents, 1):
+        if not number % _CURSORS_AT_ONCE:
+            await asyncio.sleep(0)
         low, high = bounds.get(each.partition, (each.start, each.stop))
         known = start.offsets.get(each.partition)
         skip_ms = start.until_ms if known is None else None

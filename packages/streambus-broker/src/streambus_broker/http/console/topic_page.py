@@ -140,15 +140,19 @@ async def search_topic(
     """
     start = read_positions(visit.text("from")) if visit.text("from") else Positions()
     is_look = node == All(())
+    await visit.turn.wait_if_over()
     bounds = await bounds_in(visit, topic, extents, bounds_of(node))
+    await visit.turn.wait_if_over()
     chosen = [each for each in extents if each.partition in bounds or each.problem]
     async with nullcontext() if is_look else visit.searching:
         if not is_look and await visit.request.is_disconnected():  # while it waited for its turn
             raise ClientDisconnect
+        chosen = await visit.reader.dated(topic.name, chosen)
+        await visit.turn.wait_if_over()
         return await find(
             visit.reader,
             topic.name,
-            await visit.reader.dated(topic.name, chosen),
+            chosen,
             node,
             count=PAGE_RECORDS,
             budget=Budget(*(_SEARCH_BUDGET if is_look else _SEARCH)),
