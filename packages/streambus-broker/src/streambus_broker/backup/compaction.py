@@ -1,4 +1,6 @@
-"""Applies to saved logs the compaction that the cluster had ordered before the horizon.
+"""Compacts the logs in a backup, as far as the cluster had compacted them at the horizon.
+
+The horizon is the oldest point to which the backup can still be restored.
 
 The saved logs hold the cluster's own compaction marks (`log.compaction`). A restored cluster would
 apply the newest one at once, so no restore point needs the records that it removes.
@@ -73,7 +75,8 @@ class SavedLog:
 
     Args:
         partition_id: The partition.
-        end_offset: Its end at the horizon; some restore points lack the later marks.
+        end_offset: Its end offset at the oldest retained restore point. Later compaction marks are
+            ignored, because some restore points do not include them.
         index: Stores its keys.
     """
 
@@ -91,7 +94,7 @@ class SavedLog:
         return min(self._mark.clean_to, self._transactions.stable_offset(self._end_offset))
 
     def find_marks(self, batches: memoryview) -> None:
-        """Note the marks and transactions of the next piece."""
+        """Scan the next saved batches for compaction control records and transactions."""
         for header, batch in iterate_batches(batches):
             if header.next_offset > self._end_offset:
                 break
@@ -105,7 +108,7 @@ class SavedLog:
                 self._transactions.wrote(header.producer_id, header.base_offset)
 
     def find_keys(self, batches: memoryview) -> None:
-        """Index the committed records of the next piece."""
+        """Index the keys of the committed records in the next saved batches."""
         for header, batch in iterate_batches(batches):
             if header.next_offset > self.clean_to:
                 break
@@ -116,7 +119,7 @@ class SavedLog:
                     self._index.add(self._partition_id, records)
 
     def compacted(self, batches: memoryview) -> bytes:
-        """Return a piece without its obsolete records."""
+        """Return the batches without the records that compaction removes."""
         return b"".join(self._compacted(*each) for each in iterate_batches(batches))
 
     def _compacted(self, header: BatchHeader, batch: memoryview) -> bytes | memoryview:

@@ -64,7 +64,7 @@ _EXACT_S = 3.0
 _ENDS_AT_ONCE = 200
 _STORE_S = 60.0
 _FULL = 0
-"""The token that asks for all partitions."""
+"""The token that makes a leader report all end offsets, instead of only the changed ones."""
 _VERIFY = "`streambus backup verify` lists all damaged objects"
 _SAMPLE = 2
 """How many of the newest objects are read back in each round."""
@@ -198,13 +198,17 @@ class BackupCoordinator:
         await self._pause(paused, 0)
 
     def _leads_as(self, leaders: Mapping[int, Leader]) -> bool:
-        """Whether no partition got another leader, and no coordinator was added."""
+        """Whether ``leaders`` is still current: no leader changed and no coordinator was added."""
         topic = self._node.state.topics.get(COORDINATION_TOPIC)
         has_all = topic is None or all(each.partition_id in leaders for each in topic.partitions)
         return has_all and all(leaders.get(key, now) == now for key, now in self._leaders.items())
 
     def _note(self, ledger: Ledger, *, is_exact: bool) -> None:
-        """Record the end offsets as a restore point, unless an exact one may follow soon."""
+        """Record the end offsets as a restore point.
+
+        A point that may contain partial transactions is skipped if a consistent point may follow
+        soon.
+        """
         now_s, now_ms = self._node.loop.time(), self._node.retention_now_ms()
         if is_exact:
             self._inexact_s = None
@@ -230,7 +234,7 @@ class BackupCoordinator:
         return {each.broker_id for each in self._leaders.values() if each.broker_id >= 0}
 
     def _coordinators(self) -> set[int]:
-        """The brokers that may decide commits."""
+        """The brokers that may act as transaction coordinators."""
         topic = self._node.state.topics.get(COORDINATION_TOPIC)
         return {each.leader for each in topic.partitions if each.leader >= 0} if topic else set()
 
@@ -409,7 +413,7 @@ class BackupCoordinator:
         return self.ledger is ledger
 
     def _keep_times(self, ledger: Ledger) -> None:
-        """Keep the times that metrics need: a blocked backup has no ledger."""
+        """Cache the restore point timestamps, so metrics have them while the backup is blocked."""
         self.last_ms = ledger.last_ms
         self.exact_ms = ledger.exact_ms if ledger.exact_ms >= 0 else ledger.first_ms
 
@@ -426,7 +430,7 @@ class BackupCoordinator:
         return found
 
     async def tidy(self) -> None:
-        """Periodically merge manifests into volumes.
+        """Periodically merge individual manifests into larger objects (volumes).
 
         Raises:
             BrokerError, OSError: The merge failed; the next run retries.

@@ -38,18 +38,18 @@ class Expiry:
         self._swept = 0
 
     def clear(self) -> None:
-        """Delete the scratch file: after a pass, and at startup in case of a crash."""
+        """Delete the scratch file; called after repacking, and at startup in case of a crash."""
         if self._scratch is not None:
             with contextlib.suppress(FileNotFoundError):
                 os.unlink(self._scratch)
 
     async def delete(self, repository: Repository, before_ms: int) -> int:
-        """Run a round of `let_go`; return the first restore point that is kept, or -1."""
+        """Delete expired objects; return the time of the oldest retained restore point, or -1."""
         self._swept, first_ms = await let_go(repository, before_ms, self._swept)
         return first_ms
 
     async def repack_if_due(self, repository: Repository, now_ms: int) -> None:
-        """Delete the objects that the last pass has replaced, and run the next pass.
+        """If due, delete the objects that the last repacking replaced, and repack again.
 
         Raises:
             BackupError: Some objects are damaged; all others were repacked.

@@ -33,7 +33,7 @@ _RESUMES = "the backup resumes automatically"
 
 
 class Writer:
-    """This broker as the writer of manifests.
+    """Manages the writer ids that stop a cloned cluster from writing to the same backup.
 
     Args:
         node: This broker.
@@ -66,7 +66,7 @@ class Writer:
             raise BackupError(url, problem, remedy)
 
     def _knows(self, writer: bytes) -> bool:
-        """Whether this cluster generated the id, for any URL: the backup may have been moved."""
+        """Whether this cluster generated the writer id; ignores the URL, as backups can move."""
         return any(writer in each for each in self._node.state.backup_writers.values())
 
     async def id_for(self, url: str, ledger: Ledger) -> bytes:

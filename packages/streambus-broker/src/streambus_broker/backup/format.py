@@ -152,7 +152,7 @@ class End(NamedTuple):
 
 
 class Saved(NamedTuple):
-    """A partition's newest saved offsets without a gap, and the leader epoch of the last one."""
+    """A partition's latest contiguous saved offset range, and its last record's leader epoch."""
 
     start_offset: int
     next_offset: int
@@ -221,7 +221,10 @@ class Manifest(NamedTuple):
 
 
 class PackedObjects:
-    """A list of objects that keeps them encoded: a month of a busy cluster has 10⁸ pieces."""
+    """A list of backup object descriptions, kept encoded to save memory.
+
+    A month of a busy cluster's backup lists about 10⁸ offset ranges.
+    """
 
     def __init__(self) -> None:
         self._rows: list[bytes] = []
@@ -240,11 +243,13 @@ class PackedObjects:
 _NOT_EXACT = 0
 """An unused partition id that marks a restore point as inexact; earlier releases ignore it."""
 STANDING_EVERY = 128
-"""Manifests per volume. Listing and reading every manifest separately would be too slow."""
+"""The number of manifests merged into one volume object; reading each separately is too slow."""
 
 
 class Mark(NamedTuple):
-    """A position in a backup's history, as encoded in the names of volumes and horizons.
+    """A position in a backup's sequence of manifests, as encoded in object names.
+
+    It names a volume (merged manifests) or a horizon (the start of the restorable history).
 
     Attributes:
         number: The number of the first manifest.
@@ -255,11 +260,11 @@ class Mark(NamedTuple):
     time_ms: int
 
     def name(self, folder: str) -> str:
-        """The name of the object for this point."""
+        """Return the object name that encodes this position, within ``folder``."""
         return f"{folder}/{self.number:012}-{self.time_ms:014}"
 
     def next_edition(self) -> Mark:
-        """The mark of the volume that replaces this one."""
+        """Return the position that names the next rewritten version of this manifest volume."""
         return Mark(self.number, self.time_ms + 1)
 
     @classmethod
@@ -277,12 +282,12 @@ class Mark(NamedTuple):
 
 
 def repacked_name(edition: Mark, unique: int) -> str:
-    """The name of a data object that is written for an edition of a volume."""
+    """Build the name of a repacked data object from the volume version that will list it."""
     return f"{edition.name(REPACKED)}-{unique:016x}"
 
 
 def edition_of(name: str) -> Mark | None:
-    """The edition in a `repacked_name`; None for a foreign file."""
+    """Parse the volume version from a repacked object's name; None for an unrelated file."""
     try:
         return Mark.of(name.rpartition("-")[0])
     except DamagedObjectError:

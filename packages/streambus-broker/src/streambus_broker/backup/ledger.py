@@ -37,7 +37,10 @@ if TYPE_CHECKING:
 QUIET_MS = 10_000
 """The interval between restore points while nothing changes."""
 PENDING_MAX = 120
-"""The limit on pending restore points. New ones are skipped, as the oldest completes soonest."""
+"""The maximum number of restore points that may wait for their records to be uploaded.
+
+At the limit, new restore points are skipped, because the oldest will complete soonest.
+"""
 _UNSAVED = Saved(0, 0, NO_EPOCH)
 _EMPTY = End(0, 0, 0)
 
@@ -152,7 +155,10 @@ class Ledger:
             self._inherited[partition_id] = inherited
 
     def note_drop(self, partition_id: int, first_epoch: int) -> None:
-        """Save a partition again if records of epochs before ``first_epoch`` were dropped since."""
+        """Restart a partition's backup if a link promotion may have dropped saved records.
+
+        The dropped records belong to leader epochs before ``first_epoch``.
+        """
         leader_epoch = self.ends.get(partition_id, _EMPTY).leader_epoch
         if self._drop_epochs.get(partition_id, 0) < first_epoch <= leader_epoch:
             self._drop_epochs[partition_id] = first_epoch
@@ -252,7 +258,7 @@ class Ledger:
             self._keep_pending(takewhile(is_possible, self._pending))
 
     def _keep_pending(self, moments: Iterable[RestorePoint]) -> None:
-        """Keep only these pending restore points; the next one is complete instead of a delta."""
+        """Keep only these pending restore points; record the next in full instead of as a delta."""
         self._pending = deque(moments)
         self._noted = RestorePoint(self._noted.time_ms, {}, b"")
 
@@ -267,7 +273,7 @@ class Ledger:
         }
 
     def _fits(self, piece: SavedPiece) -> bool:
-        """Whether a piece belongs to the present log, and continues the saved records.
+        """Whether an uploaded range (a piece) matches the log and follows the saved records.
 
         A piece does not fit if the log was truncated while the piece was in flight. Nor does it fit
         after a deletion by retention that the leader has not reported yet.

@@ -1,4 +1,4 @@
-"""Selects a restore point, and the saved pieces needed to restore it. Pure.
+"""Selects a restore point, and the saved offset ranges needed to restore it. Pure.
 
 Manifests are applied in order, up to the first restore point after the requested time.
 """
@@ -22,8 +22,10 @@ if TYPE_CHECKING:
 NEWEST_MS = 1 << 62
 """The time that selects the newest restore point."""
 STEP_BACK_MS = 5_000
-"""How far a restore steps back by default to reach an exact restore point: half of the ten-second
-recovery point objective."""
+"""How far back a restore looks by default for a restore point without partial transactions.
+
+This is half of the ten-second recovery point objective.
+"""
 
 
 class NoRestorePointError(BrokerError):
@@ -129,7 +131,9 @@ class Planner:
         return self._last_ms
 
     def step_back_ms(self) -> int | None:
-        """The exact restore point shortly before an inexact one; None if absent or unneeded.
+        """Return a slightly earlier restore point that contains no partial transactions.
+
+        Returns None if there is none, or if the selected restore point is already consistent.
 
         Raises:
             NoRestorePointError: As for `plan`.
@@ -191,7 +195,10 @@ class Planner:
         )
 
     def _recent(self, parts: dict[int, Part]) -> dict[int, Part]:
-        """Start each log after its older records; a coordination log is kept whole or omitted."""
+        """Restrict each partition to the records saved since the first restorable manifest.
+
+        A partition of the coordination log is either kept whole or omitted.
+        """
         found = {}
         for key, part in parts.items():
             before = None if key in self._void_then else self._saved_before.get(key)
@@ -203,7 +210,7 @@ class Planner:
         return found
 
     def _needed(self, parts: dict[int, Part]) -> tuple[PackedObjects, int]:
-        """The pieces of these partitions, without a gap, and their total size."""
+        """Return the contiguous saved ranges that restore these partitions, and their size."""
         reached = {partition_id: part.end.start_offset for partition_id, part in parts.items()}
         objects, size_bytes = PackedObjects(), 0
         for number, each in enumerate(islice(self._objects, self._count)):

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 _AT_ONCE = 32
 _VERIFIED_AT_ONCE = 4
 STRETCH_MS = 30_000
-"""Two restore points that are further apart have a gap between them."""
+"""Restore points that are further apart than this belong to separate restorable time ranges."""
 
 
 class History(NamedTuple):
@@ -113,7 +113,10 @@ async def _read(repository: Repository, where: Mark | int) -> list[tuple[Manifes
 
 
 class RestorableRange(NamedTuple):
-    """A gapless range of restore points, a second apart, that are all exact or all inexact."""
+    """A continuous time range with a restore point every second.
+
+    Either all of its restore points are exact (free of partial transactions), or none is.
+    """
 
     first_ms: int
     last_ms: int
@@ -173,7 +176,7 @@ class Verified(NamedTuple):
 async def verify(
     repository: Repository, share: float, random: Random, on_progress: Callable[[int], None]
 ) -> Verified:
-    """Plan the oldest and newest restore points, and verify the saved objects.
+    """Check that the oldest and newest restore points are complete, and verify saved objects.
 
     Args:
         repository: The backup repository.

@@ -1,4 +1,6 @@
-"""Rewrites the objects before the horizon that mix needed records with obsolete ones.
+"""Reclaims space by rewriting old backup objects that hold both needed and obsolete records.
+
+Only objects before the horizon, the oldest restorable point, are rewritten.
 
 A *pass* copies the needed records of such objects into new ones, and lists these in a new *edition*
 of their volume. Readers use the newest edition. `retention.delete_superseded` deletes the others.
@@ -42,7 +44,7 @@ _OBJECT_BYTES = 4 * 1024 * 1024
 
 
 class Repacker:
-    """One pass over the volumes before the horizon.
+    """Rewrites the objects that precede the oldest restore point, dropping obsolete records.
 
     Args:
         repository: The backup repository.
@@ -67,7 +69,7 @@ class Repacker:
     async def run(
         self, horizon: Mark, compacts: Callable[[TopicRecord], bool], index: KeyIndex
     ) -> None:
-        """Create a new edition of each volume that lists obsolete records.
+        """Rewrite each volume of manifests whose objects contain obsolete records.
 
         Raises:
             DamagedObjectError: A volume is corrupt.
@@ -98,7 +100,7 @@ class Repacker:
             await self._repack(volume)
 
     def _needed(self, manifest: Manifest) -> Iterator[SavedObject]:
-        """A manifest's needed objects, each with only its needed pieces."""
+        """Return a manifest's objects, reduced to the offset ranges that are still needed."""
         for saved in manifest.objects:
             pieces = tuple(
                 piece
@@ -124,7 +126,7 @@ class Repacker:
                 self._compacted.pop(piece.partition_id, None)
 
     async def _scan(self, volume: Mark, visit: Callable[[SavedLog, memoryview], None]) -> None:
-        """Visit the pieces of compacted partitions."""
+        """Call ``visit`` for each saved range of a compacted partition in this volume."""
         for manifest, _ in await self._repository.read_volume(volume):
             await self._pace(0)
             for saved in filter(self._has_compacted, self._needed(manifest)):
@@ -181,7 +183,7 @@ class Repacker:
 
 
 class _Edition:
-    """Builds the next edition of a volume from unchanged objects and copied pieces."""
+    """Builds the next version of a manifest volume from unchanged objects and copied batches."""
 
     def __init__(self, repository: Repository, mark: Mark, random: Random) -> None:
         self._repository = repository
@@ -193,14 +195,14 @@ class _Edition:
         self._waiting_bytes = 0
 
     async def keep(self, saved: SavedObject) -> None:
-        """List an existing object."""
+        """Include an existing object in the new volume without rewriting it."""
         keys = {each.partition_id for each in saved.pieces}
         if any(keys & pieces.keys() for pieces in self._waiting.values()):
             await self._flush()
         self._objects.append(saved)
 
     async def add(self, piece: SavedPiece, batches: bytes, *, is_compacted: bool) -> None:
-        """Copy a piece; it is joined to the piece before it if possible."""
+        """Copy a range of batches, merging it with the preceding range if possible."""
         key, pieces = piece.partition_id, self._waiting[is_compacted]
         is_apart = key in pieces and pieces[key][0].next_offset != piece.base_offset
         is_full = self._waiting_bytes >= _OBJECT_BYTES
@@ -225,9 +227,10 @@ class _Edition:
         self._waiting_bytes = 0
 
     async def finish(self, manifests: list[tuple[Manifest, bytes]]) -> None:
-        """Store the edition, unless it equals the one with these manifests.
+        """Store the new version of the volume, unless it is identical to ``manifests``.
 
-        Its last manifest lists all objects, so that the volume voids none of them.
+        Its last manifest lists all objects, so that a log truncation recorded in the volume
+        invalidates none of them.
         """
         await self._flush()
         if self._objects == [saved for each, _ in manifests for saved in each.objects]:

@@ -186,11 +186,14 @@ class Repository:
     # --- manifests -----------------------------------------------------------------------------
 
     async def marks(self, folder: str) -> list[Mark]:
-        """List the newest mark of each number in a folder, in order; raises as `editions` does."""
+        """List the latest version of each object in a folder, ordered by manifest number.
+
+        Raises the same errors as `editions`.
+        """
         return [each[-1] for each in (await self.editions(folder)).values()]
 
     async def editions(self, folder: str) -> dict[int, list[Mark]]:
-        """List all marks in a folder by their numbers, in order.
+        """List all versions of the objects in a folder, grouped and ordered by manifest number.
 
         Raises:
             DamagedObjectError: The folder contains a foreign object.

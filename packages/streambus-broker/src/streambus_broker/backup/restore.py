@@ -75,7 +75,7 @@ class PartitionRestore:
         self._position = (await self._importer.position(self._where)).next_offset
 
     def take(self, name: str, data: bytes | memoryview) -> Iterator[Chunk]:
-        """Return the batches of a saved piece that the target lacks.
+        """Return the batches in ``data`` that the target partition does not have yet.
 
         Raises:
             DamagedObjectError: A batch is corrupt.
@@ -87,7 +87,7 @@ class PartitionRestore:
             raise DamagedObjectError(name, f"has a damaged batch of {where}: {exc}") from exc
 
     def take_remaining(self) -> Iterator[Chunk]:
-        """Return the held-back batches, and then the log's original end."""
+        """Return the batches still buffered behind open transactions, then the log's end offset."""
         yield from self._chunks(_detached(self._committed.take_remaining()))
         yield Chunk(b"", self._end.end_offset)
 
@@ -119,7 +119,7 @@ class PartitionRestore:
             yield Chunk(b"".join(joined), end)
 
     async def append(self, batches: bytes, end: int) -> None:
-        """Import the next batches, unless the log has reached their end."""
+        """Import the next batches, unless the target log already extends to ``end``."""
         if end <= self._position:
             return
         await self._importer.append(

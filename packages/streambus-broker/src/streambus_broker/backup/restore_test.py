@@ -25,7 +25,7 @@ _RETRY_S = 600.0
 """The longest delay before a failed restore test is retried."""
 _LIMIT_S = 6 * 3600.0
 _VOLUMES_MAX, _PIECES_MAX = 256, 500_000
-"""Bounds for the history that is planned, about a day: a plan holds all its pieces in memory."""
+"""Limits a restore test to about a day of history, because its whole plan is held in memory."""
 _START = """\
 import sys
 sys.path[:] = sys.argv[2:]

@@ -21,13 +21,15 @@ if TYPE_CHECKING:
     from streambus_broker.controller.state import ClusterState
 
 _SKIPPED_SHARE = 8
-"""A restore skips at most the number of unused schema ids divided by this."""
+"""A restore skips at most ``1 / _SKIPPED_SHARE`` of the unused schema ids."""
 _AGE_S_MAX = 100_000_000
-"""Three years; a wrong clock must not use up the 31 bits of leader epochs."""
+"""Caps a backup's age at three years, so that a wrong clock cannot exhaust 31-bit leader epochs."""
 
 
 def skip_ids(saved: ClusterState, newest: ClusterState, cluster_id: str, age_s: int) -> None:
-    """Raise the counters of ids and leader epochs; the controller adds a fixed margin.
+    """Advance the id and leader epoch counters, so that the restored cluster reuses no value.
+
+    The controller adds a fixed margin on top.
 
     Restores of one backup do not know of each other. So each cluster begins its schema ids at a
     random value, and a later restore has higher leader epochs: clients ignore lower ones.
@@ -46,7 +48,7 @@ def skip_ids(saved: ClusterState, newest: ClusterState, cluster_id: str, age_s: 
 
 
 def returning_access(saved: ClusterState, newest: ClusterState) -> list[str]:
-    """Describe the access that the saved restore point gives, and that was revoked later."""
+    """Describe the permissions and credentials that were revoked but a restore would reinstate."""
     return [
         *sorted(_access(saved) - _access(newest)),
         *(

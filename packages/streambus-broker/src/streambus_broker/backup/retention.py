@@ -44,14 +44,15 @@ _SWEPT = 50
 
 
 def is_needed(saved: SavedObject, standing: Checkpoint) -> bool:
-    """Whether a restore point after a checkpoint needs a piece of an object."""
+    """Whether any restore point after the checkpoint ``standing`` needs data from this object."""
     return any(is_piece_needed(piece, standing) for piece in saved.pieces)
 
 
 def is_piece_needed(piece: SavedPiece, standing: Checkpoint) -> bool:
-    """Whether a restore point after a checkpoint needs a piece.
+    """Whether any restore point after the checkpoint ``standing`` needs this offset range.
 
-    A new partition has saved pieces before a restore point names it. All of them are needed.
+    A new partition may have saved records before it appears in a restore point. All such records
+    are needed.
     """
     end = standing.ends.get(piece.partition_id)
     if end is None:
@@ -83,7 +84,7 @@ async def fold(repository: Repository) -> None:
 
 
 class RetentionResult(NamedTuple):
-    """The result of a round of `let_go`.
+    """The result of one round of deleting expired backup objects (`let_go`).
 
     Attributes:
         swept: The last volume scanned, identified by its first manifest's number.
@@ -135,7 +136,7 @@ async def let_go(repository: Repository, before_ms: int, swept: int = 0) -> Rete
 
 
 async def delete_superseded(repository: Repository, now_ms: int) -> Mark | None:
-    """Delete old editions and their objects, `GRACE_MS` after the pass that has replaced them.
+    """Delete the manifest volumes and data objects that repacking replaced `GRACE_MS` ago.
 
     Returns:
         The horizon if the next pass is due, otherwise None.
@@ -164,7 +165,10 @@ async def delete_superseded(repository: Repository, now_ms: int) -> Mark | None:
 async def _delete_unlisted(
     repository: Repository, editions: list[Mark], copies: dict[str, Mark]
 ) -> None:
-    """Delete all of a volume but its newest edition, and the copies for an unfinished edition."""
+    """Delete a manifest volume's old versions, and the objects that its newest does not list.
+
+    This includes objects left behind by an interrupted rewrite.
+    """
 
     async def names_in(edition: Mark) -> set[str]:
         manifests = await repository.read_volume(edition)

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 def sampled(plan: Plan, bytes_max: int, random: Random) -> Plan:
-    """Keep all metadata, and the records of partitions in random order while they fit.
+    """Reduce a restore plan to all metadata and about ``bytes_max`` of randomly chosen partitions.
 
     The first partition that does not fit keeps a random range of its log, and the rest stay empty.
     A range has whole pieces, so it may be larger by a piece at each end.

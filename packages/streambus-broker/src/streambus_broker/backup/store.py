@@ -34,7 +34,7 @@ _SCHEMES = {
 }
 _ALLOW_HTTP = {"s3": "AWS_ALLOW_HTTP", "gs": "GOOGLE_ALLOW_HTTP", "az": "AZURE_ALLOW_HTTP"}
 _CREDENTIALS = re.compile(r"^[^/:]*:.*@|\?")
-"""``KEY:SECRET@`` before the bucket, or a signature behind it."""
+"""Matches credentials in a URL: ``KEY:SECRET@`` before the bucket, or a signature after it."""
 _EXTRA = "run `pip install 'obstore>=0.8,<1'` here and on every broker"
 _DRAFT = re.compile(r"#\d+$")
 """The suffix of a file that is still being written, or was left by a crash."""

@@ -194,7 +194,7 @@ async def _keep_defaults(plan: Plan, admin: AsyncAdmin, names: dict[str, str]) -
 
 
 async def _unfinished(plan: Plan, admin: AsyncAdmin, names: dict[str, str]) -> Plan:
-    """Leave out the topics that an interrupted run of the same restore has opened already.
+    """Exclude the topics that an interrupted run of this restore has already completed.
 
     Raises:
         BackupError: A name is taken, or has an unfinished restore from another restore point.

@@ -147,7 +147,7 @@ class Uploader:
         return BackupSaveResponse(0, None, (saved,))
 
     async def _at(self, url: str) -> Repository:
-        """The backup at a URL; check once that this cluster owns it.
+        """Open the backup at a URL; on first use, check that this cluster owns it.
 
         Raises:
             BackupError: The backup belongs to another cluster, or cannot be opened or read.
@@ -243,7 +243,7 @@ class Uploader:
     async def _compare(
         self, name: str, replica: Replica, piece: SavedPiece, body: bytes | memoryview
     ) -> int:
-        """Compare a piece of an object's body with the log; return how many bytes are equal.
+        """Compare a saved range of batches with the log; return the number of matching bytes.
 
         The comparison ends where retention or compaction has changed the log.
 
@@ -268,7 +268,10 @@ class Uploader:
 
 
 def _holds(replica: Replica, piece: SavedPiece) -> bool:
-    """Whether a log still has a piece's records; unclean elections and reversals truncate."""
+    """Whether the log still contains a saved range of records.
+
+    An unclean election or a link reversal may have truncated the log.
+    """
     stored, end = replica.stored, piece.next_offset
     if piece.last_epoch < stored.erased_epoch:  # a forced promotion may have dropped some
         return False

@@ -82,7 +82,11 @@ class Ends:
         )
 
     async def ask(self) -> None:
-        """Complete the local marker counts, and ask the leaders of the other partitions."""
+        """Refresh the data needed to compute consumer lag.
+
+        Counts transaction markers in local replicas, and queries the leaders of all other
+        partitions.
+        """
         node = self._node
         local: list[MarkerQuery] = []
         remote: dict[int, list[tuple[str, ClaimValue]]] = {}
@@ -113,7 +117,10 @@ class Ends:
 async def _query_leader(
     link: PeerConnection, claims: list[tuple[str, ClaimValue]], sample: _Sample, turn: Turn
 ) -> None:
-    """Add a leader's end offsets to a sample, then the lags; earlier releases refuse the latter."""
+    """Query a leader for end offsets and transaction marker counts, and update ``sample``.
+
+    End offsets are stored first, because older brokers reject the request for marker counts.
+    """
     wanted = (OffsetQuery(claim.topic, claim.partition, LATEST) for _, claim in claims)
     requested = tuple(dict.fromkeys(await turn.run(collected(wanted))))[:_PARTITIONS_MAX]
     ends = await link.request(ListOffsetsRequest(requested), ListOffsetsResponse, _TIMEOUT_S)

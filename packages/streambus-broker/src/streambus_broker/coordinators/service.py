@@ -121,7 +121,7 @@ class Coordinators:
         self.at(number).transactor.release(marker)
 
     async def all(self) -> list[Coordinator]:
-        """Every coordinator here, once it has loaded its log."""
+        """Return all coordinators on this broker, waiting until they have loaded their logs."""
         for number in self._led():
             self._begun(number)
         if self._loading:
@@ -129,7 +129,7 @@ class Coordinators:
         return self._serving()
 
     async def _all_loaded(self) -> list[Coordinator]:
-        """Like `all`, but empty during a restore, when no coordinator has decided anything.
+        """Return all loaded coordinators on this broker, or none during a restore.
 
         Raises:
             RefusedError: One of this broker's coordinators is unavailable.
@@ -235,7 +235,7 @@ class Coordinators:
         )  # fmt: skip
 
     async def _follow(self) -> None:
-        """Replay the committed part of the logs that others lead, to be ready for a failover."""
+        """Replay the committed entries of follower replicas, so that a failover is fast."""
         for number in range(COORDINATION_PARTITIONS):
             log = self._node.logs.get((COORDINATION_TOPIC, number))
             if log is None or log.leads:

@@ -45,7 +45,7 @@ _TICK_S = 1.0
 
 
 class _Server(uvicorn.Server):
-    """A uvicorn server that leaves the signals, and ports with TLS, to the broker.
+    """A uvicorn server that lets the broker handle signals and accept TLS connections.
 
     Attributes:
         ending: Set together with ``should_exit``, so that the server need not poll that flag.

@@ -68,7 +68,7 @@ def health_routes(broker: BrokerView) -> Sequence[Route]:
 
 
 def _status(good: bool, health: Health, *, for_all: bool) -> Response:
-    """Report the health; unless ``for_all``, name the failed parts without their reasons."""
+    """Build the health response; the reasons for failures are included only if ``for_all``."""
     if good:
         return JSONResponse({"ok": True})
     failed = [one for one in health.components if one.status == "failed"]

@@ -61,7 +61,7 @@ class _LocalCall(Call):
         return len(encode_message(self._request, self.version))
 
     def finish(self, message: Any) -> bytes:
-        """Keep the response."""
+        """Store the response for the waiting caller."""
         if self.api is ApiKey.FETCH:  # these two handlers give plain tuples, for speed
             message = FetchResponse(0, tuple(FetchedPartition(*each) for each in message))
         elif self.api is ApiKey.PRODUCE:
@@ -70,7 +70,7 @@ class _LocalCall(Call):
         return b"" if self.meter is None else super().finish(message)
 
     def refusal(self, code: int, detail: str) -> bytes:
-        """Keep the refusal."""
+        """Store the error for the waiting caller."""
         self.found = RefusedError(ErrorCode(code), detail)
         return b""
 
@@ -92,7 +92,7 @@ class _LocalCall(Call):
 
 
 def _sized(message: Any, call: Call) -> bytes:
-    """Encode a response, for its size alone."""
+    """Encode a response only to measure its size."""
     return encode_message(message, call.version)
 
 

@@ -211,7 +211,10 @@ def _check_headers(headers: Sequence[tuple[bytes, bytes]], version: str) -> int:
 
 
 def _to_blank_line(seam: bytes, data: bytearray, bytes_max: int) -> int:
-    """Count the bytes up to the end of the first blank line; it may begin in ``seam``."""
+    """Count the bytes of ``data`` up to the end of the first blank line.
+
+    The blank line may begin in ``seam``, the last bytes of the preceding data.
+    """
     start = (seam + data[:_SEAM_BYTES]).find(_BLANK_LINE)
     if start >= 0:
         return min(start - len(seam) + len(_BLANK_LINE), bytes_max)

@@ -37,7 +37,7 @@ _json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", "
 
 
 async def _pay_nothing(limit: str, amount: int) -> None:
-    """Replace `LocalConnection.pay` on a broker without authentication: only users have quotas."""
+    """Skip quota accounting; used without authentication, because only users have quotas."""
 
 
 async def _in_parts(found: Sequence[Any], pay: Pay) -> AsyncIterator[str]:

@@ -49,8 +49,11 @@ _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,99}")
 _TOPIC_PATTERN = re.compile(r"[A-Za-z0-9._*-]{1,249}")
 _NEW = LinkRecord("", ("*",), ("*",), "")
 _SOURCE_S = 2.5
-"""Shorter than a client's first attempt, so that the client reports the source's timeout instead of
-the controller's."""
+"""The timeout for requests to the source cluster.
+
+It is shorter than a client's first attempt, so the client reports that the source timed out, and
+not the controller.
+"""
 _SCHEMAS = "(schemas)"
 """Stands for the schemas in a list of topics; no topic can have this name."""
 _AT_ONCE = "`--now` promotes the copies without the missing data"
@@ -110,7 +113,7 @@ async def alter_link(node: Node, request: AlterLinkRequest, schema_problem: str 
 async def _atomic_change(
     node: Node, request: AlterLinkRequest, known: LinkRecord | None, record: LinkRecord | None
 ) -> bool | None:
-    """Decide `SetLink.atomic`, and check that the source provides checkpoints."""
+    """Decide the change to a link's ``atomic`` setting, and check that the source supports it."""
     if record is None or request.action not in ("create", "reverse", "alter"):
         return None
     was_atomic = request.name in node.state.checkpoints
@@ -148,7 +151,7 @@ def _check(request: AlterLinkRequest) -> None:
 
 
 def _check_still_open(state: ClusterState, name: str) -> None:
-    """Do not report an earlier promotion as a success, if its topics were closed since."""
+    """Reject a repeated promotion if the link's topics have since been closed to producers."""
     for topic in state.topics.values():
         if topic.copy is not None and topic.copy.link == name and topic.overrides.get("importing"):
             raise _invalid(
@@ -171,7 +174,7 @@ def _check_deletable(state: ClusterState, link: Link) -> None:
 
 
 def _with(record: LinkRecord, request: AlterLinkRequest) -> LinkRecord:
-    """A link with the settings that a request names."""
+    """Return the link's record, updated with the settings given in the request."""
     given = {key: getattr(request, key) for key in ("source", "topics", "groups", "profile")}
     return record._replace(**{key: value for key, value in given.items() if value is not None})
 
@@ -187,7 +190,7 @@ async def _created(node: Node, request: AlterLinkRequest, known: LinkRecord | No
             return known
         raise _invalid("the link exists: change it with `streambus link alter`, or delete it first")
     if known is None and len(node.state.links) >= LINKS_MAX:
-        raise _invalid(f"a cluster has {LINKS_MAX} links at most: delete one")
+        raise _invalid(f"too many links: a cluster has {LINKS_MAX} links at most; delete one")
     record = _with(_NEW._replace(reverses=reverses), request)
     if reverses and request.topics is None:
         response = await _ask(node, record, LinkTopicsRequest((), request.name))

@@ -79,7 +79,7 @@ class Checkpointer:
         return self._node.state.checkpoints.get(self._link.name, NO_CHECKPOINT)
 
     async def clear(self) -> None:
-        """Remove the checkpoint of a drained link, so that its promotion drops nothing."""
+        """Remove a fully caught-up link's checkpoint, so that its promotion drops no records."""
         self._pending = None
         if self.stored.time_ms >= 0 or not self.stored.number:
             await self._store(NO_CHECKPOINT._replace(number=self.stored.number + 1))
@@ -116,7 +116,7 @@ class Checkpointer:
             await self._store(checkpoint)
 
     async def request_if_due(self, client: AsyncLinkClient, survey: Survey) -> None:
-        """Request the next checkpoint, unless one is pending; report an overdue one."""
+        """Request the next checkpoint unless one is pending; report a stale stored checkpoint."""
         node, link, stored = self._node, self._link, self.stored
         now_ms, copies = node.own_time_ms(), [topic for topic, _ in link.copies(node.state)]
         # A leader that has responded knows that the link is atomic, and tags the batches it copies.

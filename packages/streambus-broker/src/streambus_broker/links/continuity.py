@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 def common_offset(epochs: LeaderEpochs, log_end: int, copy: LogEnd) -> int:
-    """An offset below which a log and its copy certainly agree; the copy's end at best."""
+    """Return an offset below which a log and its copy are identical; at most the copy's end."""
     diverging = epochs.divergence(copy.offset, copy.source_epoch, log_end)
     if diverging is None:
         return min(copy.offset, log_end)
@@ -31,7 +31,7 @@ def common_offset(epochs: LeaderEpochs, log_end: int, copy: LogEnd) -> int:
 
 
 def why_broken(offset: int, cleaned_to: int | None, data: LinkData) -> str | None:
-    """Explain why the source's log does not continue a copy; None if no break is detected.
+    """Describe a gap or divergence between the source log and its copy; None if none is found.
 
     Args:
         offset: The copy's end. A new copy, at 0, begins where the source begins.

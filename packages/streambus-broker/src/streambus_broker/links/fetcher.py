@@ -115,13 +115,16 @@ class LedCopy:
         return LogEnd(end, self._source_epoch(last))
 
     def _source_epoch(self, batch: BatchHeader | None) -> int:
-        """A batch's epoch in the source; -1 if it predates a reversal, and so was not copied."""
+        """Return a batch's leader epoch in the source cluster.
+
+        Returns -1 for a batch that was written locally before the link was reversed.
+        """
         return -1 if batch is None or batch.leader_epoch < self._first_epoch else batch.source_epoch
 
     def check_led(self) -> None:
         """Raise `RefusedError` unless `is_led`."""
         if not self.is_led:
-            raise RefusedError(ErrorCode.NOT_LEADER, "the partition has another leader")
+            raise RefusedError(ErrorCode.NOT_LEADER, "this broker no longer leads the partition")
 
     def note_compaction(self, data: LinkData) -> None:
         """Track how far the source had compacted records before they were copied.

@@ -51,6 +51,6 @@ class Lag:
         return UNKNOWN if self._source_end == UNKNOWN else max(0, self._source_end - high_watermark)
 
     def time_ms(self, high_watermark: int, now_s: float) -> int:
-        """The age of the recovery point."""
+        """The time lag: the age of the latest source state that the copy has fully committed."""
         self.committed(high_watermark)
         return max(0, round((now_s - self._complete_s) * 1000))

@@ -142,7 +142,7 @@ class RunningLink:
 
     @property
     def schema_problem(self) -> str | None:
-        """Why a following link cannot copy a schema; only the controller knows."""
+        """Why an active link cannot copy a schema; available only on the controller."""
         follows = self._link is not None and self._link.record.copies
         return self._schemas.problem if follows and self._local.quorum.is_controller else None
 
@@ -169,7 +169,8 @@ class RunningLink:
     async def _watch(self, link: Link) -> None:
         """Poll the source's topic list; the controller reconciles after each poll.
 
-        Returns when the profile is replaced: a user without grants gets empty lists, and no error.
+        Returns when the credential files change, so that the caller reconnects. Waiting for an
+        error would not work, because a user without grants only gets empty lists.
         """
         request = LinkTopicsRequest(link.record.topics)
         is_atomic = link.name in self._node.state.checkpoints

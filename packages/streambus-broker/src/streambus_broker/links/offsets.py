@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 
 class OffsetBarrier:
-    """Holds one snapshot of the transactional groups' offsets (rule 4).
+    """Delays transactional groups' offsets until the copies have caught up with them (rule 4).
 
     Partitions are identified by their topic's id in the source and their number.
     """
@@ -71,12 +71,14 @@ def committed_offsets(group: Group, topic_ids: Mapping[int, bytes]) -> Iterator[
 
 
 def within(offset: LinkOffset, end: int) -> LinkOffset:
-    """Limit a commit of the source to the records that the copy has."""
+    """Clamp an offset committed in the source cluster to the end of the local copy."""
     return offset._replace(offset=min(offset.offset, end), finished=_below(offset.finished, end))
 
 
 def follow(group: Group, offsets: Mapping[int, LinkOffset], now_ms: int) -> list[Entry]:
-    """The entries that give a group without members the source's offsets, by partition id.
+    """Build the log entries that copy the source's offsets to a group without members.
+
+    ``offsets`` is keyed by partition id.
 
     The group counts as used: its offsets do not expire here while the source has them.
     """
@@ -101,7 +103,7 @@ def follow(group: Group, offsets: Mapping[int, LinkOffset], now_ms: int) -> list
 
 
 def set_back(group: Group, common: Mapping[int, int]) -> list[Entry]:
-    """The entries that keep a group from skipping the records that replace truncated ones.
+    """Build the log entries that rewind a group after a truncation, so it skips no new records.
 
     Args:
         group: A group of the former source.

@@ -149,7 +149,7 @@ def plan(
 
 
 def _why_obsolete(copy: CopyRecord, source: SourceTopic) -> str:
-    """Explain why the source's topic no longer continues a copy; empty if it does."""
+    """Explain why a copy can no longer follow its source topic; empty if it still can."""
     if copy.source_id != source.topic_id:
         return "the source has deleted this topic, and created another with the same name"
     if source.dropped and copy.generation <= source.generation:

@@ -62,7 +62,7 @@ if TYPE_CHECKING:
     from streambus_protocol import LinkOffset, LogEnd, SourceTopic
 
 CLOSE_LAG_MS_MAX = 10_000
-"""A promotion closes the source only when no copy is further behind."""
+"""The maximum lag of any copy at which a promotion may close the source topics to producers."""
 _OFFSETS_MAX = 1_000
 """The most offsets per request to a coordinator, to stay within the request limits."""
 
@@ -99,7 +99,7 @@ def moved_elsewhere(node: Node, listing: Listing) -> str | None:
 
 
 def _is_filled(source: SourceTopic) -> bool:
-    """Whether an importer writes to a topic: it refuses producers, and grows anyway."""
+    """Whether a topic is being imported into, so that it grows although it rejects producers."""
     origin = source.settings["imported_from"]
     return source.settings["importing"] == "true" and origin != "" and MOVED_TO not in origin
 
@@ -154,7 +154,7 @@ class Reconciliation:
         return len(self._groups)
 
     async def promote(self) -> None:
-        """Open each topic of a sealed link whose partitions have committed all that they hold."""
+        """Finish a promotion: open each topic to producers once all its records are committed."""
         node, link = self._node, self._link
         await self._schemas.reserve_ids(link.record)
         survey, opening, waiting = await self._local.survey(link.name), [], []
@@ -207,7 +207,7 @@ class Reconciliation:
     # --- a promotion without loss --------------------------------------------------------------
 
     async def _is_drained(self, client: AsyncLinkClient, listing: Listing, survey: Survey) -> bool:
-        """Run promotion steps 1 to 3; return whether the copies are complete."""
+        """Close the source to producers once the lag is small; return whether all is copied."""
         node, link = self._node, self._link
         if problem := promotion_blocker(node, link, listing):
             raise _waits(problem)
@@ -259,7 +259,10 @@ class Reconciliation:
     async def _follow_groups(
         self, client: AsyncLinkClient, listing: Listing, *, settled: bool
     ) -> None:
-        """Copy the groups' offsets; seal a draining link that was complete before that."""
+        """Copy the groups' offsets from the source.
+
+        If a promotion had already copied all records, also seal the link, which stops the copying.
+        """
         record, survey = self._link.record, await self._local.survey(self._link.name)
         try:
             drains = settled and record.state == DRAINING

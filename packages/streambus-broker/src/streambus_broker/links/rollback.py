@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 
 async def roll_back(node: Node, link: Link, copy: LedCopy, checkpoint: TopicCheckpoint) -> None:
-    """Drop the records of a sealed copy that its checkpoint does not cover, if there are any.
+    """Drop a copied partition's records that the link's checkpoint does not cover, if any.
 
     Raises:
         RefusedError, UncertainError: The caller must retry.

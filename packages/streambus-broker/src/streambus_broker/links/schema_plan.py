@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     """Schemas of the source, by subject and version."""
 
 RANGE_IDS = 1_000_000
-"""Clusters give out ids in different ranges of this size."""
+"""The size of a schema id range; linked clusters allocate their ids from different ranges."""
 
 
 def next_own_id(schemas: Schemas, source_ids: Collection[int], *, is_greater: bool) -> int:
@@ -70,7 +70,7 @@ def to_copy(versions: Versions, topics: Sequence[str]) -> list[tuple[str, int]]:
 
 
 def counterpart(schemas: Schemas, subject: str, sent: Sent) -> VersionRecord | None:
-    """This cluster's version that stands for a version of the source; None if it is missing."""
+    """Return the local schema version that corresponds to a source version; None if missing."""
     known = schemas.subjects.get(subject)
     by_number = {each.number: each for each in known.versions} if known else {}
     same = by_number.get(sent.version)
@@ -80,7 +80,7 @@ def counterpart(schemas: Schemas, subject: str, sent: Sent) -> VersionRecord | N
 
 
 def localized(schemas: Schemas, subject: str, sent: Sent, versions: Versions) -> Sent | None:
-    """A source's version with this cluster's version numbers; None if a reference is missing."""
+    """Translate a source schema to local version numbers; None if a reference is missing."""
     references = []
     for each in sent.references:
         target = versions.get((each.subject, each.version))

@@ -63,7 +63,7 @@ class SchemaCopier:
         return min(max(_PAUSE_S_MIN, self._read_bytes / _BYTES_PER_S), _PAUSE_S_MAX)
 
     async def reserve_ids(self, link: LinkRecord, source_ids: Collection[int] = ()) -> None:
-        """Move this cluster's own ids away from the source's."""
+        """Make this cluster allocate new schema ids from a range that the source does not use."""
         is_greater = self._node.state.cluster.cluster_id > link.cluster_id
         while True:
             schemas = self._registry.schemas
@@ -131,7 +131,10 @@ class SchemaCopier:
                 return
 
     async def _hide(self, client: AsyncLinkClient, subject: str, sent: Sent) -> None:
-        """Soft-delete a version, once the source confirms it: a paged list can miss an entry."""
+        """Soft-delete a schema version after confirming that the source has deleted it.
+
+        The confirmation is needed because a paginated listing can miss an entry.
+        """
         here = counterpart(self._registry.schemas, subject, sent)
         if here is None or here.deleted:
             return

@@ -74,7 +74,7 @@ class LinkService:
         self._serving = SourceHandlers(self._local, coordinators)
 
     def arrange(self) -> None:
-        """Run the links that the metadata names, once it is no longer being replayed."""
+        """Start and stop links to match the metadata, once the metadata log has been replayed."""
         links = self._node.state.links
         for name in links if self._node.knows_latest else ():
             if name not in self.running:
@@ -154,7 +154,7 @@ class LinkService:
         return LinkProgressResponse(problem, found, running.group_count)
 
     def _topic(self, name: str, state: str) -> TopicRecord | None:
-        """The topic of this name, if it is a copy in this state."""
+        """Return the named topic if it is a link's copy and is in the given state."""
         topic = self._node.state.topics.get(name)
         return topic if topic and topic.copy and topic.copy.state == state else None
 

@@ -52,7 +52,7 @@ def _profile_folder(node: Node, link: LinkRecord) -> str:
 
 
 def profile_stamp(node: Node, link: LinkRecord) -> dict[str, int]:
-    """When each file of a link's profile was changed last; empty if there is none to read."""
+    """Return the modification times of a link's credential files; empty if none can be read."""
     if link.profile:
         with contextlib.suppress(OSError), os.scandir(_profile_folder(node, link)) as files:
             return {each.name: each.stat().st_ctime_ns for each in files}

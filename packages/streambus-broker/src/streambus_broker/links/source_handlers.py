@@ -194,7 +194,10 @@ class SourceHandlers:
             node.waits.remove(wait)
 
     async def _read_all(self, call: Call, request: LinkFetchRequest) -> list[LinkData]:
-        """Read after the sync, not before: a thousand waiting fetches would hold gigabytes."""
+        """Wait until the requested partitions are synced to disk, then read their batches.
+
+        Reading first would let a thousand waiting fetches hold gigabytes of memory.
+        """
         node, found = self._node, list[LinkData]()
         wants_records = request.bytes_max and not call.withholds_records
         if wants_records and request.atomic:
@@ -231,14 +234,18 @@ class SourceHandlers:
                         self._node.storage.failed("read", error)
 
     def _with_settled(self, replica: Replica, requested: LinkPosition, data: LinkData) -> LinkData:
-        """Set `LinkData.settled`; withhold the batches if compaction has overtaken the search."""
+        """Set `LinkData.settled`, which says whether a compacted log has had transactions.
+
+        The batches are omitted if compaction has advanced beyond the search for transaction
+        markers.
+        """
         search, log = self._searches.get(replica.partition_id, MarkerSearch()), replica.stored.log
         if search.found or search.searched_to > log.compaction.mark(log.high_watermark).offset:
             return data._replace(settled=search.found)
         return data._replace(end=LogEnd(requested.offset, requested.source_epoch), batches=b"")
 
     async def _sync(self, request: LinkFetchRequest) -> dict[LinkPosition, str | None]:
-        """Wait until the readable records are synced; return the problem of each wait, if any.
+        """Wait until the readable records are synced; return any error for each partition.
 
         A partition with one replica shows records before they are synced.
         """
@@ -283,7 +290,10 @@ class SourceHandlers:
             batches = store.read(log, end.offset, room_bytes, at_least_one=first, stop_offset=stop)
             for header, _ in iterate_batches(batches):
                 if header.base_offset < end.offset:
-                    raise RefusedError(ErrorCode.IMPORT_CONFLICT, "the copy ends inside a batch")
+                    raise RefusedError(
+                        ErrorCode.IMPORT_CONFLICT,
+                        "the copy's end offset is not at a batch boundary",
+                    )
                 end = LogEnd(header.next_offset, header.leader_epoch)
             if log.transactions.matters:
                 batches = committed_only(log.transactions, batches, stable).batches

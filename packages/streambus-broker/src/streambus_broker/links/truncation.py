@@ -1,6 +1,7 @@
 """Truncation for a link reversal: find the last common record, save the tail, and truncate.
 
-The leader only proposes the cut. Every replica truncates its own log when it applies that command
+The leader only proposes the truncation. Every replica truncates its own log when it applies that
+command
 (`ReplicaLog.rewind`), so no election brings the tail back. A leader that dies before then leaves a
 spare file, and its successor begins again.
 

@@ -1,4 +1,7 @@
-"""The tasks behind ``submit``: one for each leader that has batches, and one for upkeep.
+"""The background tasks that send submitted records.
+
+Each leader that has batches gets a sender task. A maintenance task refreshes metadata and expires
+overdue batches.
 
 The same loops as in the blocking I/O layer; ``_producer.sender`` makes all decisions.
 """
@@ -58,7 +61,7 @@ class AsyncBackground:
         self.done = Signal()
 
     def start(self) -> None:
-        """Start the upkeep task, unless it runs; it starts the others."""
+        """Start the maintenance task if it is not running; that task starts the sender tasks."""
         if UPKEEP not in self._wakeups.alarms:
             self.start_or_wake()
 
@@ -143,7 +146,7 @@ class AsyncBackground:
         self._finish(callbacks)
 
     async def _serve(self, node: int, work: Signal) -> None:
-        """Send the next request to one leader, or wait for it."""
+        """Send the next produce request to one leader, or wait until a batch is ready."""
         sender = self._core.sender
         now = self._core.session.clock()
         call = sender.take(node, now)

@@ -259,7 +259,7 @@ class AsyncConnection:
         gives_up: Callable[[], Awaitable[bool]] | None = None,
         overdue_s: float = OVERDUE_S,
     ) -> Any:
-        """Send a request and wait for its response; None without ``answered``.
+        """Send a request and wait for its response; return None if ``answered`` is false.
 
         The response is overdue after ``overdue_s``. From then on, ``gives_up`` is called
         periodically, and True ends the wait.

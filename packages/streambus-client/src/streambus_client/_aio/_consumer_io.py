@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 
 class Flight:
-    """A fetch in flight, as in the blocking I/O layer."""
+    """A fetch request that has been sent and awaits its response."""
 
     __slots__ = ("arrival", "call", "connection", "looks", "reply")
 
@@ -227,7 +227,7 @@ class AsyncFetchingClient(AsyncClient):
             raise self._unreachable
 
     def _wait_limit_s(self, left_s: float) -> float:
-        """The limit for one wait, shortened if other work becomes due earlier."""
+        """Return the timeout for the next wait, shortened if other work is due earlier."""
         now = self._session.clock()
         due = self._core.fetcher.next_due(now)
         wait_s = left_s if due is None else max(min(left_s, due - now), 0.001)

@@ -144,7 +144,9 @@ class AsyncRunner:
 
 
 class AsyncClient:
-    """A session, its connections, and its tasks: from ``start``, or the first call, to ``close``.
+    """The base class of the async clients; owns the session, connections and background tasks.
+
+    These exist from ``start``, or the first call, until ``close``.
 
     Args:
         options: the client's options.
@@ -219,7 +221,7 @@ class AsyncClient:
         await self._pool.close()
 
     async def _share(self, key: Hashable, function: Callable[[], Awaitable[T]]) -> T:
-        """Run a job in a client task, once for all callers: see ``Tasks.share``."""
+        """Run a job in a background task that concurrent callers share; see ``Tasks.share``."""
         self._check_open()
         return await self._tasks.share(key, function)
 

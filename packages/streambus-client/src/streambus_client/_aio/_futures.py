@@ -74,7 +74,7 @@ class AsyncSendFuture(Submitted):
 
 
 class AsyncSendManyFuture:
-    """The outcome of columns that were submitted together; awaitable."""
+    """An awaitable future for all the records of one ``submit_many`` call."""
 
     __slots__ = ("_done", "_parts")
 
@@ -93,7 +93,7 @@ class AsyncSendManyFuture:
         """Wait for all records; return their ranges of consecutive offsets, in submission order.
 
         Args:
-            timeout: seconds, for all together; None waits until all complete.
+            timeout: the total time limit in seconds; None waits until all records complete.
 
         Raises:
             TimeoutError: some records are still pending; their delivery continues.
@@ -105,7 +105,7 @@ class AsyncSendManyFuture:
         return ranges_of(self._parts)
 
     async def exception(self, timeout: float | None = None) -> Exception | None:
-        """Wait for all, and return the first error, or None if all were acknowledged.
+        """Wait for all records; return the first error, or None if all were acknowledged.
 
         Raises:
             TimeoutError: some records are still pending.

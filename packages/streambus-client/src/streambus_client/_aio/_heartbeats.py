@@ -37,7 +37,10 @@ T = TypeVar("T")
 
 COMMIT_S = 1.0
 _ALONE_S_MAX, _TURN_S = 0.1, 0.001
-"""The interval and length of the sleeps that let heartbeats run if the program never yields."""
+"""How often, and for how long, the consumer sleeps to let the heartbeat task run.
+
+This matters if the application never yields to the event loop.
+"""
 _AFTER_BUG_S = 0.5
 _log = logging.getLogger("streambus_client")
 CHECK_S = 0.1
@@ -78,7 +81,7 @@ class AsyncHeartbeats:
     # --- Background -------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Join the group, if that has not begun."""
+        """Start joining the group, unless already started."""
         if self.group.membership.topics and not self._ending:
             self._started = True
             for step in (self._beat, self._commit):
@@ -262,7 +265,10 @@ class AsyncHeartbeats:
 
 
 class _WorkerTasks:
-    """The tasks of one ``run``; ``feeder`` wakes the task that takes records for them."""
+    """The worker tasks of one ``run`` call.
+
+    ``feeder`` wakes the task that supplies the workers with records.
+    """
 
     def __init__(
         self,
@@ -336,7 +342,7 @@ class _WorkerTasks:
 
 
 async def _uncancelled(handling: Awaitable[object]) -> None:
-    """Await a handler. If it awaits a task that was cancelled, that is the handler's failure."""
+    """Await a handler; treat the cancellation of a task that it awaits as a handler failure."""
     try:
         await handling
     except asyncio.CancelledError as error:

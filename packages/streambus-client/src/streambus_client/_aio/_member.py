@@ -82,7 +82,7 @@ class AsyncMemberClient(AsyncFetchingClient):
     def _assign(self, partitions: Iterable[TopicPartition | tuple[str, int]]) -> None:
         if self._member is not None:
             raise InvalidArgumentError(
-                "partitions", "are assigned by the group; open a consumer without one"
+                "partitions", "are assigned by the group; open a consumer without group="
             )
         self._core.assign(partitions)
 

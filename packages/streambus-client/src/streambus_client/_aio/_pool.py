@@ -1,4 +1,4 @@
-"""The connections of one async client: one for each address, which requests share."""
+"""The connection pool of an async client; requests to the same address share one connection."""
 
 from __future__ import annotations
 
@@ -87,7 +87,10 @@ class AsyncConnectionPool:
         raise ConnectionLostError(str(address), "the client was closed")
 
     async def call(self, call: Call, gives_up: Callable[[], Awaitable[bool]] | None = None) -> Any:
-        """Send a call on its address's connection; ``gives_up`` runs its leader check."""
+        """Send a request on the connection to its address, and return the response.
+
+        If the response is overdue, ``gives_up`` checks whether the leader has changed.
+        """
         connection = await self.connect(call.address, min(call.timeout_s, call.connect_s))
         try:
             return await connection.call(

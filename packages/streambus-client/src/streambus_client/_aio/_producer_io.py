@@ -60,7 +60,7 @@ _NO_LOCK = nullcontext()
 
 
 class AsyncSendingClient(AsyncClient):
-    """Sends single records in the caller's task, and hands the others to the background.
+    """Sends ``send`` records in the caller's task, and ``submit`` records in the background.
 
     Args:
         client_options: the options that all clients have.
@@ -163,7 +163,7 @@ class AsyncSendingClient(AsyncClient):
         return RecordMetadata(topic, where.partition, offset, timestamp_ms)
 
     async def _send_numbered(self, record: OneRecord) -> int:
-        """Send with a sequencer that no other task uses meanwhile."""
+        """Send a record idempotently, under a producer id that no other task is using."""
         while not self._sequencers:
             # If this caller is cancelled, the next one gets the sequencer.
             await self._share(object(), partial(self._get_sequencer, record.deadline))
@@ -193,7 +193,10 @@ class AsyncSendingClient(AsyncClient):
         timestamp_ms: int | None,
         check: Callable[[], None] | None = None,
     ) -> AsyncSendFuture:
-        """Add a record to its batch. ``check`` runs after the last wait, and refuses by raising."""
+        """Add a record to its batch.
+
+        ``check`` is called after the last wait, and may raise to reject the record.
+        """
         if self._tracing is not None:
             headers = self._tracing.carrying(headers)
         may_burst = timestamp_ms is None and partition is None and self._may_burst
@@ -232,7 +235,7 @@ class AsyncSendingClient(AsyncClient):
         return future
 
     def _wake_after_interruption(self) -> None:
-        """Wake the background, so that records accepted before an exception are still sent."""
+        """Wake the background sender, so that records accepted before an exception are sent."""
         if not self._core.accumulator.empty and not self._closing:
             self._background.start_or_wake()
 
@@ -302,7 +305,7 @@ class AsyncSendingClient(AsyncClient):
         return await self._run(count_for(self._session, topic, partition, deadline))
 
     async def _batch_count(self, topic: str, partition: int | None) -> int:
-        """Like `_fresh_count`, but use a stale count in an outage, so buffering continues."""
+        """Return the partition count; use stale metadata in an outage, so buffering continues."""
         cluster = self._session.cluster
         route = cluster.topics.get(topic)
         if route is None or (partition or 0) >= len(route.partitions):

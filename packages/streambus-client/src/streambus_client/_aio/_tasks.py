@@ -1,4 +1,4 @@
-"""The tasks of one client. They belong to no caller's task, and end with the client.
+"""A client's background tasks, which are independent of the callers' tasks and end on close.
 
 So a client may be opened in one task and closed in another, as test fixtures and the hooks of web
 frameworks do. Work continues when the caller that began it is cancelled. A fault in the background
@@ -148,7 +148,7 @@ class Tasks:
         task.add_done_callback(partial(self._ended, work))
 
     def _ended(self, work: Work, task: asyncio.Task[None]) -> None:
-        """Clean up after a signal handler's exception that hit outside the job's function."""
+        """Clean up a task in which a signal handler raised outside the job's function."""
         self._held.pop(task, None)
         if work in self._works and not (task.cancelled() or work.begun or self.ending):
             if task.exception() is not None:

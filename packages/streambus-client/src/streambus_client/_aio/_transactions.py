@@ -57,7 +57,7 @@ class AsyncTransactingClient(AsyncSendingClient):
         )
 
     def __del__(self) -> None:
-        """Do not warn: the owning producer does that."""
+        """Skip the warning about an unclosed client, because the owning producer emits it."""
 
     async def _wait_for_room(self, size_bytes: int) -> None:
         if not self._core.accumulator.has_room(size_bytes):
@@ -102,7 +102,7 @@ class AsyncTransactingClient(AsyncSendingClient):
             raise
 
     async def _end(self) -> None:
-        """Abort an open transaction first: it would hold up readers until its timeout."""
+        """Abort any open transaction before closing, so that it does not block consumers."""
         try:
             if self.transactions.is_open:
                 with contextlib.suppress(ClientError), anyio.CancelScope(shield=True):
@@ -241,7 +241,7 @@ def new_transaction(
     consumer: AsyncMemberClient | None,
     consume: Callable[[GroupCore], Consumption],
 ) -> AsyncTransaction:
-    """Create a transaction, and on first use the client that sends the producer's transactions."""
+    """Create a transaction; the first call also creates the client that sends its records."""
     if producer._transacting is None:
         producer._transacting = AsyncTransactingClient(producer)
     client = producer._transacting

@@ -1,4 +1,7 @@
-"""The threads behind ``submit``: one for each leader that has batches, and one for upkeep.
+"""The background threads that send submitted records.
+
+Each leader that has batches gets a sender thread. A maintenance thread refreshes metadata and
+expires overdue batches.
 
 Each loop takes due work under the producer's lock, sends the request without the lock, and reports
 the result. ``_producer.sender`` makes all decisions.
@@ -64,7 +67,7 @@ class Background:
     # --- What the producer asks for ---------------------------------------------------------------
 
     def start(self) -> None:
-        """Start the upkeep thread, unless it runs; it starts the others."""
+        """Start the maintenance thread if it is not running; it starts the sender threads."""
         if UPKEEP not in self._wakeups.alarms:
             with self._lock:
                 _finalizers.finish_at_exit(self)
@@ -130,7 +133,7 @@ class Background:
     # --- The loops --------------------------------------------------------------------------------
 
     def _spawn(self, loop: Loop, name: str, step: Callable[[threading.Lock], bool]) -> None:
-        """Start a loop's thread, unless it runs. Call under the lock."""
+        """Start the thread of a background loop if it is not running. Call under the lock."""
         thread = self._threads.get(loop)
         if not self._stopping and (thread is None or not thread.is_alive()):
             thread = threading.Thread(target=self._run, args=(loop, step), name=name, daemon=True)
@@ -138,7 +141,10 @@ class Background:
             thread.start()
 
     def _run(self, loop: Loop, step: Callable[[threading.Lock], bool]) -> None:
-        """Run a loop. Each step locks the waiter before it sleeps on it; a wakeup releases it."""
+        """Run a background loop by calling ``step`` repeatedly.
+
+        A step sleeps by blocking on a lock (the waiter), which another thread releases to wake it.
+        """
         waiter, work = threading.Lock(), Signal(self._lock)
         with self._lock:
             if self._threads[loop] is not threading.current_thread():
@@ -228,7 +234,7 @@ class Background:
         self._finish(callbacks)
 
     def _serve(self, node: int, waiter: threading.Lock) -> bool:
-        """Send the next request to one leader, or wait for it."""
+        """Send the next produce request to one leader, or wait until a batch is ready."""
         sender, clock = self._core.sender, self._core.session.clock
         with self._lock:
             now = clock()
@@ -249,7 +255,7 @@ class Background:
         return True
 
     def _rest(self, waiter: threading.Lock, batch_count: int) -> None:
-        """Wait for this thread's turn in the pacer, unless a caller waits for its batches."""
+        """Wait for the request rate limiter, unless a caller is waiting for the batches."""
         now = began = time.monotonic()
         _pacer.enter(waiter)
         try:
@@ -276,7 +282,7 @@ class Background:
             return error
 
     def _report(self, call: ProduceCall, result: CallResult) -> Callbacks:
-        """Tell the sender how a call has ended."""
+        """Pass a produce request's response or error to the sender's state machine."""
         with self._lock:
             return self._core.sender.report(call, result, self._core.session.clock())
 

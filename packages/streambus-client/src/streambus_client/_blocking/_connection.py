@@ -47,7 +47,10 @@ RECEIVE_BYTES_MIN = 16 * 1024
 RECEIVE_BYTES_MAX = 1024 * 1024
 """The read size starts small to limit allocation, and grows for large responses."""
 IDLE_S = 0.5
-"""A connection idle for longer is checked before use; no broker's idle timeout is shorter."""
+"""A connection that has been idle for this long is checked before reuse.
+
+No broker has a shorter idle timeout.
+"""
 _SHORT_RESPONSE_BYTES = 4096
 _TIMEVAL = struct.Struct("ll")
 _DONT_WAIT = getattr(socket, "MSG_DONTWAIT", 0)
@@ -177,7 +180,7 @@ class BlockingConnection:
         return not self.closed
 
     def begin(self, message: tuple[Any, ...], *, answered: bool = True) -> int:
-        """Send a request; ``finish`` waits for its response, unless there will be none.
+        """Send a request without waiting; call ``finish`` if a response is expected.
 
         Raises:
             ConnectionLostError: the write failed; the connection is closed.
@@ -349,7 +352,7 @@ class BlockingConnection:
         return isinstance(error, BlockingIOError | TimeoutError)
 
     def _fail(self, error: OSError) -> NoReturn:
-        """Close after an error. The ``TimeoutError`` of a signal handler is raised as it is."""
+        """Close the connection after an error; re-raise a signal handler's ``TimeoutError``."""
         self.close()
         is_plain_timeout = isinstance(error, TimeoutError) and error.errno is None
         if is_plain_timeout and self.socket.gettimeout() is None:  # such a socket raises none

@@ -53,8 +53,8 @@ class Consumer(MemberClient):
 
     Args:
         brokers: bootstrap servers: ``"host:port,host:port"``, or a sequence of such strings.
-        topics: one or more topics to subscribe to; None to ``subscribe`` or ``assign`` later. In a
-            group also patterns, in which ``*`` stands for any characters.
+        topics: one or more topics to subscribe to; None to ``subscribe`` or ``assign`` later. A
+            group member may also use patterns, in which ``*`` stands for any characters.
         group: share the partitions with the other members of this group.
         member_name: a static name, unique among live members. A member that restarts within 10
             seconds gets its partitions back, and no other partition moves.
@@ -69,8 +69,9 @@ class Consumer(MemberClient):
         start: where to begin: "earliest", "latest", an offset, a ``Timestamp`` or an aware
             ``datetime`` (the first record at or after it). In a group, it applies to partitions
             without a committed offset.
-        out_of_range: at an offset that the log does not have: "error" raises
-            ``OffsetOutOfRangeError``; "earliest" and "latest" continue there.
+        out_of_range: the policy for an offset outside the log. "error" raises
+            ``OffsetOutOfRangeError``; "earliest" and "latest" reset the position to the log's start
+            or end.
         fetch_wait_ms: how long a broker waits for ``fetch_bytes_min`` before it responds.
         fetch_bytes_min: the broker holds a fetch until it has this many bytes.
         fetch_bytes_max: the size limit of one fetch response; one batch always fits.
@@ -196,7 +197,7 @@ class Consumer(MemberClient):
         self._seek(topic, partition_of(partition), to)
 
     def positions(self) -> dict[TopicPartition, int]:
-        """For each partition the offset of the next record that the caller will get.
+        """Return, for each partition, the offset of the next record to be delivered.
 
         Raises:
             BrokerUnreachableError: start positions must be resolved first, and no broker responded.
@@ -220,7 +221,7 @@ class Consumer(MemberClient):
         self._set_paused(partitions, paused=False)
 
     def earliest(self) -> dict[TopicPartition, int]:
-        """For each partition the offset of the first retained record.
+        """Return the offset of each partition's first retained record.
 
         Raises:
             ClientError: brokers or topics could not be found.
@@ -304,8 +305,9 @@ class Consumer(MemberClient):
         Args:
             handler: called with each record, from several threads.
             workers: how many threads.
-            order: which records are handled one after the other: those of one "key" of a partition,
-                those of one "partition", or "none".
+            order: the ordering guarantee. "key" handles records with the same key and partition
+                sequentially, "partition" handles each partition sequentially, and "none" guarantees
+                no order.
             retry: how often a handler that raised is called again; None for never.
             dead_letters: a topic for records whose handler raised each time, with the reason in
                 their headers; with None, ``run`` raises that error instead. The write and the

@@ -187,7 +187,7 @@ class FetchingClient(Client):
         return result
 
     def _enter(self) -> None:
-        """Begin a public call: see `_whole`."""
+        """Mark a public call as in progress, after cleaning up from any interrupted call."""
         fetcher = self._core.fetcher
         if self._closed:
             self._check_open()
@@ -252,7 +252,7 @@ class FetchingClient(Client):
             self._idle(left_s)
 
     def _may_fast_fetch(self, quick: FastFetch, now: float) -> bool:
-        """Whether a prepared request still equals the request of the general path."""
+        """Whether the prebuilt fetch request is still valid, so the fast path can be used."""
         reader = self._core.fetcher.lone_reader()
         return (
             reader is not None
@@ -291,7 +291,7 @@ class FetchingClient(Client):
         return None
 
     def _prepare_fast_fetch(self, now: float) -> FastFetch | None:
-        """Prepare a single partition's request, if there is one, and a connection to its broker."""
+        """Prebuild the fetch request and get a connection, if only one partition is assigned."""
         self._quick = None
         fetcher, cluster = self._core.fetcher, self._session.cluster
         reader = fetcher.lone_reader()
@@ -318,7 +318,7 @@ class FetchingClient(Client):
             raise self._unreachable
 
     def _wait_limit_s(self, left_s: float) -> float:
-        """How long one receive may wait: something else may become due earlier."""
+        """Return the timeout for the next receive, shortened if other work is due earlier."""
         now = time.monotonic()
         due = self._core.fetcher.next_due(now)
         if due is not None:

@@ -27,7 +27,9 @@ _running: dict[threading.Thread, SimpleQueue[None]] = {}
 
 
 class Discovery:
-    """Watches for new brokers until the client knows enough, is closed, or is dropped.
+    """A thread that polls for new brokers while the client knows only a few.
+
+    It also stops when the client is closed or garbage collected.
 
     Args:
         session: the client's session.
@@ -42,7 +44,7 @@ class Discovery:
         self._started = threading.Lock()  # held while the thread runs
 
     def start(self) -> None:
-        """Start the thread, if it is needed and does not run."""
+        """Start the discovery thread if it is needed and is not already running."""
         if knows_few_brokers(self._session) and self._started.acquire(blocking=False):
             thread = threading.Thread(target=self._watch, name="streambus-discovery", daemon=True)
             _running[thread] = self._stops

@@ -108,7 +108,7 @@ class FastPaths:
         return fast_path
 
     def connection(self, fast_path: FastPath) -> BlockingConnection | None:
-        """Take a connection to the leader, or None if the general path has to find one."""
+        """Borrow a connection to the leader; None if the send must fall back to the slow path."""
         try:
             connection = fast_path.idle.pop()
             if connection.is_usable():

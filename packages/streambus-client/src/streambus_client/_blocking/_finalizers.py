@@ -33,7 +33,7 @@ class Connections(Protocol):
 
 
 class Threads(Protocol):
-    """The threads behind a producer, with the records that were submitted."""
+    """The interface for stopping a client's background threads and flushing pending records."""
 
     def retire(self) -> None:
         """Stop once all submitted records have completed. Takes no lock."""
@@ -48,14 +48,14 @@ _registered_with_multiprocessing = False
 
 
 def watch(client: _Client) -> None:
-    """Reset a client in every child that is forked from now on."""
+    """Register a client to be reset in the child process after every fork."""
     _clients.add(client)
 
 
 def end_when_dropped(
     client: _Client, connections: Connections, threads: Threads | None
 ) -> weakref.finalize[..., _Client]:
-    """Shut down these parts when the client is collected, unless the finalizer is detached."""
+    """Register a finalizer that shuts down connections and threads when the client is collected."""
     finalizer = weakref.finalize(client, _dropped, type(client).__name__, connections, threads)
     finalizer.atexit = False
     return finalizer

@@ -68,7 +68,7 @@ class SendFuture(Submitted):
 
 
 class SendManyFuture:
-    """The outcome of columns that were submitted together. Made by ``submit_many``."""
+    """A future for all the records of one ``submit_many`` call."""
 
     __slots__ = ("_done", "_parts")
 
@@ -84,7 +84,7 @@ class SendManyFuture:
         """Wait for all records; return their ranges of consecutive offsets, in submission order.
 
         Args:
-            timeout: seconds, for all together; None waits until all complete.
+            timeout: the total time limit in seconds; None waits until all records complete.
 
         Raises:
             TimeoutError: some records are still pending; their delivery continues.
@@ -96,7 +96,7 @@ class SendManyFuture:
         return ranges_of(self._parts)
 
     def exception(self, timeout: float | None = None) -> Exception | None:
-        """Wait for all, and return the first error, or None if all were acknowledged.
+        """Wait for all records; return the first error, or None if all were acknowledged.
 
         Raises:
             TimeoutError: some records are still pending.

@@ -54,7 +54,7 @@ class Heartbeats:
         self._threads: dict[str, threading.Thread] = {}
 
     def start(self) -> None:
-        """Join the group, if that has not begun."""
+        """Start joining the group, unless already started."""
         for name, step in (("commit", self._commit), ("heartbeat", self._beat)):
             thread = self._threads.get(name)
             if thread is None or not thread.is_alive():
@@ -85,7 +85,7 @@ class Heartbeats:
         self._ending.set()
 
     def finish(self, deadline: float) -> None:
-        """At process exit, commit and leave for a consumer that was not closed."""
+        """At process exit, commit offsets and leave the group if the consumer was not closed."""
         if time.monotonic() < deadline:
             self.part()
 

@@ -62,7 +62,7 @@ class Importer(Client):
         )
 
     def position(self, partition: TopicPartition) -> ImportPosition:
-        """Read the position of a partition's import from its log.
+        """Return the position at which a partition's import resumes, read from the target log.
 
         Raises:
             TopicNotFoundError, PartitionNotFoundError: the topic or the partition does not exist.
@@ -84,7 +84,7 @@ class Importer(Client):
         verbatim: bool = False,
         sync: bool = True,
     ) -> ImportPosition:
-        """Append batches that have their offsets; they are committed when this returns.
+        """Append batches at their original offsets, and wait until they are committed.
 
         An interrupted call may be repeated unchanged: the log skips batches that it has. Offsets
         that no batch covers stay without a record.

@@ -139,7 +139,7 @@ class MemberClient(FetchingClient):
     def _assign(self, partitions: Iterable[TopicPartition | tuple[str, int]]) -> None:
         if self._member is not None:
             raise InvalidArgumentError(
-                "partitions", "are assigned by the group; open a consumer without one"
+                "partitions", "are assigned by the group; open a consumer without group="
             )
         self._core.assign(partitions)
 
@@ -255,7 +255,7 @@ class MemberClient(FetchingClient):
         self._run_callback(group.options.on_assigned, group.assigned)
 
     def _run_callback(self, call: OnPartitions | None, unreported: list[TopicPartition]) -> None:
-        """Run a callback outside the current call's guard, so that it may use the consumer."""
+        """Run a rebalance callback in a way that allows it to call the consumer's methods."""
         partitions = list(unreported)
         if call is not None and partitions:
             self._inside = False

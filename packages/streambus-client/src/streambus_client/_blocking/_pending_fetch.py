@@ -28,7 +28,7 @@ class Flight:
     Attributes:
         call: The request.
         connection: The connection that carries the request.
-        looks: When to check whether the fetch belongs to another broker by now.
+        looks: The schedule for checking whether the partitions have moved to another broker.
         arrival: The response's idle timeout.
     """
 
@@ -74,7 +74,7 @@ class Wakeup:
 def readable(
     flights: Sequence[Flight], timeout_s: float, wakeup: Wakeup | None = None
 ) -> list[Flight]:
-    """Wait for the first responses; return each readable or overdue flight once."""
+    """Wait for response data; return the in-flight fetches that are readable or overdue."""
     numbers = [flight.connection.socket.fileno() for flight in flights]  # -1: it was closed
     ready = _wait_readable(numbers if wakeup is None else [*numbers, wakeup.number], timeout_s)
     if wakeup is not None and wakeup.number in ready:
@@ -133,7 +133,7 @@ class FastFetch:
         self.response = response
 
     def serves(self, reader: PartitionReader, changes: int, now: float) -> bool:
-        """Whether the prepared request still equals the request of the general path."""
+        """Whether this prebuilt request is still valid for the given partition and metadata."""
         return (
             reader is self.reader
             and changes == self._changes

@@ -59,7 +59,7 @@ class ConnectionPool:
         self._failing = session.circuits.troubled
 
     def for_requests(self, *, answered: bool) -> ConnectionPool:
-        """The pool for requests with a response, or the pool for those without: rule 5."""
+        """Select the pool for a request; those without a response (``acks=0``) have their own."""
         return self if answered or self._one_way is None else self._one_way
 
     def idle(self, address: Address) -> list[BlockingConnection]:
@@ -113,7 +113,9 @@ class ConnectionPool:
             self._wait(address, min(left_s, _POLL_INTERVAL_S))
 
     def call(self, call: Call, gives_up: Callable[[], bool] | None = None) -> Any:
-        """Send a call; ``gives_up`` runs its leader check.
+        """Send a request and return its response.
+
+        If the response is overdue, ``gives_up`` checks whether the leader has changed.
 
         Raises:
             ConnectionLostError: the connection was lost before the response arrived.
@@ -146,9 +148,9 @@ class ConnectionPool:
         *,
         overdue_s: float = OVERDUE_S,
     ) -> Response:
-        """Like ``BlockingConnection.finish``, but reports a long wait.
+        """Wait for a response, and report the wait in the client's health if it is overdue.
 
-        The pool has the connection.
+        The connection is returned to the pool afterwards.
         """
         waits, what = self._session.waits, f"a response from {connection.name}"
 
@@ -220,7 +222,7 @@ class ConnectionPool:
         return None
 
     def _wait(self, address: Address, timeout_s: float) -> None:
-        """Wait until a connection may have been given back."""
+        """Wait for a borrowed connection to be returned; the caller must check again."""
         waiter = threading.Lock()
         waiter.acquire()
         self._waiting.append(waiter)

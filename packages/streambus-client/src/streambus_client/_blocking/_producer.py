@@ -219,7 +219,7 @@ class Producer(SendingClient):
         partition: int | None = None,
         timestamp_ms: int | None = None,
     ) -> SendManyFuture:
-        """Queue columns of records to be sent in the background.
+        """Queue many records, given as sequences of values and keys, for background sending.
 
         Args:
             topic: the topic to write to; it must exist.
@@ -256,7 +256,8 @@ class Producer(SendingClient):
                 suppressed: the next block gets the same records.
             records: the consumer's records to commit, if they were read before the block. By
                 default, a block inside a loop over a poll commits the records that the loop has
-                reached, and any other block the whole last poll; several records log a warning.
+                reached, and any other block commits all records of the last poll. A warning is
+                logged if this default covers several records.
 
         Raises:
             InvalidArgumentError: the consumer is not in a group, or ``records`` are not records.
@@ -275,7 +276,8 @@ class Producer(SendingClient):
         """Send all records submitted so far; wait until each is acknowledged or has failed.
 
         Args:
-            timeout: seconds; None waits as long as the delivery deadlines do.
+            timeout: seconds; None waits until every record completes or reaches its delivery
+                deadline.
 
         Raises:
             TimeoutError: some records are still pending; sending continues.
@@ -285,7 +287,7 @@ class Producer(SendingClient):
         self._flush(timeout_of(timeout))
 
     def partition_count(self, topic: str) -> int:
-        """How many partitions a topic has, by metadata no older than ``metadata_age_ms_max``.
+        """Return a topic's partition count, from metadata at most ``metadata_age_ms_max`` old.
 
         Raises:
             TopicNotFoundError: there is no such topic.
@@ -302,8 +304,8 @@ class Producer(SendingClient):
 
         Args:
             timeout: seconds to flush for; records still pending then are abandoned, and their
-                futures raise ``ClientClosedError``. None waits as long as the delivery deadlines
-                do.
+                futures raise ``ClientClosedError``. None waits until every record completes or
+                reaches its delivery deadline.
 
         Raises:
             ClientError: as for ``flush``; the producer is closed nevertheless.

@@ -75,7 +75,7 @@ _new_tuple = tuple.__new__
 
 
 class SendingClient(Client):
-    """Sends single records in the caller's thread, and hands the others to the background.
+    """Sends ``send`` records in the caller's thread, and ``submit`` records in the background.
 
     Args:
         client_options: the options that all clients have.
@@ -176,7 +176,7 @@ class SendingClient(Client):
         headers: FlatHeaders | None,
         timestamp_ms: int,
     ) -> int:
-        """Send with a sequencer that no other thread uses meanwhile."""
+        """Send a record idempotently, under a producer id that no other thread is using."""
         try:
             sequencer = self._sequencers.pop()
         except IndexError:
@@ -306,7 +306,9 @@ class SendingClient(Client):
         sequencer: Sequencer | None,
         stamp: ProducerStamp | None,
     ) -> int:
-        """Send with retries, or behind the records submitted to the same partition before.
+        """Send a record on the slow path, which handles retries and ordering.
+
+        If the partition has pending submitted records, this record is sent after them.
 
         A record that already has a sequence number is retried with the same number.
         """
@@ -457,7 +459,7 @@ class SendingClient(Client):
         )
 
     def _wake_after_interruption(self) -> None:
-        """Wake the background, so that records accepted before an exception are still sent."""
+        """Wake the background sender, so that records accepted before an exception are sent."""
         if not self._core.accumulator.empty and not self._closed:
             self._background.start_or_wake()
 

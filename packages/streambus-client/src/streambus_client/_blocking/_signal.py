@@ -41,11 +41,11 @@ class Signal:
 
     @property
     def has_waiters(self) -> bool:
-        """Whether any thread is enrolled."""
+        """Whether any thread is registered as a waiter."""
         return bool(self._waiters)
 
     def enrol(self, waiter: threading.Lock) -> None:
-        """Make the next ``notify`` release this waiter; ``acquire`` on it waits for that."""
+        """Register a lock for the next ``notify`` to release; the caller waits by acquiring it."""
         waiter.acquire(blocking=False)  # already held if its last wait timed out
         self._waiters[waiter] = None
 
@@ -89,7 +89,7 @@ class Signal:
 
 
 def wake(waiter: threading.Lock) -> None:
-    """End the current or next wait on a locked waiter."""
+    """Release a waiter lock, which wakes its thread or makes its next wait return immediately."""
     try:
         if waiter.locked():
             waiter.release()

@@ -56,7 +56,7 @@ class Spin:
 
 
 def may_spin() -> bool:
-    """Whether rule 2 allows spinning, and the platform supports it."""
+    """Whether busy polling is possible: it needs more than one core, and platform support."""
     if hasattr(os, "sched_getaffinity"):
         cores = len(os.sched_getaffinity(0))
     else:

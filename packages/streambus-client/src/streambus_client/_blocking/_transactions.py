@@ -261,7 +261,11 @@ class Transaction:
         self._settle(self.committed)
 
     def _settle(self, committed: bool | None) -> None:
-        """Report the outcome to the consumer; with None, the coordinator decides the offset."""
+        """Report the transaction's outcome to the consumer.
+
+        If the outcome is unknown (None), the consumer resumes at the coordinator's committed
+        offset.
+        """
         consumption = self._consumption
         if self._member is not None and consumption is not None:
             with self._member.lock:
@@ -286,7 +290,7 @@ def new_transaction(
     consumer: MemberClient | None,
     consume: Callable[[GroupCore], Consumption],
 ) -> Transaction:
-    """Create a transaction, and on first use the client that sends the producer's transactions."""
+    """Create a transaction; the first call also creates the client that sends its records."""
     with producer._lock:
         producer._check_open()
         if producer._transacting is None:

@@ -1,4 +1,4 @@
-"""The decisions that both consumers share: subscription, start positions, seeks and fetches.
+"""Logic shared by the blocking and async consumers: subscriptions, positions and fetches.
 
 Pure apart from the operations, which are generators as in ``_network.operations``.
 """
@@ -111,7 +111,7 @@ class ConsumerCore:
         self.fetcher.go_on_from(other.fetcher)
 
     def needs_settling(self, now: float) -> bool:
-        """Whether ``settle`` has something to do before requests can go out."""
+        """Whether metadata, assignment or start offsets must be resolved before fetching."""
         cluster, fetcher = self.session.cluster, self.fetcher
         state = (cluster.changes, fetcher.changes)
         if state == self._settled_at and now < self._settled_until:
@@ -304,7 +304,7 @@ def names_of(topics: str | Sequence[str]) -> tuple[str, ...]:
 
 
 def query_for(start: Start | None) -> int | None:
-    """The ListOffsets time for a start; None if the start is an offset already."""
+    """Convert a start position to a ListOffsets timestamp; None if it is already an offset."""
     if start == "earliest":
         return EARLIEST
     if start == "latest":

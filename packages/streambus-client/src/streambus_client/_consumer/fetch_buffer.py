@@ -66,7 +66,7 @@ class FetchBuffer:
         return self._readers
 
     def raise_failure(self) -> None:
-        """Raise, once, an error that needs the caller's decision before reading can continue."""
+        """Raise and clear the pending error, which the caller must handle before reading on."""
         failure, self._failure = self._failure, None
         if failure is not None:
             raise failure
@@ -76,7 +76,7 @@ class FetchBuffer:
         return bool(self.lists.ready)
 
     def take_columns(self) -> RecordColumns | None:
-        """The next batch, or the rest of one; None if nothing is there.
+        """Return the undelivered records of the next batch as columns; None if there are none.
 
         Raises:
             ProtocolViolationError: a batch is corrupt; the position does not advance.
@@ -91,7 +91,7 @@ class FetchBuffer:
         return columns
 
     def take_one(self) -> Record | None:
-        """The next record; None if none is there. Its batch is opened once for all of them.
+        """Return the next buffered record, or None. Each batch is decoded only once.
 
         Raises:
             ProtocolViolationError: a batch is corrupt; the position does not advance.
@@ -124,7 +124,7 @@ class FetchBuffer:
         return iterator
 
     def end_run(self) -> None:
-        """Stop the current run's deliveries, and record the caller's position.
+        """End the iteration started by `begin_run`, and update the partition's position.
 
         Every public call does this first. Safe to repeat after an interruption.
         """
@@ -160,7 +160,9 @@ class FetchBuffer:
         return taken
 
     def take_from(self, reader: PartitionReader, records_max: int, *, first: bool) -> list[Record]:
-        """Take a ready partition's next records: the whole batches that fit, or a part of one.
+        """Return a partition's next buffered records, up to ``records_max``.
+
+        The result consists of whole batches, or of a part of a single batch.
 
         Args:
             reader: the partition.

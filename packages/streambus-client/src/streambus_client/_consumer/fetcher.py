@@ -61,7 +61,10 @@ if TYPE_CHECKING:
 REMINDER_S = 60.0
 """How often a missing topic is reported to a caller that reads other topics."""
 WITHHELD_WAIT_MS = 20
-"""The longest fetch wait while a partition is withheld: it can rejoin only with the next fetch."""
+"""The maximum fetch wait while flow control has suspended a partition.
+
+The wait is short because the partition can only resume with the next fetch request.
+"""
 
 _new_tuple = tuple.__new__
 
@@ -142,7 +145,7 @@ class Fetcher(FetchBuffer):
         self.changes += 1
 
     def go_on_from(self, other: Fetcher) -> None:
-        """Read the partitions of another fetcher, from its positions."""
+        """Adopt another fetcher's assigned partitions and positions."""
         self.assign(other.readers, self._options.start)
         for where, reader in other.readers.items():
             mine = self._readers[where]
@@ -179,14 +182,17 @@ class Fetcher(FetchBuffer):
                 older.go_back(older.position)
 
     def release(self, has_room: Callable[[TopicPartition], object]) -> bool:
-        """Resume the withheld partitions that have room; return whether any others remain."""
+        """Resume partitions that flow control suspended, if ``has_room`` accepts them.
+
+        Returns whether any partition is still suspended.
+        """
         for reader in [each for each in self._withheld if has_room(each.where)]:
             reader.withhold(withheld=False)
             del self._withheld[reader]
         return bool(self._withheld)
 
     def positions(self) -> dict[TopicPartition, int]:
-        """For each partition whose start is known the offset of the caller's next record."""
+        """Return the next offset to deliver for each partition whose position is resolved."""
         return {
             where: reader.position
             for where, reader in self._readers.items()
@@ -203,7 +209,7 @@ class Fetcher(FetchBuffer):
         )
 
     def unresolved(self, now: float) -> list[PartitionReader]:
-        """Partitions whose start is not an offset yet."""
+        """Return the partitions whose start position has not been resolved to an offset."""
         return [
             reader
             for reader in self._readers.values()
@@ -336,7 +342,7 @@ class Fetcher(FetchBuffer):
         return reader.fetch_offset >= reader.high_watermark >= 0
 
     def began(self, reader: PartitionReader, node: int, now: float) -> FetchCall:
-        """Record that a `lone_request` is in flight."""
+        """Record that a single-partition fetch from `lone_request` is in flight."""
         session = self._join(reader, node, self._rack_for(reader, now))
         session.epoch = 0
         return self._call(session)
@@ -353,7 +359,7 @@ class Fetcher(FetchBuffer):
     def took_one(
         self, reader: PartitionReader, high_watermark: int, batches: bytes
     ) -> Record | None:
-        """Like ``took``, but deliver a single plain record directly, without buffering."""
+        """Process a single-partition fetch response; return a sole plain record unbuffered."""
         record = read_lone_record(batches)
         if record is None or record[0] < reader.fetch_offset:
             self.took(reader, high_watermark, batches)
@@ -382,7 +388,7 @@ class Fetcher(FetchBuffer):
         return due
 
     def lone_request(self, reader: PartitionReader, now: float) -> FetchRequest:
-        """Build a request for one partition, outside its session."""
+        """Build a fetch request for a single partition, without using a fetch session."""
         options = self._options
         return FetchRequest(
             options.fetch_wait_ms,
@@ -407,7 +413,10 @@ class Fetcher(FetchBuffer):
         return call
 
     def lost(self, known: Container[int]) -> list[FetchCall]:
-        """Return the fetches to brokers outside ``known``, which a signal handler interrupted."""
+        """Return the fetches that the I/O layer lost track of because a signal handler raised.
+
+        ``known`` holds the ids of the brokers whose fetches the I/O layer still tracks.
+        """
         return [call for node, call in self._busy.items() if node not in known]
 
     # --- Answers ----------------------------------------------------------------------------------

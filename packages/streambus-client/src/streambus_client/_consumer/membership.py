@@ -40,10 +40,10 @@ if TYPE_CHECKING:
 BROKEN_S = 1.0
 """How long a disconnected member keeps reading; its coordinator waits for 1.5 seconds."""
 URGENT_INTERVAL_MS = 50
-"""How long a heartbeat may wait while a partition is being revoked: another member waits for it."""
+"""The maximum long-poll time of a heartbeat while another member awaits a revoked partition."""
 UNMATCHED_S = 2.0
 SUSPECT_MS = 500
-"""The heartbeat's wait while the coordinator does not know a topic, perhaps only briefly."""
+"""The long-poll time of a heartbeat while the coordinator reports a subscribed topic as unknown."""
 BUSY_REPORTED_S = 1.0
 """Heartbeats report records that have been in progress for this long."""
 FIRST_INTERVAL_MS = 3000
@@ -51,7 +51,7 @@ FIRST_SESSION_MS = 10_000
 
 
 class Stage(Enum):
-    """The lifecycle stage of a claim."""
+    """The state of an assigned partition: newly assigned, being read, or being revoked."""
 
     GAINED = "gained"  # not yet reported to the program
     READ = "read"
@@ -59,7 +59,7 @@ class Stage(Enum):
 
 
 READ = Stage.READ
-"""For checks per record: looking up a member of an enum is slow."""
+"""An alias of ``Stage.READ`` for the per-record path, because enum attribute lookups are slow."""
 
 
 class Claim:
@@ -134,7 +134,7 @@ class Claim:
         self.begun(now)
 
     def worker_ends(self, offset: int, now: float) -> None:
-        """A worker's handler has returned or raised."""
+        """Record that a worker's handler has returned or raised for the record at ``offset``."""
         self.with_workers.pop(offset, None)
         self.ended(now)
 
@@ -306,7 +306,7 @@ class Membership:
             self.changes += 1
 
     def excluded(self, request: GroupHeartbeatRequest) -> None:
-        """The coordinator no longer knows this member: drop all claims, and rejoin."""
+        """Handle eviction from the group: drop all assigned partitions, and rejoin."""
         if request.member_id != self.member_id:
             return
         for claim in list(self.claims.values()):
@@ -318,7 +318,7 @@ class Membership:
         self._begin()
 
     def leaves(self) -> None:
-        """Give up all claims, and deliver nothing more, regardless of late responses."""
+        """Release all assigned partitions and stop delivering, regardless of late responses."""
         self._leaves = True
         self._reads_until = -math.inf
 
@@ -338,24 +338,24 @@ class Membership:
     # --- The program ------------------------------------------------------------------------------
 
     def may_read(self, now: float) -> bool:
-        """Whether the member certainly still owns its claims."""
+        """Whether the session is still valid, so that no other member can own its partitions."""
         return now < self._reads_until
 
     def reads(self, where: TopicPartition) -> Claim | None:
-        """The claim whose records may be delivered; None if there is none."""
+        """Return a partition's ownership state if its records may be delivered, else None."""
         claim = self.claims.get(where)
         return claim if claim is not None and claim.stage is READ else None
 
     def owns(self, claim: Claim) -> bool:
-        """Whether this member may still commit for a claim, even one that is being revoked."""
+        """Whether this member may still commit for a partition, even during its revocation."""
         return self.claims.get(claim.where) is claim
 
     def active(self) -> list[Claim]:
-        """The claims that may have unfinished records or uncommitted progress."""
+        """The assigned partitions that may have unfinished records or uncommitted progress."""
         return list(filter(None, map(self.claims.get, self._touched)))
 
     def gained(self) -> list[Claim]:
-        """Newly assigned partitions; the program has them once their stage is ``READ``."""
+        """The newly assigned partitions that have not been reported to the application yet."""
         return [claim for claim in self.claims.values() if claim.stage is Stage.GAINED]
 
     def asked_back(self) -> list[Claim]:
@@ -374,14 +374,14 @@ class Membership:
             del self.claims[claim.where]
 
     def gave_up(self, claim: Claim) -> None:
-        """Release a partition as it is; the coordinator decides its next owner and offset."""
+        """Release a partition without committing; the coordinator picks its owner and offset."""
         if self.claims.get(claim.where) is claim:
             self._lose(claim)
             self._returned.add(claim.epoch)
             self._hurries = True
 
     def topic_recreated(self, topic: str) -> None:
-        """Give up the claims on a deleted topic; the coordinator assigns its successor."""
+        """Release a deleted topic's partitions; the coordinator assigns the re-created topic."""
         for claim in list(self.claims.values()):
             if claim.where.topic == topic and claim.stage is not Stage.GAINED:
                 self.gave_up(claim)
@@ -439,7 +439,7 @@ class Membership:
     # --- Commits ----------------------------------------------------------------------------------
 
     def commits(self, only: Iterable[Claim] | None = None) -> list[tuple[Claim, Committable]]:
-        """The uncommitted progress of these claims, or of all claims."""
+        """Return the offsets to commit for the partitions in ``only``, or for all partitions."""
         if only is not None:
             return [(claim, ready) for claim in only if (ready := claim.progress.committable())]
         found = []
@@ -453,6 +453,6 @@ class Membership:
 
 
 def claim_offset(claim: Claim, ready: Committable, leader_epoch: int) -> ClaimOffset:
-    """The claim's progress in the form of a commit."""
+    """Convert an assigned partition's progress to an entry of a commit request."""
     finished = tuple(map(OffsetRange._make, ready.finished))
     return ClaimOffset(claim.epoch, ready.offset, leader_epoch, finished, claim.progress.rewound)

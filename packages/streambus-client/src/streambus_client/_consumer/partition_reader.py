@@ -15,7 +15,9 @@ if TYPE_CHECKING:
 
 
 class Worklists:
-    """The readers that need attention. Readers enlist themselves, so idle ones cost nothing.
+    """The partition readers that have pending work, grouped by the kind of work.
+
+    Readers add themselves, so idle partitions are never scanned.
 
     Attributes:
         ready: readers with records to deliver, in the order of their turns.
@@ -44,7 +46,7 @@ class PartitionReader:
         requested_epoch: the leader epoch that its fetch session names.
         generation: counts seeks and resets.
         active: whether it is fetched and delivered: neither paused nor withheld.
-        batches: the fetched batches that are not decoded yet, each after its record count.
+        batches: the fetched batches that are not decoded yet, as (record count, batch) pairs.
         open: the batch that is partly delivered, if any.
         session: the fetch session that has the partition, if any.
         slot: its number in that session.
@@ -142,7 +144,7 @@ class PartitionReader:
         self.position = self.fetch_offset = offset
 
     def go_back(self, offset: int) -> None:
-        """As `begin`, for an offset that was read in the same log."""
+        """Rewind to an offset that was already read from this log; drop prefetched batches."""
         leader_epoch = self.leader_epoch
         self.begin(offset)
         self.leader_epoch = leader_epoch
@@ -167,7 +169,7 @@ class PartitionReader:
             self.passed(offset)
 
     def passed(self, offset: int) -> None:
-        """Advance to the end of a batch, which also ends this partition's turn.
+        """Advance the position to the end of a batch, and let the next partition deliver.
 
         The broker may have omitted records after the last batch.
         """
@@ -179,7 +181,7 @@ class PartitionReader:
             lists.ready[self] = None
 
     def leave_session(self) -> None:
-        """Stop fetching until the partition is routed again; results in flight are dropped."""
+        """Remove the partition from its fetch session; in-flight results are discarded."""
         self._lists.unrouted[self] = None
         if self.session is not None:
             self.session.remove(self.slot)

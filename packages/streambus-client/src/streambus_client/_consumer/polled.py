@@ -26,7 +26,10 @@ class Loop:
         self._start = self._stop = 0
 
     def begin_transaction(self) -> None:
-        """Move past the previous transaction's records, unless the loop is still at them."""
+        """Start a new transaction's range of records after that of the previous transaction.
+
+        If the loop has not advanced since then, the new transaction covers the same records.
+        """
         if self._position() > self._stop:
             self._start = self._stop
 

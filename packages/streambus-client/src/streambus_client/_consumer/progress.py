@@ -16,11 +16,14 @@ if TYPE_CHECKING:
 UNKNOWN = -1
 """The position before the start of a partition was resolved to an offset."""
 RANGES_MAX = 500
-"""The most ranges in one commit; records in further ranges would be delivered again."""
+"""The maximum number of finished offset ranges in one commit.
+
+Records in ranges beyond this limit may be redelivered.
+"""
 
 
 class Committable(NamedTuple):
-    """The next offset to be read, and the ranges beyond it that are finished."""
+    """The progress to commit: the first unfinished offset, and any finished ranges after it."""
 
     offset: int
     finished: tuple[tuple[int, int], ...]
@@ -121,7 +124,7 @@ class Progress:
         self.handed_to = max(min(self.handed_to, offset), self.done_to)
 
     def after(self, spans: Iterable[tuple[int, int]]) -> Committable:
-        """The commit that finishing these records would allow; changes nothing."""
+        """Return what could be committed if these records were finished, without side effects."""
         ahead = Progress(self.done_to)
         ahead._bounds = self._bounds.copy()
         for start, stop in spans:

@@ -38,7 +38,7 @@ class ReadReplica:
         self.replica = NO_NODE
 
     def choose(self, leader: int, leader_epoch: int, now: float) -> int:
-        """Node id of the broker to ask now."""
+        """Return the node id of the broker to fetch from: the leader or the preferred replica."""
         if self.replica == NO_NODE:
             return leader
         if now < self._until and leader_epoch == self._leader_epoch:
@@ -68,5 +68,5 @@ class ReadReplica:
         return self.replica == NO_NODE and now < self._until
 
     def settled_until(self, now: float) -> float:
-        """Until when the current choice holds, barring failures and leader changes."""
+        """Return when the current choice of replica expires, barring failures and elections."""
         return self._until if now < self._until else math.inf

@@ -44,7 +44,7 @@ if TYPE_CHECKING:
 _new_tuple = tuple.__new__
 _UNFINISHED_WARNED = 10_000
 HANDLING: ContextVar[tuple[Claim, int] | None] = ContextVar("handling", default=None)
-"""The claim and offset of the record that the current handler is processing."""
+"""The assigned partition and offset of the record that the current handler is processing."""
 
 
 class Span(NamedTuple):
@@ -63,7 +63,7 @@ class OpenTransaction(Protocol):
 
 
 class GroupCore:
-    """Ties a member's claims and progress to its fetcher.
+    """Connects a group member's partition assignment and commit progress to its fetcher.
 
     Args:
         core: the consumer's core.
@@ -162,7 +162,7 @@ class GroupCore:
             self.membership.gave_back(claim)
 
     def part(self) -> Operation[None]:
-        """Commit finished records and leave; a static member may return, so it only commits."""
+        """Commit finished records and leave the group; a static member commits but stays."""
         self._warn_of_unfinished()
         yield from self.commit_done()
         if self.options.member_name is None:
@@ -171,7 +171,7 @@ class GroupCore:
     # --- Partitions -------------------------------------------------------------------------------
 
     def has_updates(self) -> bool:
-        """Whether `follow` has something to do. An open transaction keeps its partitions."""
+        """Whether there are assignment changes to apply; an open transaction defers them."""
         return bool(
             self.failure is not None
             or self.revoked
@@ -363,14 +363,14 @@ class GroupCore:
         return sum(stop - start for _, start, stop in self._in_hand)
 
     def claim_in_hand(self, record: Record) -> Claim | None:
-        """The claim of an in-progress record; None if the record is not in progress."""
+        """Return the ownership state of a record's partition; None unless it is in progress."""
         for claim, start, stop in self._in_hand:
             if start <= record.offset < stop and claim.where == _partition(record):
                 return claim
         return None
 
     def claim_of(self, record: Record) -> Claim:
-        """The claim on the partition of a delivered record.
+        """Return this member's ownership state for the partition of a delivered record.
 
         Raises:
             PartitionLostError: the record's partition was reassigned.
@@ -396,7 +396,7 @@ class GroupCore:
             )
 
     def aborted(self, claims: Iterable[Claim]) -> None:
-        """A transaction over some of the delivered records has failed.
+        """Handle the abort of a transaction that covered only some of the delivered records.
 
         The program may go on with the other records in progress, or may have left its loop. So the
         unfinished records are redelivered only when it asks for more.
@@ -416,7 +416,7 @@ class GroupCore:
         self._aborted.clear()
 
     def leave_hand(self, spans: list[Span]) -> None:
-        """Move in-progress records to a transaction's list; no signal can split this step."""
+        """Move in-progress records to a transaction, atomically with respect to signals."""
         spans[len(spans) :], self._in_hand = self._in_hand, []
 
     def read_again(self, claim: Claim, offset: int) -> None:
@@ -435,7 +435,10 @@ class GroupCore:
             self._in_hand.clear()
 
     def _undelivered(self) -> dict[Claim, int]:
-        """For each claim the first offset that the present call, or an interrupted one, took."""
+        """Return each partition's first offset that was dequeued but not yet delivered.
+
+        These records were dequeued by the current call, or by an interrupted call.
+        """
         claims = self.membership.claims
         taken = reversed(self._core.fetcher.undo)
         return {claims[reader.where]: offset for reader, offset in taken if reader.where in claims}
@@ -511,7 +514,7 @@ class GroupCore:
     # --- Workers ----------------------------------------------------------------------------------
 
     def work(self, *, parallel: bool) -> None:
-        """Deliver records to workers from now on, or to the program again.
+        """Switch between delivering records to workers and delivering them to the caller.
 
         Records that earlier workers left unfinished, after a failure or a stop, are redelivered. If
         an interruption leaves worker mode on, the next call resets it.
@@ -538,7 +541,10 @@ class GroupCore:
         return None
 
     def end_task(self, workers: Workers, task: Task, now: float, *, handled: bool) -> None:
-        """A worker has left a record. A handled record is finished, unless commits are manual."""
+        """Record that a worker has stopped processing a record.
+
+        A successfully handled record is marked as done, unless commits are manual.
+        """
         claim, offset = task.claim, task.record.offset
         claim.worker_ends(offset, now)
         if not handled:
@@ -552,7 +558,7 @@ class GroupCore:
                 self._warn_of_unfinished()
 
     def _warn_of_unfinished(self) -> None:
-        """Warn once if handlers have returned, and the program has never finished a record."""
+        """Warn once if commits are manual and no handled record was ever marked as done."""
         if self._expects_done and any(each.handled for each in self.membership.claims.values()):
             self._expects_done = False
             self.session.warn(
@@ -561,12 +567,12 @@ class GroupCore:
             )
 
     def can_feed(self, workers: Workers) -> bool:
-        """Whether `feed` has records to take."""
+        """Whether any fetched records can be passed to the workers now."""
         self._core.fetcher.release(workers.room)
         return self._core.fetcher.has_records() and workers.wants_more()
 
     def feed(self, workers: Workers, now: float) -> bool:
-        """Give the workers due retries and the records that fit; return whether there were any."""
+        """Queue due retries and new records for the workers; return whether any were queued."""
         fetcher = self._core.fetcher
         ready = fetcher.lists.ready
         withholds, fed = fetcher.release(workers.room), workers.retry_due(now)
@@ -595,7 +601,9 @@ class GroupCore:
 
     def _refuse_within_transaction(self) -> None:
         if self.consumption is not None:
-            raise TransactionStateError("the open transaction commits this consumer's offsets")
+            raise TransactionStateError(
+                "cannot commit separately: the open transaction commits this consumer's offsets"
+            )
 
     def done(self, record: Record, now: float) -> None:
         """Mark one record as finished, regardless of earlier records.
@@ -614,7 +622,7 @@ class GroupCore:
         claim.progress.done(record.offset, record.offset + 1)
 
     def _finish_handled(self) -> None:
-        """Finish the records of returned handlers, and that of the handler that commits."""
+        """Mark records as done if their handler has returned, or is calling ``commit`` now."""
         if self.options.manual and (own := HANDLING.get()) and self.membership.owns(own[0]):
             own[0].handled.add(own[1])
         for claim in self.membership.active():

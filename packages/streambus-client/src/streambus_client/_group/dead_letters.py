@@ -23,7 +23,7 @@ ELSEWHERE = (PartitionLostError, TransactionUncertainError)
 
 
 class DeadLetterInput(Consumption):
-    """The input of a dead letter's transaction: one record of a worker.
+    """The failed record whose offset is committed in the transaction that writes its dead letter.
 
     Args:
         group: the consumer's group state.
@@ -40,7 +40,7 @@ class DeadLetterInput(Consumption):
         """Do nothing: the other workers continue during this transaction."""
 
     def go_back(self, now: float) -> None:
-        """The transaction is aborted: the worker still has the record."""
+        """Handle an aborted transaction; the record stays in progress with its worker."""
         self._end(now)
 
     def _end(self, now: float) -> None:

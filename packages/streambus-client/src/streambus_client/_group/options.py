@@ -58,7 +58,7 @@ class GroupOptions:
         on_assigned: OnPartitions | None,
         on_revoked: OnPartitions | None,
     ) -> GroupOptions | None:
-        """Check and convert; None without a group.
+        """Validate the arguments and build the options; return None if no group is given.
 
         Raises:
             InvalidArgumentError: an argument is invalid.
@@ -72,7 +72,7 @@ class GroupOptions:
         if group is None:
             if member_name is not None or on_assigned is not None or on_revoked is not None:
                 raise InvalidArgumentError(
-                    "group", "is missing: member_name, on_assigned and on_revoked need one"
+                    "group", "is missing: member_name, on_assigned and on_revoked require a group"
                 )
             return None
         _name("group", group)

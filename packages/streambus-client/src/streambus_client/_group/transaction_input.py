@@ -46,7 +46,7 @@ class Consumption:
 
     def __init__(self, group: GroupCore) -> None:
         if group.consumption is not None:
-            raise TransactionStateError("this consumer takes part in another transaction")
+            raise TransactionStateError("this consumer is already part of another transaction")
         if group.membership.parallel:
             raise TransactionStateError("cannot use a transaction while `run` has workers")
         self._hold(group, [])
@@ -60,7 +60,7 @@ class Consumption:
         group.consumption = self
 
     def asks(self) -> None:
-        """The program asks for more records inside the block."""
+        """Handle a poll that the application makes inside the transaction block."""
         self.take()
 
     def _hold(self, group: GroupCore, spans: list[Span]) -> None:
@@ -107,7 +107,7 @@ class Consumption:
         membership.committing = self._commits = True
 
     def _release(self) -> None:
-        """Allow other commits again; leave an earlier commit in flight alone."""
+        """Unblock other offset commits, if this transaction is what blocked them."""
         if self._commits:
             self._group.membership.committing = self._commits = False
 
@@ -121,7 +121,7 @@ class Consumption:
             self.go_back(now)
 
     def committed(self, now: float) -> None:
-        """The transaction is committed, and with it the offsets."""
+        """Record that the transaction and its offsets were committed."""
         for claim, start, stop in self._spans:
             claim.progress.done(start, stop)
         for claim, stored in self._stored.items():
@@ -165,7 +165,7 @@ class _Selection(Consumption):
         claim.begun(self._group.session.clock())
 
     def take(self) -> None:
-        """Leave the other records in progress."""
+        """Do not add unselected records to the transaction; they stay in progress."""
 
     def go_back(self, now: float) -> None:
         self._group.aborted(span.claim for span in self._spans)
@@ -223,7 +223,7 @@ class _InLoop(_Selection):
         self.take()
 
     def asks(self) -> None:
-        """Another poll finishes the previous one, so the transaction covers both."""
+        """Handle another poll inside the block: the transaction then covers both polls."""
         self._has_polled = True
         self.take()
 
@@ -256,7 +256,7 @@ def consumption_of(
     if records is None:
         return _unnamed
     if consumer is None:
-        raise InvalidArgumentError("records", "need the consumer that has read them")
+        raise InvalidArgumentError("records", "must be passed with the consumer that read them")
     given: object = records  # callers without a type checker can pass anything
     named = list(given) if isinstance(given, Iterable) else None
     if named is None or not all(isinstance(each, Record) for each in named):

@@ -26,9 +26,9 @@ if TYPE_CHECKING:
     from streambus_client._types import Record, TopicPartition
 
 WINDOW_PER_WORKER = 100
-"""Records taken ahead for each worker: a slow key does not keep the others waiting."""
+"""The number of records queued per worker, so that a slow key does not leave workers idle."""
 WINDOW_MIN = 500
-"""The smallest window: each refill costs two thread switches."""
+"""The minimum capacity of the workers' queue, because each refill costs two thread switches."""
 
 
 class Task:
@@ -53,7 +53,7 @@ class Task:
 
 
 class _Later(NamedTuple):
-    """A task scheduled for a retry; ``number`` orders equal times."""
+    """A task scheduled for a retry; ``number`` breaks ties between equal retry times."""
 
     at: float
     number: int
@@ -61,7 +61,7 @@ class _Later(NamedTuple):
 
 
 class Workers:
-    """The records that were taken and are not finished.
+    """Schedules fetched records for the workers, and tracks them until they are finished.
 
     Args:
         count: The number of workers.
@@ -88,11 +88,11 @@ class Workers:
         self._number = 0
 
     def wants_more(self) -> bool:
-        """Whether to take more records, of any partition with `room` (rule 3)."""
+        """Whether the workers' queue should be refilled from the fetched records (rule 3)."""
         return self._open_count < self._window or len(self._last) - len(self._later) < self.count
 
     def room(self, where: TopicPartition) -> int:
-        """How many more records of a partition may be taken (rule 3)."""
+        """How many more records of a partition may be queued for the workers (rule 3)."""
         held = self._open_counts.get(where, 0)
         return max((2 * self._window - self._open_count - held) // 2, self.count - held, 0)
 
@@ -143,7 +143,7 @@ class Workers:
 
 
 def busy_running() -> InvalidArgumentError:
-    """The error for a call that would take the consumer's records or connections from ``run``."""
+    """Create the error for a consumer call that is not allowed while ``run`` is in progress."""
     return InvalidArgumentError(
         "run", "is already in progress: stop it first, or use another consumer"
     )

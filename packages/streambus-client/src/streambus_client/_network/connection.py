@@ -55,7 +55,7 @@ TLS_CLOSED_AT_ONCE = (
     "the broker closed it at once: it may have reached connections_max or "
     "connections_per_address_max, or refuse the client's certificate"
 )
-"""As `CLOSED_AT_ONCE`, for TLS connections."""
+"""The reason reported when a broker closes a TLS connection during the protocol handshake."""
 
 LOGIN_S = 10.0
 """The authentication timeout after the handshake. Brokers delay a rejection by up to 5 s;
@@ -79,7 +79,7 @@ class ConnectionCore:
     """The state of one connection.
 
     Args:
-        address: for messages.
+        address: the broker's address, for error messages.
         client_id: sent in the handshake.
         cluster_id: refuse a broker of another cluster; None accepts any.
     """

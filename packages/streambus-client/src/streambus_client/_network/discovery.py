@@ -22,7 +22,7 @@ def knows_few_brokers(session: Session) -> bool:
 
 
 def discover_brokers(session: Session, changes: int) -> Operation[None]:
-    """Ask one broker for the others, unless the client's own requests keep its metadata fresh.
+    """Fetch the broker list, unless the client's own requests have already refreshed it.
 
     Args:
         session: the client's session.

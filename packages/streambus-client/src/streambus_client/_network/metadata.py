@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 NO_NODE = -1
 OUTDATED_CODES = frozenset({ErrorCode.UNKNOWN_TOPIC, ErrorCode.UNKNOWN_PARTITION})
-"""Error codes that may only mean stale metadata, in client or broker: a refresh decides."""
+"""Error codes that may be caused by stale client or broker metadata, and so trigger a refresh."""
 
 
 @dataclass(slots=True)
@@ -149,12 +149,12 @@ class ClusterView:
             route.stale = True
 
     def forget(self, topic: str) -> None:
-        """Force a refresh before the next request: a leader lacks the topic or partition."""
+        """Invalidate a topic's metadata after a leader reported an unknown topic or partition."""
         self._changed()
         self.topics.pop(topic, None)
 
     def age_s_max(self, configured_s: float) -> float:
-        """How old metadata may become: a client must notice soon that a small cluster has grown."""
+        """Return the maximum metadata age; it is lower in a small cluster, to notice growth."""
         is_small = len(self.brokers) < SMALL_CLUSTER_BROKERS
         return min(configured_s, SMALL_CLUSTER_AGE_S_MAX) if is_small else configured_s
 

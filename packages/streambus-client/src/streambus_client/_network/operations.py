@@ -55,7 +55,7 @@ LEADER_CHECK_PAUSE_S = 0.25
 NO_RESPONSE = (ConnectionLostError, RequestTimedOutError)
 """Errors that concern the broker, not the request."""
 _LAST_CHECK_S = 0.05
-"""The error of an attempt shorter than this is less informative than the previous error."""
+"""If a final attempt had less time than this, the previous attempt's error is more informative."""
 _QUICK_CONNECTS = 4
 _CONNECT_S = FAILOVER_S / _QUICK_CONNECTS
 
@@ -126,7 +126,7 @@ class Call(NamedTuple):
 
 
 class Pause(NamedTuple):
-    """Sleep; the result is None."""
+    """A step that tells the I/O layer to sleep before resuming the operation."""
 
     seconds: float
 
@@ -231,7 +231,7 @@ class Session:
         return Backoff(self.options.random, self.options.backoff)
 
     def slow_backoff(self) -> Backoff:
-        """Like `backoff`, for failures that may outlast a failover."""
+        """Create a slower retry backoff, for failures that may last longer than a failover."""
         return Backoff(self.options.random, self.options.backoff, quick_for_s=0.0)
 
 

@@ -130,7 +130,7 @@ class Accumulator:
         return batch, index
 
     def burst_room(self, batch: PendingBatch) -> int:
-        """How many bytes the fast path may add to a batch before they are counted."""
+        """How many bytes the lock-free fast path may add to a batch without buffer accounting."""
         if batch.closed or batch.adding:
             return 0
         return min(
@@ -143,7 +143,7 @@ class Accumulator:
         return [batch.where for batch in self.waiting() if batch.due_at <= now]
 
     def waiting(self) -> list[PendingBatch]:
-        """The next batch of each partition that has none in flight."""
+        """Return the next batch of each partition that has no batch in flight."""
         return [queue[0] for queue in self._queues.values() if not queue[0].in_flight]
 
     def first(self, where: TopicPartition) -> PendingBatch:
@@ -188,7 +188,7 @@ class Accumulator:
         return batch.outcome.fail(error)
 
     def withdraw(self, where: TopicPartition) -> PendingBatch:
-        """Remove, without completing, the first batch of a partition with none in flight."""
+        """Remove a partition's first batch without completing it; it must not be in flight."""
         batch = self.take(where)
         self._remove(batch)
         return batch
@@ -198,7 +198,7 @@ class Accumulator:
         return self._queues.get(where, ())
 
     def put_back(self, batch: PendingBatch, retry_at: float, error: Exception) -> None:
-        """Queue a taken batch for a retry at ``retry_at``, first in its partition."""
+        """Requeue an in-flight batch at the front of its partition, to retry at ``retry_at``."""
         assert batch.in_flight
         assert self.first(batch.where) is batch
         batch.in_flight = False
@@ -218,7 +218,7 @@ class Accumulator:
                 waiting[-1].bytes_max = limit
 
     def replace(self, batch: PendingBatch, *parts: PendingBatch) -> None:
-        """Replace a taken batch by other batches, which are sendable at once."""
+        """Replace an in-flight batch with other batches, which can be sent immediately."""
         queue = self._queues[batch.where]
         assert queue[0] is batch
         queue[:1] = parts
@@ -279,7 +279,7 @@ class Accumulator:
         return batch
 
     def _take_in(self, where: TopicPartition, batch: PendingBatch, before: int) -> None:
-        """Count the bytes added to a batch that had ``before`` bytes, and queue the batch.
+        """Add a batch's growth to the buffer usage, and queue it; ``before`` is its old size.
 
         A signal handler may have submitted meanwhile: its records are counted, too.
         """

@@ -41,8 +41,8 @@ class PendingBatch:
         in_flight: whether it is taken for a request whose result is not reported yet.
         encoded: the wire form, once made; kept for retries.
         stamp: the producer id, epoch and sequence number, if idempotent; kept for retries.
-        flags: the batch flags from the stamp's sequencer.
-        topic_id: the topic's id as known when the stamp was given.
+        flags: the batch header flags, which mark a transactional batch.
+        topic_id: the topic's id when the sequence number was assigned.
         uncertain: whether an attempt may have been written without a response.
     """
 
@@ -188,14 +188,17 @@ class PendingBatch:
         return self.timestamp_ms + (self.timestamp_deltas[index] if self.timestamp_deltas else 0)
 
     def settle(self) -> None:
-        """Move the burst's records into the columns. Safe to repeat after an interruption."""
+        """Merge the records from the lock-free fast path into this batch's columns.
+
+        Safe to repeat after an interruption.
+        """
         if self.burst is not None:
             self.adding = True
             self._settle(self.burst)
             self.adding = False
 
     def _settle(self, burst: Burst[Any]) -> None:
-        """Settle a burst during ``adding``, while no other thread changes the batch."""
+        """Merge the fast path's records while ``adding`` is set, so no other thread interferes."""
         burst.close()
         futures, values, keys, headers, size_bytes = burst.columns()
         if values and self.count == burst.start:
@@ -208,7 +211,7 @@ class PendingBatch:
         self.burst = None
 
     def pin(self, index: int, count: int) -> None:
-        """Note that the caller chose the partition of these records, the last that were added."""
+        """Mark the most recently added records as having an explicitly chosen partition."""
         pinned = self.pinned
         if pinned and pinned[-1].stop == index:
             self.pinned = (*pinned[:-1], range(pinned[-1].start, index + count))
@@ -273,7 +276,7 @@ class PendingBatch:
 def slices(
     values: Sequence[bytes | None], keys: Sequence[bytes | None] | None, batch_bytes_max: int
 ) -> Iterable[tuple[int, int, int]]:
-    """Cut columns into runs that fit a batch, without work per record in Python.
+    """Split values and keys into batch-sized runs of records, without a Python loop per record.
 
     Runs are cut by average size, and halved if they exceed the limit. So a run may end early, but
     only a single record can be too large.

@@ -30,10 +30,11 @@ if TYPE_CHECKING:
 
 Future = TypeVar("Future", bound=Submitted)
 _FIELDS = 4
-"""The list items for each record: its future, value, key and headers."""
+"""The number of list items stored per record: its future, value, key and headers."""
 RECORDS_USUAL = 500
-"""A burst has room for this many records of its batch's average size. It keeps its futures alive,
-and 700 new objects start the garbage collector.
+"""The capacity of a fast path buffer (`Burst`), in records of the batch's average size.
+
+The buffer keeps its futures alive, and 700 new objects trigger a garbage collection.
 """
 _UNUSUAL = None, 0
 
@@ -123,7 +124,7 @@ class Burst(Generic[Future]):
             self._end = len(self._records)
 
     def columns(self) -> BurstColumns:
-        """The records of a closed burst."""
+        """Return the buffered records as columns; call only after `close`."""
         taken = self._records[: self._end]
         keys, headers = taken[2::_FIELDS], taken[3::_FIELDS]
         return BurstColumns(
@@ -162,7 +163,7 @@ def plain_headers(headers: Any) -> tuple[FlatHeaders | None, int]:
 
 
 class BurstColumns(NamedTuple):
-    """A burst's records as columns; a column is None if no record has that field.
+    """The records of a fast path buffer as columns; a column is None if no record has that field.
 
     ``size_bytes`` is their estimated size. It may include records that came too late.
     """
@@ -175,7 +176,7 @@ class BurstColumns(NamedTuple):
 
 
 class Bursts(Generic[Future]):
-    """The bursts of a topic with several partitions.
+    """The lock-free fast path buffers (`Burst`) of a topic with several partitions.
 
     Args:
         choose: maps a key and the partition count to a partition.

@@ -1,4 +1,4 @@
-"""The decisions that both producers share: partitions, sizes, batches, unreported failures.
+"""Logic shared by the blocking and async producers: partitioning, batching and error reporting.
 
 Pure, and not thread-safe: the I/O layers hold their lock around every call.
 """
@@ -65,7 +65,7 @@ if TYPE_CHECKING:
     from streambus_client._producer.outcome import Submitted
 
 BURST_AFTER = 24
-"""A burst pays for itself in a batch that gets this many records in about a millisecond."""
+"""The lock-free fast path is worthwhile once a batch gets this many records in about 1 ms."""
 _UNSEEN_MAX = 100
 _new_tuple = tuple.__new__
 RECORD_BYTES_MAX = FRAME_BYTES_MAX - REQUEST_OVERHEAD_BYTES
@@ -133,7 +133,7 @@ class ProducerCore:
         )
 
     def get_sequencer(self, deadline: float, attempt_s_min: float) -> Operation[None]:
-        """Get the sender's sequencer; the timeouts are as in `request_any`.
+        """Obtain a producer id and its sequencer for the sender; timeouts as in `request_any`.
 
         The sequencer is installed within the operation's last step, because another transaction may
         be open afterwards.
@@ -227,7 +227,10 @@ class ProducerCore:
         *,
         pinned: bool = False,
     ) -> tuple[PendingBatch, int]:
-        """Add a record that the buffer has room for. Pinned: the caller chose the partition."""
+        """Add a record to its batch; the caller has checked that the buffer has room.
+
+        ``pinned`` means that the application chose the partition explicitly.
+        """
         now = self.session.clock()
         batch, index = self.accumulator.append(
             where, key, value, headers, timestamp_ms, size_bytes, now
@@ -288,7 +291,7 @@ class ProducerCore:
             bursts.keyless = burst
 
     def extend(self, run: Run, timestamp_ms: int) -> tuple[PendingBatch, int]:
-        """Add a run of records; the I/O layer has waited for room."""
+        """Add several records to one partition; the caller has waited for buffer space."""
         now = self.session.clock()
         batch, index = self.accumulator.extend(
             run.where, run.keys, run.values, timestamp_ms, run.size_bytes, now
@@ -307,7 +310,7 @@ class ProducerCore:
         partition: int | None,
         count: int,
     ) -> list[Run]:
-        """Divide columns over the partitions and cut them to batches.
+        """Assign records to partitions, and split them into runs that each fit one batch.
 
         Without keys whole slices go to one partition, without work per record.
 
@@ -400,7 +403,7 @@ class ProducerCore:
 def count_for(
     session: Session, topic: str, partition: int | None, deadline: float
 ) -> Operation[int]:
-    """As ``partition_count``; asks again if the cached metadata lacks the named partition."""
+    """Return the partition count; refresh metadata if ``partition`` is not in the cache."""
     known = session.cluster.partition_count(topic)
     if partition is not None and partition >= (known or 0):
         yield from refresh(session, [topic], deadline)
@@ -478,7 +481,8 @@ class OneRecord(NamedTuple):
 
     Attributes:
         where: its partition.
-        encode: encodes the record's batch, with the given stamp if idempotent.
+        encode: encodes the record's batch, with the given producer id, epoch and sequence number if
+            idempotent.
         acks: as on the wire.
         timeout_ms: the acknowledgement timeout.
         deadline: when to give up, in seconds of the session's clock.
@@ -513,7 +517,8 @@ def send_numbered(
         session: the client's session.
         record: the record to send.
         sequencer: for this send alone. A caller that gives the record up must restart it.
-        stamp: the stamp of an earlier attempt with an unknown outcome; None for a first attempt.
+        stamp: the producer id, epoch and sequence number of an earlier attempt with an unknown
+            outcome; None for a first attempt.
 
     Returns:
         Its offset; -1 if it is written and the brokers do not remember its offset.

@@ -42,7 +42,7 @@ _PRODUCE = int(ApiKey.PRODUCE)
 _TRACED = int(FrameFlags.TRACED)
 _BIN_8_MARK, _BIN_32_MARK, _EMPTY_BIN = 0xC4, 0xC6, b"\xc4\x00"
 _FRAME_OVERHEAD = 8
-"""Bytes of a frame's header that its length counts."""
+"""The number of frame header bytes that are included in the frame's length field."""
 
 
 def encode_pending(batch: PendingBatch, codec: int) -> bytes:
@@ -108,7 +108,7 @@ def encode_record(
 
 
 class _Shape:
-    """The frame of one plain record whose value has a certain length: two structs and constants.
+    """The precomputed frame layout for a single record with no key and a given value length.
 
     Attributes:
         checked: Packs the checksummed part of the batch.
@@ -227,5 +227,5 @@ class ProduceTemplate:
 
 
 def _bin_mark(size: int) -> bytes:
-    """The msgpack header for this many bytes; wider than necessary from 256 on."""
+    """The msgpack ``bin`` header for a payload size; not the shortest form above 255 bytes."""
     return bytes((_BIN_8_MARK, size)) if size < 256 else _BIN_32.pack(_BIN_32_MARK, size)

@@ -80,7 +80,7 @@ class Sequencer:
 
     @property
     def is_used(self) -> bool:
-        """Whether any batch has been numbered."""
+        """Whether any batch has been assigned a sequence number."""
         return bool(self._marks)
 
     def restart(self, where: TopicPartition) -> None:
@@ -94,7 +94,10 @@ class Sequencer:
             self.exhausted = True
 
     def rewind(self, where: TopicPartition, stamp: ProducerStamp) -> None:
-        """Reuse sequence numbers from a rejected batch on: a transaction has only one epoch."""
+        """Reset a partition's next sequence number to that of a rejected batch.
+
+        Transactions need this because they cannot bump the producer epoch.
+        """
         producer_id, epoch, base = stamp
         if producer_id == self.producer_id:
             self._marks[where] = (epoch, base)

@@ -103,7 +103,10 @@ class Outcome:
         return outcomes
 
     def follow(self, parts: Iterable[Part]) -> None:
-        """Complete when these parts do. They must be incomplete and cover every record."""
+        """Make this outcome complete once all ``parts`` have completed.
+
+        The parts must still be pending, and together cover every record.
+        """
         self._parts = tuple(parts)
         self._firsts = tuple(accumulate((part.length for part in self._parts[:-1]), initial=0))
         for outcome in dict.fromkeys(part.outcome for part in self._parts):
@@ -183,11 +186,11 @@ def ranges_of(runs: Iterable[tuple[Outcome, int, TopicPartition, int]]) -> list[
 
 
 Origin = tuple[Outcome, "TopicPartition", int, Any]
-"""A batch's outcome, its partition, a timestamp in ms, and the signal of ended batches."""
+"""State shared by futures: batch outcome, partition, timestamp in ms, and completion signal."""
 
 
 class Submitted:
-    """The state that both kinds of future keep about their record.
+    """The per-record state shared by the blocking and async future classes.
 
     Most futures are never inspected. So they are cheap to make: there is no ``__init__``, and all
     futures of a burst share one origin.

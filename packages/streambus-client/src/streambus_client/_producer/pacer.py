@@ -22,19 +22,22 @@ from typing import Generic, TypeVar
 Waiter = TypeVar("Waiter")
 
 REQUEST_S = 0.0003
-"""The charge for a request."""
+"""The delay that the rate limiter charges for each request, in seconds."""
 BATCH_S = 0.00008
-"""The charge for each of its batches."""
+"""The additional delay charged for each batch in a request, in seconds."""
 CREDIT_S = 0.002
-"""The most unused time that is saved up; responses to one sync arrive together."""
+"""The maximum credit that builds up while idle, in seconds.
+
+It allows for bursts, because responses that waited for the same fsync arrive together.
+"""
 DEBT_S_MAX = 0.02
-"""The most time that can be owed, and so the longest rest of a lone thread."""
+"""The maximum accumulated delay, which is also the longest wait of a single sender thread."""
 REST_S_MAX = 0.25
-"""A thread leaves the queue after this time, wherever it is."""
+"""The maximum time that a thread waits in the rate limiter, regardless of its queue position."""
 
 
 class Pacer(Generic[Waiter]):
-    """The queue of resting threads, and the time that they owe."""
+    """A rate limiter that queues sender threads, and delays them according to their requests."""
 
     __slots__ = ("_paid_at", "_queue")
 

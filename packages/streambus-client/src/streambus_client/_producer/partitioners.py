@@ -34,7 +34,7 @@ class Partitioner(Protocol):
         ...
 
     def batch_closed(self, topic: str, partition: int, /) -> None:
-        """Record that a batch for this partition is full or due: a sticky choice moves on."""
+        """Note that a partition's batch has closed, so a sticky partitioner can switch."""
         ...
 
 

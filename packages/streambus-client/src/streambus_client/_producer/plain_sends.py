@@ -11,7 +11,7 @@ from contextvars import ContextVar
 
 _log = logging.getLogger("streambus_client")
 _ENTERED: ContextVar[tuple[tuple[PlainSends, object], ...]] = ContextVar("blocks", default=())
-"""The blocks around the running code; tasks that start inside a block inherit them."""
+"""The transaction blocks that enclose the running code; tasks started inside inherit them."""
 
 
 class PlainSends:
@@ -28,17 +28,17 @@ class PlainSends:
         self._warned = False
 
     def enter(self) -> None:
-        """A block begins in the calling thread or task."""
+        """Record that the calling thread or task has entered a transaction block."""
         self.block = object()
         still_open = [(sends, block) for sends, block in _ENTERED.get() if sends.block is block]
         _ENTERED.set((*still_open, (self, self.block)))
 
     def leave(self) -> None:
-        """The block has ended."""
+        """Record that the transaction block has ended."""
         self.block = None
 
     def check(self, topic: str) -> None:
-        """Warn, once for each producer, if the caller is inside the block."""
+        """Warn, once per producer, about a non-transactional send inside a transaction block."""
         if not self._warned and (self, self.block) in _ENTERED.get():
             self._warned = True
             _log.warning(

@@ -1,4 +1,4 @@
-"""Reroute records whose partition is gone, because the topic was re-created with fewer.
+"""Reroutes pending records after their topic was re-created with fewer partitions.
 
 Keyed records are partitioned again; keyless records may go to any partition. A record for which the
 caller chose the partition is refused: only the caller knows what that choice meant.

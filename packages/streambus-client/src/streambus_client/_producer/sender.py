@@ -63,7 +63,7 @@ _LEADER_REFRESH_S = 0.1
 _PAUSE_S_MIN = 0.001
 _OVERDUE_PAUSE_S = 0.02
 _REST_SHARE_MAX = 0.1
-"""The share of the delivery timeout that a rest may use."""
+"""The maximum fraction of the delivery timeout that a sender may wait in the rate limiter."""
 _PER_PARTITION_BYTES = 300
 """The most that one partition's name and framing add to a request."""
 
@@ -130,7 +130,7 @@ class Sender:
         self._cluster.on_change.append(self.wakeups.wake_all)
 
     def needs_sequencer(self, now: float) -> bool:
-        """Whether due batches are blocked until the producer has a sequencer."""
+        """Whether batches are ready to send but must wait for a producer id."""
         return not self._can_number and bool(self._accumulator.sendable(now))
 
     @property
@@ -158,19 +158,23 @@ class Sender:
         )
 
     def schedule(self, where: TopicPartition) -> None:
-        """Wake the loops that would be late for a batch that was just opened or closed."""
+        """Wake the background loops that would sleep past a new or closed batch's due time."""
         batch = self._accumulator.first(where)
         if not batch.in_flight:  # otherwise its loop looks again after the response
             self.wakeups.wake_by(self._loop_of(where), batch.due_at)
             self.wakeups.wake_by(UPKEEP, batch.deadline)
 
     def _loop_of(self, where: TopicPartition) -> Loop:
-        """The loop that acts when a batch is due: its leader's, unless something is missing."""
+        """Return the background loop that is responsible for a partition's next batch.
+
+        This is the leader's sender loop, or the maintenance loop while the leader, its loop or the
+        producer id is missing.
+        """
         node = self._cluster.leader(where)
         return node if node in self.wakeups.alarms and self._can_number else UPKEEP
 
     def pause_s(self, now: float, loop: Loop = UPKEEP) -> float | None:
-        """Set an idle loop's alarm, and return how long it may sleep; None for no limit.
+        """Set an idle loop's wakeup time; return how long it may sleep, or None for no limit.
 
         Overdue work waits for another loop, and is checked again soon.
         """
@@ -187,7 +191,7 @@ class Sender:
         return None if alarm == math.inf else max(alarm - now, _PAUSE_S_MIN)
 
     def rest_s_max(self) -> float:
-        """How long the pacer may hold a loop: not at all if a batch is full or flushed."""
+        """The maximum rate limiter delay for a sender; 0 if a batch is full or being flushed."""
         if any(batch.closed for batch in self._accumulator.waiting()):
             return 0.0
         return min(REST_S_MAX, self._options.delivery_timeout_s * _REST_SHARE_MAX)
@@ -266,7 +270,7 @@ class Sender:
         )
 
     def encode_ahead(self, call: ProduceCall) -> PendingBatch | None:
-        """A batch that will follow this call's and is not encoded yet."""
+        """Return a queued batch that can be encoded while this request is in flight, if any."""
         for batch in call.batches:
             follower = self._accumulator.peek_closed(batch.where)
             if follower is not None and follower.encoded is None and self._can_number:
@@ -402,7 +406,7 @@ class Sender:
         return callbacks
 
     def _move(self, where: TopicPartition, count: int) -> Callbacks:
-        """Reroute the unpinned records of a missing partition to the remaining partitions."""
+        """Reroute a missing partition's records, unless the caller chose that partition."""
         gone = no_partition(where, count)
         self._session.waits.over(str(where))
         self._session.warn(f"{gone}: rerouting pending records to the remaining partitions")
@@ -504,7 +508,7 @@ class Sender:
         return self._accumulator.fail(batch, error)
 
     def _restart(self, batch: PendingBatch, code: int = ErrorCode.NONE) -> None:
-        """Renumber a partition from this batch on; later batches may have numbers already."""
+        """Reassign a partition's sequence numbers, for this batch and any that follow it."""
         if batch.stamp is None or self.sequencer is None:
             return
         where = batch.where

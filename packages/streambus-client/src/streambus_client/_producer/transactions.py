@@ -54,12 +54,14 @@ HOLD_S = 300.0
 ABORT_S = 5.0
 """The abort timeout; the coordinator eventually aborts an abandoned transaction itself."""
 AGE_S_MAX = 6 * 86_400.0
-"""An older transaction is not committed: after a week its coordinator forgets an abort."""
+"""The maximum age of a transaction at commit, because coordinators forget aborts after a week."""
 KNOWN_S = 1800.0
 """After this time a rejected commit is ambiguous: coordinators forget commits after an hour."""
 IDLE_S = 1.0
-"""After this idle time the next id is skipped. The coordinator may have opened that transaction in
-advance, and a successor lets it time out.
+"""After this much idle time, the producer skips its next transaction id.
+
+The coordinator may have opened that transaction in advance, and after a failover the new
+coordinator lets it time out.
 """
 _TRANSACTIONAL = int(BatchFlags.TRANSACTIONAL)
 
@@ -218,7 +220,7 @@ class TransactionCore:
             raise
 
     def _now(self) -> tuple[float, int]:
-        """Read both clocks: the monotonic one stands still while the machine is suspended."""
+        """Read the monotonic and wall clocks; the monotonic clock stops during system suspend."""
         return self._session.clock(), self._now_ms()
 
     def _since_s(self, then: tuple[float, int]) -> float:

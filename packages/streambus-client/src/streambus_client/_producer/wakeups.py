@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 Loop: TypeAlias = int | None
-"""A leader's node id, or `UPKEEP`."""
+"""Identifies a background loop: a leader's node id, or `UPKEEP` for the maintenance loop."""
 UPKEEP: Final = None
 
 
@@ -59,7 +59,7 @@ class Wakeups:
             wake()
 
     def set_alarm(self, loop: Loop, due_at: float, now: float) -> float:
-        """Set and return the alarm of a loop that is about to sleep (rule 3)."""
+        """Set and return the wakeup time of a loop that is about to sleep (rule 3)."""
         alarm = self.alarms.get(loop)
         if alarm is not None:
             if now < alarm < due_at:

@@ -73,7 +73,7 @@ class Outcome(NamedTuple):
 
     Attributes:
         says: A one-sentence description of the effect.
-        command: The command that does the same.
+        command: The equivalent CLI command.
         leads: The page to go to afterwards.
     """
 
@@ -123,7 +123,9 @@ def _partition(topic: TopicRecord, text: str) -> int | None:
     """
     partition = _whole(text, "the partition")
     if partition >= len(topic.partitions):
-        raise _wrong(f"the topic has the partitions 0 to {len(topic.partitions) - 1}")
+        raise _wrong(
+            f"no such partition: the topic has the partitions 0 to {len(topic.partitions) - 1}"
+        )
     return None if partition < 0 else partition
 
 
@@ -283,7 +285,7 @@ async def _reset_group(visit: PageRequest, given: Mapping[str, str], sure: bool)
 
 
 def _at_offset(topic: str, extents: Sequence[Extent], offset: int) -> dict[int, int]:
-    """Place a group at an offset of the only chosen partition.
+    """Validate an offset reset to an explicit offset, which requires exactly one partition.
 
     Raises:
         RefusedError: Several partitions are chosen, or the offset lies outside the partition.
@@ -383,7 +385,7 @@ ACTIONS: dict[str, Action] = {
             Field("partition", "Partition", "empty: all"),
             Field(
                 "to",
-                "Reset to",
+                "New position",
                 "start, end, an offset, or a time: 14:00, -2h, 2026-12-17 14:00 (UTC)",
             ),
         ),
@@ -397,7 +399,7 @@ ACTIONS: dict[str, Action] = {
     ),
     "revoke": Action(
         "Revoke",
-        (Field("name", "User"), Field("right", "Permission", "as it is listed")),
+        (Field("name", "User"), Field("right", "Permission", "as listed on the Access page")),
         _revoke,
     ),
 }

@@ -62,7 +62,7 @@ async def audit_page(visit: PageRequest) -> Context:
 
 
 def _entries(lines: bytes) -> Iterator[dict[str, Any]]:
-    """Parse whole lines. Checking their seals is left to ``streambus audit verify``."""
+    """Parse complete audit log lines; only ``streambus audit verify`` checks their integrity."""
     for line in lines.splitlines():
         try:
             entry = json.loads(line)

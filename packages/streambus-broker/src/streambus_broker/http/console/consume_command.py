@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 def consume_command(
     topic: str, extents: Sequence[Extent], node: Node, *, count: int, now_ms: int, decode: bool
 ) -> tuple[str, bool]:
-    """Return the command, and whether it lacks a condition of the search.
+    """Return the CLI command for a search, and whether it omits any search condition.
 
     The command filters only by partition, offset and time.
 

@@ -113,7 +113,7 @@ async def _form(request: Request) -> dict[str, str]:
     async for part in request.stream():
         body += part
         if len(body) > _FORM_BYTES_MAX:
-            detail = f"a form has at most {_FORM_BYTES_MAX} bytes; use the command line"
+            detail = f"the form exceeds the limit of {_FORM_BYTES_MAX} bytes; use the command line"
             raise RefusedError(ErrorCode.INVALID_REQUEST, detail)
     try:
         return dict(parse_qsl(body.decode("utf-8"), keep_blank_values=True, max_num_fields=30))

@@ -71,7 +71,7 @@ def _uncommitted(stalled: Progress) -> str:
 
 
 def _open_transactions(group: Group) -> str:
-    """Say where transactions hold records back, and how to find them."""
+    """Describe the partitions that open transactions block, and how to list the transactions."""
     first, *others = (each.known for each in group.partitions if each.held_count)
     more = f" and {counted(len(others), 'other partition')}" if others else ""
     where = f"{first.topic}[{first.partition}]{more}"
@@ -89,7 +89,7 @@ def verdict(group: Group) -> str:
     if not group.lag and (fresh := sum(each.is_uncommitted for each in group.partitions)):
         return (
             f"The group has committed nothing in {counted(fresh, 'partition')} with records:"
-            " it may hang on a first record, or have begun at the end."
+            " it may be stuck on its first record, or may have started at the latest offset."
         )
     if not group.lag and group.unknown_count:
         unknown = counted(group.unknown_count, "partition")
@@ -156,7 +156,7 @@ def _first_waiting(group: Group) -> list[tuple[str, int, int]]:
 
 
 async def _held_up(visit: PageRequest, records: list[tuple[str, int, int]]) -> list[HeldUp]:
-    """Read the first few of some records, each given by topic, partition and offset."""
+    """Read the first few of ``records`` for display; each is a topic, partition and offset."""
     found = []
     for name, partition, offset in records[:_HELD_UP_MAX]:
         topic = visit.broker.node.state.topics.get(name)

@@ -44,7 +44,10 @@ STALLED_MS = 60_000
 SLOW_MS = 5_000
 """A member that spends this long on one record is reported as slow."""
 BEHIND_MS = 15_000
-"""A member is behind once its first waiting record is this old; commits are delayed by less."""
+"""A member counts as lagging once its oldest unprocessed record is this old.
+
+The normal commit delay is shorter than this.
+"""
 RESTART_MS = 600_000
 """How long an empty group is assumed to be restarting; Kubernetes backs off up to 5 minutes."""
 _SKIPPED_MAX = 8
@@ -161,7 +164,7 @@ class Group(NamedTuple):
 
     @property
     def is_stalled(self) -> bool:
-        """Whether a member holds up records."""
+        """Whether a stalled member is blocking the group's progress."""
         return bool(self.stalled and self.lag) or any(each.is_stalled for each in self.partitions)
 
     @property
@@ -381,7 +384,10 @@ async def _with_ages(
             groups[at] = Group(group.known, tuple(rows))
 
     def still_committed(group: Group) -> Iterable[Progress]:
-        """The partitions that a stalled group still commits in: its members may only be slow."""
+        """Return a stalled group's partitions that still receive commits.
+
+        Such commits suggest that the members are only slow.
+        """
         partitions = group.partitions if group.is_stalled else ()
         return (each for each in partitions if _goes_on(each.known, visit.now_ms))
 
@@ -392,7 +398,7 @@ async def _with_ages(
 
 
 def _aged(each: Progress, first: tuple[int, int] | None, now_ms: int) -> Progress:
-    """Add the offset and the time of the first waiting record, if they were read."""
+    """Add the first unprocessed record's offset and age to a partition's progress, if known."""
     if first is None or not (each.lag or each.is_uncommitted):
         return each
     if first == _NO_RECORD:

@@ -45,15 +45,18 @@ _LASTS_S = 600.0
 """After this time the browser reconnects, and so authenticates again."""
 _SILENCE_S = 15.0
 _PAUSE_FACTOR = 10
-"""Together, streams pause ten times as long as they work; this matters with many partitions."""
+"""The ratio of idle time to polling time over all live streams; limits CPU use on large topics."""
 _PAUSE_S_MAX = 15.0
 _RECORDS_MAX = 100
 _BYTES_MAX = 8 * 1024 * 1024
 _POLLS_MAX = 3
-"""The most polls for one range of new records. The rest is skipped, so the stream catches up."""
+"""The maximum number of polls spent on one range of new records; the remainder is skipped."""
 _SKIPPED = "Records came faster than Follow reads them, and some were skipped. Search finds them."
 _UNNAMED = "unnamed"
-"""Replaces the positions if there are too many partitions; ``console.js`` uses the same value."""
+"""The placeholder sent instead of per-partition offsets if a topic has too many partitions.
+
+``console.js`` uses the same value.
+"""
 _INTERRUPTED = "Follow was interrupted, and records of that time may be missing. Search finds them."
 _REPLACED = "The topic was deleted and created again. Reload the page."
 
@@ -62,7 +65,7 @@ async def live(console: Console, request: Request, headers: Mapping[str, str]) -
     """Respond with an event stream."""
     visit = console.visit(request)
     if console.streams >= _STREAMS_MAX:
-        return Response("too many pages follow topics here", 503, headers, "text/plain")
+        return Response("too many live streams on this broker", 503, headers, "text/plain")
     try:
         visit.topic()
     except NotFoundError as error:

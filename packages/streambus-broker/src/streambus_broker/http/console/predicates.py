@@ -183,7 +183,7 @@ def needles_of(node: Node) -> tuple[bytes, ...]:
 
 
 def is_encoded(columns: Columns) -> bool:
-    """Whether any key or value of a batch may name a schema: those begin with a zero byte."""
+    """Whether any key or value in a batch starts with the schema registry's magic byte, zero."""
     return min(_payloads(columns), default=b"")[:1] == b"\0"
 
 
@@ -235,7 +235,7 @@ def test_of(node: Node) -> Test:
 
 
 def _meant(decoded: str | None, data: bytes | None) -> bytes | None:
-    """The bytes as their schema decodes them, a string without its quotes; or else unchanged."""
+    """Return the schema-decoded text if there is any, else the raw bytes; strings are unquoted."""
     if decoded is None:
         return data
     text: str = json.loads(decoded) if decoded.startswith('"') else decoded
@@ -319,7 +319,7 @@ def _raw_test(node: Compare) -> Callable[[bytes | None], bool]:
 
 
 def _json_test(node: Compare) -> Test:
-    """Compare a field of a JSON key or value; of a list, any element."""
+    """Build a predicate on a JSON field of the key or value; a list matches if any element does."""
     (root, path), op = node.field, node.op
     fits = _scalar_test(op, node.literal, node.text)
 

@@ -84,7 +84,7 @@ class Compare(NamedTuple):
 
 
 class Contains(NamedTuple):
-    """A text somewhere in the key or the value."""
+    """A condition that matches records whose key or value contains the text."""
 
     text: str
 
@@ -134,7 +134,7 @@ def parse(line: str, now_ms: int) -> Node:
         QueryError: The query is invalid.
     """
     if len(line) > LENGTH_MAX:
-        raise QueryError(f"a search has at most {LENGTH_MAX} characters", LENGTH_MAX)
+        raise QueryError(f"the query is too long: use at most {LENGTH_MAX} characters", LENGTH_MAX)
     return _Parser(line, now_ms).parse()
 
 
@@ -242,7 +242,7 @@ class _Parser:
         text = _plain(literal)
         value = text if literal.kind == "text" else _scalar(text)
         if field.root in _NUMBERS and (op.text == "~" or type(value) is not int):
-            problem = f"{field.root} is a whole number: write {field.root} > 100"
+            problem = f"{field.root} must be compared with an integer, as in {field.root} > 100"
             raise QueryError(problem, literal.position)
         return Compare(field, op.text, value, text)
 
@@ -312,7 +312,7 @@ def _field(token: _Token) -> Field:
         path.append(int(step[3]) if step[3] is not None else step[1] or step[2])
         rest = rest[step.end() :]
     if root in _NUMBERS and path:
-        raise QueryError(f"{root} is a number and has no parts", token.position)
+        raise QueryError(f"{root} is a number and has no subfields", token.position)
     if root == "header":
         if not path:
             raise QueryError("the header name is missing: write header.NAME", token.position)

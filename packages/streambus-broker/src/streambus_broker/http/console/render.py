@@ -28,7 +28,7 @@ _NODES_MAX = 2000
 _DEPTH_MAX = 60
 _OPEN_DEPTH, _OPEN_ITEMS = 3, 30
 _BLOCK = Markup('<pre class="{}" tabindex="0">{}</pre>')
-"""Focusable, so that the keyboard can scroll the block."""
+"""The markup for a block of content; focusable, so that it can be scrolled with the keyboard."""
 _LINE_BYTES = 16
 _UNPRINTABLE = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f]")
 _SPACE = re.compile(r"\s+")
@@ -151,7 +151,7 @@ class _Number(str):
 
 
 def fold(data: str | bytes) -> Markup | None:
-    """Create a tree of ``<details>`` out of an object or a list; None if it is neither.
+    """Render a JSON object or array as nested ``<details>`` elements; None for other data.
 
     Cost: at most `_NODES_MAX` entries are shown.
     """

@@ -46,12 +46,12 @@ if TYPE_CHECKING:
 
 _PIECE_BYTES = 512 * 1024
 _OPENED_BYTES = 4 * _PIECE_BYTES
-"""A piece ends with the batch that brings it to this size after decompression."""
+"""The limit on decompressed bytes per read; the batch that reaches the limit is included."""
 _STEP_FIRST, _STEP_MAX = 50, 1 << 40
 _SLICE_S = 0.003
 _CURSORS_AT_ONCE = 1_000
 _QUICK_CONDITIONS = 4
-"""A search with more conditions also yields to the event loop within one record."""
+"""Above this number of conditions, a search yields to the event loop while testing one record."""
 _NOT_KNOWN_MS = 1 << 62
 
 
@@ -327,7 +327,10 @@ def _conditions(node: Node) -> int:
 
 
 def _slow_test(node: Node, budget: Budget) -> _SlowTest:
-    """As `test_of`, with pauses: hundreds of conditions take seconds for one large record."""
+    """Compile a query into a predicate that can yield to the event loop between conditions.
+
+    Hundreds of conditions can take seconds for one large record.
+    """
     if isinstance(node, All | Some):
         tests, decisive = [_slow_test(each, budget) for each in node.parts], isinstance(node, Some)
 

@@ -45,7 +45,7 @@ _PARTITIONS_SHOWN, _PARTITIONS_MAX = 50, 1000
 _PLACE_CHARACTERS_MAX = 40
 _SEARCH_BUDGET = (64 * 1024 * 1024, 2.0)
 _SEARCH = (1024 * 1024 * 1024, 4.0)
-"""Bytes and seconds that one page may take; a search continues with the next one."""
+"""The byte and time limits for one page of search results; the next page resumes the search."""
 
 
 class Search(NamedTuple):
@@ -279,10 +279,10 @@ async def record_of(visit: PageRequest, topic: TopicRecord, extents: Sequence[Ex
 def _outside(extent: Extent, offset: int) -> str:
     """Explain why an offset outside a partition's readable range has no record."""
     if 0 <= offset - extent.stop < extent.held_count:
-        return "An open transaction holds this record back."
+        return "This record cannot be read until an open transaction ends."
     if extent.start == extent.stop:
         return f"This partition has no record to read; its next offset is {extent.stop}."
-    return f"This partition has the offsets {extent.start} to {extent.stop - 1}."
+    return f"Offset out of range: this partition has offsets {extent.start} to {extent.stop - 1}."
 
 
 async def read_one(visit: PageRequest, topic: str, extent: Extent, offset: int) -> Subject | None:

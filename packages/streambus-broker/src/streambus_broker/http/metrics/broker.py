@@ -113,7 +113,7 @@ class _Kafka:
         self._broker = broker
 
     def collect(self) -> Iterator[Metric | None]:
-        """Read this broker's share under kafka_exporter's names.
+        """Collect the metrics that this broker is responsible for, under kafka_exporter's names.
 
         Dashboards add series up, so only one broker reports each. A leader reports its partitions.
         The controller reports the counts, and the partitions without a leader.
@@ -172,7 +172,7 @@ class _Read:
 
 
 class Metrics:
-    """The three pages as text."""
+    """Renders the three metrics endpoints in the Prometheus text format."""
 
     def __init__(self, broker: BrokerView) -> None:
         self._writing = asyncio.Lock()
@@ -186,7 +186,10 @@ class Metrics:
         }
 
     async def page(self, name: str, more: Iterable[Metric] = ()) -> bytes:
-        """Write one page at a time: ``small``, ``detail`` or ``kafka``, followed by ``more``."""
+        """Render the ``small``, ``detail`` or ``kafka`` metrics, followed by those in ``more``.
+
+        Only one page is rendered at a time.
+        """
         async with self._writing:
             return await Turn(self, self._node.steady_s).run(self._write(name, more))
 
@@ -202,7 +205,7 @@ class Metrics:
 
 
 def _formatted(family: Metric) -> Iterator[bytes]:
-    """Format a family; a large one in parts, and its samples are freed meanwhile."""
+    """Serialize a metric family; a large family is emitted in chunks to free its samples early."""
     registry = CollectorRegistry(auto_describe=False)
     registry.register(_Read([family]))
     if len(family.samples) <= _STEP_SAMPLES:

@@ -14,7 +14,7 @@ _PREFIX = "kafka_consumergroup_"
 
 
 def group_metrics(broker: BrokerView) -> Steps[list[Metric]]:
-    """Read every group. A topic has no lag sum while the end of one partition is unknown."""
+    """Yield consumer group metrics; a topic's total lag is omitted if an end offset is unknown."""
     partition = ["consumergroup", "topic", "partition"]
     offsets = GaugeMetricFamily(
         f"{_PREFIX}current_offset", "Next offset to be read.", None, partition

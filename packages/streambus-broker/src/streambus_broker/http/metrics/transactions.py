@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 def transaction_metrics(broker: BrokerView) -> Iterator[Metric]:
-    """Read every transaction that is not settled."""
+    """Yield metrics on this broker's open and completed transactions."""
     coordinators = broker.coordinators
     unsettled = list(coordinators.transactions())
     began_ms = [each.began_ms for each in unsettled if each.state is State.OPEN]
