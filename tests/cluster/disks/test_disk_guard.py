@@ -131,3 +131,34 @@ def test_a_broker_whose_files_vanish_refuses_records_and_serves_reads(tmp_path, 
         with Consumer(running.address, "t", start="earliest") as consumer:
             assert next(iter(consumer)).value == b"before"
         assert running.broker.node.logs["t", 0].next_offset == 1
+
+
+@pytest.mark.parametrize("expires_first", [False, True])
+def test_a_full_disk_purges_expired_records_from_shared_tables(expires_first):
+    cluster = CalmCluster(1, calm(voters=1))
+    hosts, random = cluster.hosts, Random(1)
+    [host] = hosts.all
+    host.flags = {"disk_free_bytes_min": 4 * MIB, "retention_check_ms": 500, "memtable_bytes": MIB}
+
+    async def script():
+        await cluster.ready()
+        async with (
+            AsyncAdmin(hosts.bootstrap, random=Random(1)) as admin,
+            AsyncProducer(hosts.bootstrap, random=Random(2)) as producer,
+        ):
+            for name in "abc":
+                await admin.create_topic(name, partitions=1)
+            for name in "abc" * 40:
+                await producer.send(name, random.randbytes(80_000))
+            if expires_first:
+                await admin.alter_topic("b", config={"retention_ms": 1})
+            await asyncio.sleep(5)
+            host.disk.capacity_bytes = host.disk.used_bytes + 3 * MIB
+            await asyncio.sleep(5)
+            if not expires_first:
+                assert not host.broker.health().ready
+                await admin.alter_topic("b", config={"retention_ms": 1})
+            await cluster.until(lambda: host.broker.health().ready, "room", 30)
+            await producer.send("a", b"accepted")
+
+    cluster.run(script)

@@ -145,18 +145,21 @@ class StorageWatch:
         return problem is not None
 
     async def _release_deleted(self) -> None:
-        """If disk space is low, flush after deletions to free their write-ahead log space."""
+        """Purge deleted records when disk space becomes low, and after each later deletion."""
         node, before = self._node, self._starts
         if not node.disk.is_low:
             self._starts = None
             return
         logs = (log for log in node.logs.values() if log.topic != COORDINATION_TOPIC)
         self._starts = {log.partition_id: log.log_start_offset for log in logs}
-        if before is not None and not before.items() <= self._starts.items():
+        if before is None or not before.items() <= self._starts.items():
             try:
-                await node.aside(node.store.tree.flush)
+                await node.aside(node.store.tree.purge)
             except StorageError:
-                self._starts = before  # the next check tries again
+                # Retry only after a deletion: each attempt freezes a memtable, which can stall
+                # the writes of consumer groups.
+                if before is not None:
+                    self._starts = before
 
     def _report_corruption(self) -> None:
         """Report corruption found by a merge, since reads might never reach that range."""

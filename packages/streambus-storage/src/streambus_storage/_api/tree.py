@@ -486,6 +486,18 @@ class LSMTree(Mapping, Prefixable["TreeView"], Durable, TreeAliases):
         self.flush()
         self._compactor.compact(first, end)
 
+    def purge(self) -> None:
+        """Flush, and start to free the space of deleted entries without awaiting `purge_seconds`.
+
+        The tables are rewritten in the background, a few at a time, so this suits a nearly full
+        disk. A leveled tree is only flushed. Raises as `flush`.
+        """
+        self._store.check_writable()
+        try:
+            self.flush()
+        finally:  # purging earlier deletes may make room for the flush
+            self._compactor.purge()
+
     def pause_compaction(self) -> None:
         """Start no new compaction until `resume_compaction`. A running compaction completes."""
         self._store.check_writable()

@@ -76,6 +76,12 @@ class Compactor:
         if not outcome:
             store.check_writable()
 
+    def purge(self) -> None:
+        """Make all garbage in the tables of a tiered tree due now."""
+        if self._tiered is not None:
+            self._tiered.is_purge_requested = True
+            self.worker.wake()
+
     def _step(self) -> bool:
         store = self._store
         if store.state is None or store.closing or store.failure is not None:

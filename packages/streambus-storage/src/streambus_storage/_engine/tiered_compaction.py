@@ -54,11 +54,13 @@ class TieredCompactor:
 
     Attributes:
         damaged: When each corrupt table is tried again, by number.
+        is_purge_requested: Set by any thread to make all present garbage due.
     """
 
     def __init__(self, store: Store, worker: Worker, new_pacer: Callable[[], Pacer]) -> None:
         assert store.options.key_partitioner is not None
         self.damaged: dict[int, float] = {}
+        self.is_purge_requested = False
         self._store = store
         self._worker = worker
         self._new_pacer = new_pacer
@@ -130,8 +132,12 @@ class TieredCompactor:
         return [single_table(store.file_system, store.directory, t, cache, files) for t in tables]
 
     def _run_next(self) -> bool:
-        version = self._version()
-        self._schedule.update(version, self._store.scheduler.now(), self._new_pacer().tick)
+        if is_requested := self.is_purge_requested:  # first, so that the version has its deletes
+            self.is_purge_requested = False
+        version, now = self._version(), self._store.scheduler.now()
+        self._schedule.update(version, now, self._new_pacer().tick)
+        if is_requested:
+            self._schedule.make_due(now)
         plan = self._choose(version)
         if plan is None:
             return False

@@ -156,6 +156,10 @@ class PurgeSchedule:
             self._schedule(number, soon if size >= enough else late)
         self._sequence, self._known = version.sequence, set(tables)
 
+    def make_due(self, now: float) -> None:
+        """Move every deadline to ``now``."""
+        self.deadlines = dict.fromkeys(self.deadlines, now)
+
     def _newly_deleted(self, version: Version, tick: Callable[[int], None]) -> dict[int, bool]:
         """Return the tables under new holes, each with whether it holds a deleted partition."""
         sublevels = version.indexed()
