@@ -1,9 +1,11 @@
 """Group commit: notifies callers on the event loop when a shared sync makes their writes durable.
 
-A sync is requested after the loop iteration, so it covers every request that was read in it.
-Further waiters gather during a sync. When it ends, the waiters that it covered are called in order.
-One more sync is requested for the rest. So there is at most one request to the tree at a time,
-whatever the number of waiters.
+A sync begins after the loop iteration, so it covers every request that was read in it. Further
+waiters gather during a sync. When it ends, the waiters that it covered are called in order, and one
+more sync is requested for the rest. So there is at most one request to the tree at a time.
+
+A busy iteration takes much longer than a sync, so `poll` completes a sync between two reads. It
+starts none: each sync takes the interpreter lock from the loop several times.
 """
 
 from __future__ import annotations
@@ -45,6 +47,8 @@ class DurabilityQueue:
         self._requested_ns = 0
         self._requested_s = self._took_s = 0.0  # by the clock of the loop, which may be virtual
         self._idle = True
+        self._is_wanted = False
+        self._outcomes: list[Exception | None] = []  # at most one; the sync thread adds it
 
     def __len__(self) -> int:
         return len(self._waiting)
@@ -70,9 +74,23 @@ class DurabilityQueue:
         """
         self._waiting.append((sequence, call))
         if self._idle:
-            self._idle = False
+            self._idle, self._is_wanted = False, True
             self._requested_s = self._loop.time()
-            self._loop.call_soon(self._ask)
+            self._loop.call_soon(self.advance)
+
+    def poll(self) -> None:
+        """Call the waiters of a sync that has ended, if there is one."""
+        if self._outcomes:
+            self._synced(self._outcomes.pop())
+
+    def advance(self) -> None:
+        """Complete the last sync, and start the next one now if any caller waits for it."""
+        try:
+            self.poll()
+        finally:
+            if self._is_wanted:
+                self._is_wanted = False
+                self._ask()
 
     async def durable(self, sequence: int) -> None:
         """Wait until everything up to ``sequence`` is durable; see `when_durable`.
@@ -96,11 +114,13 @@ class DurabilityQueue:
         try:
             self._tree.on_durable(self._waiting[-1][0], self._from_sync_thread)
         except StorageError as error:  # the tree already refuses writes
-            self._loop.call_soon(self._synced, error)
+            self._outcomes.append(error)
+            self._loop.call_soon(self.advance)
 
     def _from_sync_thread(self, error: StorageError | None) -> None:
+        self._outcomes.append(error)
         try:
-            self._loop.call_soon_threadsafe(self._synced, error)
+            self._loop.call_soon_threadsafe(self.advance)
         except RuntimeError:  # the loop was closed while the last sync was in progress
             return
 
@@ -115,8 +135,6 @@ class DurabilityQueue:
             while waiting and (waiting[0][0] <= covered or error is not None):
                 waiting.popleft()[1](error)
         finally:  # a failing callback must not stop later syncs
-            if waiting:
-                self._ask()
-            else:
-                self._idle = True
+            self._is_wanted = bool(waiting)  # `advance` follows every outcome
+            self._idle = not waiting
             self._reported()

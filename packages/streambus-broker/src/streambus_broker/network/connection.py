@@ -233,6 +233,7 @@ class Connection(asyncio.Protocol):
                         return
                     if not self._coalesced:
                         self._serve_alone(route, correlation_id, data[_HEAD_BYTES:])
+                        server.after_read()
                         return
         self.take(data)
 
@@ -272,6 +273,7 @@ class Connection(asyncio.Protocol):
             self._backlog.extend(frames)
             return
         self._serve_all(frames)
+        server.after_read()
 
     def take_coalesced(self) -> None:
         """Serve the requests that wait for their batch, unless the connection has ended."""

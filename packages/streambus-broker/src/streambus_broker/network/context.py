@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 if TYPE_CHECKING:
     import asyncio
+    from collections.abc import Callable
     from contextlib import AbstractContextManager
 
     from streambus_broker.network.admission import Admission, Arrival
@@ -54,6 +55,7 @@ class ServerContext(Protocol[ConnectionT, TargetT]):
     tracer: Tracer | None
     credentials: Credentials | None
     audit: AuditLog | None
+    after_read: Callable[[], None]
     due: list[Any]
     dirty: list[ConnectionT]
 

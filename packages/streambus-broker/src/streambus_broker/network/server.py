@@ -60,6 +60,7 @@ class DataServer:
         audit: The audit log; None if callers are not authenticated.
         busy_poll: Keeps the loop awake for a moment after a request.
         coalescing: Serves heartbeats in batches while there are many.
+        after_read: Called when the requests of one read are served.
         when_closed: Called with each connection that has ended.
         fast_path_generation: A fast path (`requests.fast_path`) is valid only while this equals the
             generation in which it was made; -1 turns all fast paths off.
@@ -78,6 +79,7 @@ class DataServer:
         self.audit: AuditLog | None = None
         self.fast_path_generation = 0
         self.complete_fetches: Callable[[list[Any]], None] = list.clear
+        self.after_read: Callable[[], None] = lambda: None
         self.when_closed: Callable[[Connection], None] = lambda _: None
         self.frame_bytes_max = config.request_bytes_max
         self.handshake_bytes_max = config.handshake_request_bytes_max

@@ -223,6 +223,7 @@ class Fetcher:
         now_s = self._node.loop.time()
         for action in self.session.received(response.partitions, now_s, requested_s):
             self._carry_out(action)
+        self._node.durability.advance()
 
     # --- the logs ------------------------------------------------------------------------------
 

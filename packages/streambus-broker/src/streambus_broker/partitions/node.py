@@ -175,6 +175,7 @@ class Node:
         )
         self.schema_check = SchemaCheck(state, self.steady_s)
         self.durability = DurabilityQueue(store.tree, self.loop, server.flush_dirty)
+        server.after_read = self.durability.poll
         self.stamps = Stamps(self)
         self.repaired = RepairedLogs(store.tree)
         self.advertised = ("127.0.0.1", 0)

@@ -12,7 +12,7 @@ from __future__ import annotations
 import struct
 from typing import TYPE_CHECKING
 
-from xxhash import xxh3_64
+from xxhash import xxh3_64_intdigest
 
 from streambus_protocol._records.columns import Columns, decode_native_columns
 from streambus_protocol._records.compression import DECOMPRESSED_BYTES_MAX
@@ -64,7 +64,7 @@ def wrap_record_batch(batch: bytes | memoryview) -> bytes:
     Raises:
         BatchError: corrupt, of an unknown kind, or without records; see its subclasses.
         ModuleNotFoundError: the package ``crc32c`` is missing; the extra ``kafka`` installs it.
-    Cost: two checksums and one copy.
+    Cost: two checksums and two copies.
     """
     header = check_record_batch(batch)
     return _wrapped(header, memoryview(batch)[RECORD_BATCH_HEADER_BYTES : header.size])
@@ -132,7 +132,7 @@ def detach_record_batch(batch: bytes | memoryview) -> bytes:
     Raises:
         BatchError: corrupt, of an unknown kind, or without records; see its subclasses.
         ModuleNotFoundError: the package ``crc32c`` is missing; the extra ``kafka`` installs it.
-    Cost: three checksums and one copy.
+    Cost: three checksums and two copies.
     """
     header = check_record_batch(batch)
     header = header._replace(
@@ -158,10 +158,8 @@ def _wrapped(header: RecordBatchHeader, section: memoryview) -> bytes:
         last_delta, 0, base_ms, max_ms, producer_id, base_sequence, producer_epoch, 0,
         attributes, crc,
     )  # fmt: skip
-    checksum = xxh3_64(head)
-    checksum.update(section)
-    prefix = PREFIX.pack(base_offset, leader_epoch, checksum.intdigest())
-    return b"".join((prefix, head, section))
+    checked = head + section
+    return PREFIX.pack(base_offset, leader_epoch, xxh3_64_intdigest(checked)) + checked
 
 
 def unwrap_record_batch(stored: bytes | memoryview, *, verify: bool = True) -> bytes:
