@@ -188,3 +188,38 @@ def test_batch_after_the_request_is_not_read_as_its_records(setup: Setup) -> Non
     for behind in (real, smuggled):
         setup.client.ask(setup.producing(real), 8, len(behind).to_bytes(4) + behind)
     assert [each.values for each in setup.client.read("t")] == [[b"real"], [b"real"]]
+
+
+@pytest.mark.parametrize("version", [3, 8, 10, PRODUCE[-1]])
+def test_pipelined_requests_have_the_outcomes_of_separate_ones(
+    setup: Setup, rng: random.Random, version: int
+) -> None:
+    producer_id = setup.client.ask(InitProducerIdRequest(None), 4).producer_id
+    stamped = [batch(producer=ProducerStamp(producer_id, 0, at)) for at in range(3)]
+    sent = [(PartitionProduceData(0, each),) for each in stamped]
+    for _ in range(60):
+        choices = [batch(), batch(), batch()[:-1], *stamped]
+        partitions = rng.sample(range(9), rng.choice([0, 1, 1, 2]))  # the last does not exist
+        sent.append(tuple(PartitionProduceData(at, rng.choice(choices)) for at in partitions))
+
+    def requests(topic: str) -> list[ProduceRequest]:
+        setup.admin.create_topic(topic, partitions=8)
+        whole = setup.producing(b"", topic, acks=-1)
+        [one] = whole.topic_data
+        return [whole._replace(topic_data=(one._replace(partition_data=it),)) for it in sent]
+
+    def outcomes(response: Any) -> list[Any]:
+        return [each[:5] for each in response.responses[0].partition_responses]
+
+    expected = [outcomes(setup.client.ask(each, version)) for each in requests("apart")]
+    frames = [kafka.encode_request(each, version, at) for at, each in enumerate(requests("piped"))]
+    stats = setup.broker.pipeline.stats["kafka_produce"]
+    before, decoder, received = stats.requests, kafka.FrameDecoder(), []
+    setup.client.socket.sendall(b"".join(frames))
+    while len(received) < len(frames):
+        data = setup.client.socket.recv(65536)
+        assert data
+        received += decoder.receive(data)
+    found = [kafka.decode_response(kafka.APIS[0].response, each, version) for each in received]
+    assert [(at, outcomes(each)) for at, each in found] == list(enumerate(expected))
+    assert stats.requests - before == len(frames)

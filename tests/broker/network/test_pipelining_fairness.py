@@ -26,3 +26,9 @@ def test_a_task_runs_between_costly_requests() -> None:
 def test_a_task_runs_between_listings_of_all_topics() -> None:
     with EmbeddedBroker() as running, RawClient(running.address) as client:
         assert place_of(client, 20, [*[MetadataRequest(None)] * 20, NEEDS_A_TURN]) < 20
+
+
+def test_a_task_runs_between_many_cheap_requests() -> None:
+    with EmbeddedBroker() as running, RawClient(running.address) as client:
+        client.create_topic("t", 1)
+        assert place_of(client, 0, [NEEDS_A_TURN, *[MetadataRequest(("t",))] * 600]) < 600

@@ -68,6 +68,19 @@ def test_the_largest_timestamp_delta_is_found(seed: int) -> None:
         assert _walk(encode_records(values, None, deltas), len(values)) == max(deltas)
 
 
+@pytest.mark.parametrize("seed", range(3))
+def test_corruption_of_repeated_and_varying_headers_gets_same_verdict(seed: int) -> None:
+    rng = random.Random(seed)
+    kinds = [None, ["h", b"v"], ["", None, "i", b""], ["h" * 64, bytes(70)], ["h", None] * 64]
+    for _ in range(100):
+        good = encode_records([b"a"] * 4, None, None, rng.choices(kinds, [3, 9, 9, 1, 1], k=4))
+        assert _walk(good, 4) is not None
+        for _ in range(20):
+            section = bytearray(good)
+            section[rng.randrange(len(good))] = rng.choice([0, 1, 2, 3, 4, 127, 128, 255])
+            assert _is_accepted(bytes(section), 4) == _is_good(bytes(section), 4)
+
+
 def test_offsets_wrapping_at_varint_boundary_are_rejected() -> None:
     with pytest.raises(CorruptBatchError, match="ascend"):
         check_records(encode_records([b"a"] * 128, offset_deltas=[*range(64)] * 2), 128)

@@ -206,10 +206,10 @@ class KafkaConnection(Connection):
             self._crowded = False
             self.server.loop.call_soon(self.release_requests)
 
-    def _serve(self, frame: Any) -> bytes | None:
-        """Serve one request; `flush` sends the response."""
-        started_ns = perf_counter_ns()
-        stats = self._take_general_way(frame)
+    def _serve_next(self, frames: deque[Any]) -> bytes | None:
+        """Remove and serve the first request, and those that join it; `flush` responds."""
+        started_ns, count = perf_counter_ns(), len(frames)
+        stats = self._take_general_way(frames.popleft(), frames)
         if stats is None:
             return None
         if not self.ready:
@@ -225,10 +225,11 @@ class KafkaConnection(Connection):
             self.hold_requests()
         took_ns = perf_counter_ns() - started_ns
         stats.ns_total += took_ns
-        stats.buckets[took_ns.bit_length()] += 1
+        count -= len(frames)
+        stats.buckets[(took_ns // count).bit_length()] += count
         return None
 
-    def _produce(self, frame: bytes) -> ApiStats | None:
+    def _produce(self, frame: bytes, rest: deque[bytes]) -> ApiStats | None:
         """Serve a produce request; return None if the connection was closed instead."""
         began_s, codec = perf_counter(), self._codec
         try:
@@ -239,6 +240,8 @@ class KafkaConnection(Connection):
         except ProtocolError as error:
             self.server.garbage(self, error)
             return None
+        if rest and self._pipeline.meter_of(self) is None:  # a quota may pause after any request
+            call.join(rest)
         self._order.append(call)
         if not self._advance(call, began_s, is_new=True):
             self.pending += 1
@@ -273,12 +276,12 @@ class KafkaConnection(Connection):
         self.release_requests()
         self.server.flush_soon()
 
-    def _take_general_way(self, frame: bytes) -> ApiStats | None:
+    def _take_general_way(self, frame: bytes, rest: deque[bytes]) -> ApiStats | None:
         """Serve any request; return None if the connection was closed instead."""
         is_admitted = self.ready or not self.server.wants_login(self)
         head = frame[:4] if is_admitted and not self.speaks_tokens else b""
         if head in _PRODUCE_HEADS:
-            return self._produce(frame)
+            return self._produce(frame, rest)
         if head in _FETCH_HEADS:
             call = serve_in_session(self._node, self._pipeline, self, frame, self._entries_max // 2)
             if call is not None:

@@ -23,6 +23,7 @@ from streambus_protocol import (
     ErrorCode,
     ProducePartition,
     ProduceRequest,
+    ProtocolError,
 )
 from streambus_protocol.errors import BatchError, UnsupportedBatchError
 from streambus_protocol.kafka import (
@@ -45,6 +46,8 @@ from streambus_protocol.kafka.messages.produce import (
 )
 
 if TYPE_CHECKING:
+    from collections import deque
+
     from streambus_broker.network.connection import Connection
     from streambus_broker.partitions.node import Node
     from streambus_broker.requests.pipeline import Pipeline
@@ -53,7 +56,8 @@ if TYPE_CHECKING:
 _PRODUCE = ApiKey.PRODUCE
 _REFUSED = (ErrorCode.INTERNAL, None, -1, -1, -1)
 """Stands for the native result of a batch that the handler has not served."""
-_ERROR_OF = itemgetter(0)
+_ERROR_OF, _PARTITION_OF = itemgetter(0), itemgetter(0, 1)
+_JOINED_MAX = 32  # requests and batches together
 _new_tuple = tuple.__new__  # bypasses the NamedTuple constructor's extra call
 _LEADERS_FROM = 10
 _TRANSACTIONS_V2_FROM = 12
@@ -84,21 +88,21 @@ class ProduceCall(OrderedCall):
         "_keyed",
         "_next",
         "_node",
-        "_outline",
+        "_outlines",
         "_refused",
     )
 
     def __init__(
         self, connection: Connection, node: Node, codec: ProduceCodec, frame: bytes
     ) -> None:
-        correlation_id = int.from_bytes(frame[4:8], signed=True)
-        Call.__init__(self, connection, _PRODUCE, codec.version, correlation_id, b"", _encode)
+        Call.__init__(self, connection, _PRODUCE, codec.version, 0, b"", _encode)
         self.frame = None
         self.request_bytes = len(frame)
         self._node = node
         self._codec = codec
-        self._batches, self._outline = codec.read(frame)
+        self._batches, outline = codec.read(frame)
         self._count, self._next = len(self._batches), 0
+        self._outlines = [(outline, 0, self._count)]  # of each request, with its range of places
         self._checked: list[ProducePartition] = []
         # The rest is keyed by the place of a batch in the request.
         self._refused: dict[int, tuple[KafkaErrorCode, str]] = {}
@@ -106,6 +110,28 @@ class ProduceCall(OrderedCall):
         self._keyed: dict[int, memoryview] = {}  # batches whose topics require keys
 
     # --- the request ---------------------------------------------------------------------------
+
+    def join(self, frames: deque[bytes]) -> None:
+        """Take over the next requests, as long as they could have been a part of this one.
+
+        librdkafka sends a request for each partition, where other clients send one for all. Joined
+        requests share the pipeline and the wait for their commit; each gets its own response.
+        """
+        codec, outlines = self._codec, self._outlines
+        partitions = set(map(_PARTITION_OF, self._batches))
+        while frames and len(outlines) + self._count < _JOINED_MAX and codec.reads(frames[0]):
+            try:
+                batches, outline = codec.read(frames[0])
+            except ProtocolError:
+                return  # it fails again in its own turn
+            count = self._count + len(batches)
+            partitions.update(map(_PARTITION_OF, batches))
+            if len(partitions) < count:
+                return  # a batch is validated after the append of the one before it
+            self.request_bytes += len(frames.popleft())
+            outlines.append((outline, self._count, count))
+            self._batches += batches
+            self._count = count
 
     def authorize(self, pipeline: Pipeline) -> None:
         """Refuse the batches for topics that the caller may not write, before any is unpacked.
@@ -220,20 +246,24 @@ class ProduceCall(OrderedCall):
                 detail = "a batch sent with acks=0 was refused"
                 self.connection.server.close_for(self.connection, "unacknowledged", detail)
             return b""
-        frame = self._codec.acknowledge(self._outline, results, self.throttle_ms)
-        return self._with_errors(frame, results) if has_failed else frame
+        frames = []
+        for outline, start, stop in self._outlines:
+            own = results[start:stop]
+            frame = self._codec.acknowledge(outline, own, self.throttle_ms)
+            frames.append(self._with_errors(frame, own, start) if has_failed else frame)
+        return b"".join(frames)
 
     def refusal(self, code: int, detail: str) -> bytes:
         """Build a response with the same error for every batch."""
         self._refused.clear()
         return self.answered([(code, detail, -1, -1, -1)] * self._count)
 
-    def _with_errors(self, frame: bytes, results: list[Any]) -> bytes:
-        """Add the errors to a response that has the offsets."""
-        response = decode_response(
+    def _with_errors(self, frame: bytes, results: list[Any], start: int) -> bytes:
+        """Add the errors to a response that has the offsets; ``start`` is its first place."""
+        correlation_id, response = decode_response(
             ProduceResponse, frame[4:], self.version, entries_max=len(frame)
-        ).message
-        hints, outcomes = LeaderHints(self._node), enumerate(results)
+        )
+        hints, outcomes = LeaderHints(self._node), enumerate(results, start)
 
         def completed(topic: str | bytes, one: PartitionProduceResponse) -> Any:
             place, (error, detail, *_) = next(outcomes)
@@ -255,7 +285,7 @@ class ProduceCall(OrderedCall):
         )
         nodes = tuple(NodeEndpoint(*one) for one in hints.endpoints.values())
         response = ProduceResponse(topics, self.throttle_ms, nodes)
-        return encode_response(response, self.version, self.correlation_id)
+        return encode_response(response, self.version, correlation_id)
 
     def _code_of(self, topic: str | bytes, error: int) -> KafkaErrorCode:
         return kafka_code(error) if self._name_of(topic) else KafkaErrorCode.UNKNOWN_TOPIC_ID

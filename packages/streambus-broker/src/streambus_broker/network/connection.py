@@ -10,8 +10,8 @@ Rules:
   done, frames are limited to 64 KiB and nothing else is served.
 - A client that does not read its responses is not read from either: requests wait in the backlog.
   So do the requests behind a request that waits for the disk (`Connection.hold_requests`).
-- One client cannot starve the others: it yields to the event loop after `_BURST_BYTES_MAX`, and
-  after `_BURST_NS_MAX` of processor time.
+- One client cannot starve the others: it yields to the event loop after `_BURST_BYTES_MAX`, after
+  `_BURST_REQUESTS_MAX`, and after `_BURST_NS_MAX` of processor time.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from streambus_protocol import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Set
+    from collections.abc import Callable, Iterable, Mapping, Set
 
     from streambus_broker.network.context import ServerContext
     from streambus_broker.security.principal import Principal
@@ -50,7 +50,8 @@ _unpack_head = _HEAD.unpack_from
 _UNCOUNTED_BYTES = 4  # the size of the length field itself
 _LONG_READ_BYTES = 64 * 1024  # after a shorter read, libuv stops reading by itself
 _BURST_BYTES_MAX = 512 * 1024  # libuv reads up to 32 times in a row, before any timer fires
-_BURST_NS_MAX = 250_000_000  # more than a full read of produce requests takes
+_BURST_REQUESTS_MAX = 128  # one read may hold thousands
+_BURST_NS_MAX = 250_000_000  # for costly requests; simulations must never reach it
 _CPU_SAMPLE_NS = 10_000_000  # between readings of the processor time, which cost a system call each
 _COALESCED_BYTES_MAX = 16 * 1024
 _RESPONSE = int(FrameFlags.RESPONSE)
@@ -359,7 +360,7 @@ class Connection(asyncio.Protocol):
     def _go_on(self) -> None:
         if self._held or self._write_paused:
             return
-        frames, self._backlog = list(self._backlog), deque()
+        frames, self._backlog = self._backlog, deque()
         self._serve_all(frames)
         self.read_on()
 
@@ -453,21 +454,30 @@ class Connection(asyncio.Protocol):
         if busy_poll.may_begin and route.is_urgent:
             busy_poll.begin()
 
-    def _serve_all(self, frames: list[Frame]) -> None:
+    def _serve_all(self, frames: Iterable[Frame]) -> None:
         out, sample_ns, stop_ns = self._out, perf_counter_ns() + _CPU_SAMPLE_NS, 0
+        rest = deque(frames)
+        count = len(rest)
         self._serving = True
         try:
-            for index, frame in enumerate(frames):
-                if index and (now_ns := perf_counter_ns()) > sample_ns:
+            while rest:
+                if count - len(rest) >= _BURST_REQUESTS_MAX:
+                    # Nothing is written yet: that would reset the connection of a client that
+                    # has closed after its last record with acks=0.
+                    self._backlog += rest
+                    self.hold_requests()
+                    self.server.loop.call_soon(self._end_turn)
+                    return
+                if len(rest) < count and (now_ns := perf_counter_ns()) > sample_ns:
                     sample_ns, used_ns = now_ns + _CPU_SAMPLE_NS, thread_time_ns()
                     stop_ns = stop_ns or used_ns + _BURST_NS_MAX
                     if used_ns > stop_ns:
                         self.pause_for(1)
                 closing = not self.ready and self.transport.is_closing()
                 if self._write_paused or self._held or closing:
-                    self._backlog.extend(frames[index:])
+                    self._backlog += rest
                     break
-                response = self._serve(frame)
+                response = self._serve_next(rest)
                 if response is not None:
                     out.append(response)
                     if len(response) > self.server.flush_bytes:
@@ -480,8 +490,16 @@ class Connection(asyncio.Protocol):
         if self.server.due:
             self.server.response_due()
 
-    def _serve(self, frame: Frame) -> bytes | None:
-        api, version, flags, correlation_id, body = frame
+    def _end_turn(self) -> None:
+        """Continue a burst, now that the other connections have had their turn."""
+        self.server.response_due()
+        if self._held > 1 or self._write_paused:  # the backlog is not served now
+            self.flush()
+        self.release_requests()
+
+    def _serve_next(self, frames: deque[Any]) -> bytes | None:
+        """Remove and serve the first request."""
+        api, version, flags, correlation_id, body = frame = frames.popleft()
         server = self.server
         route = server.routes.get(api << 8 | version)
         started_ns = perf_counter_ns()

@@ -33,7 +33,7 @@ from streambus_broker.log.producer_snapshots import (
     store_mark,
 )
 from streambus_broker.partitions.epochs import LeaderEpochs
-from streambus_protocol import COORDINATION_TOPIC, NamedTuple, check_batch, iterate_batches
+from streambus_protocol import COORDINATION_TOPIC, NamedTuple, check_batch
 from streambus_protocol.errors import CorruptBatchError
 from streambus_storage import StorageError, WriteBatch
 
@@ -160,10 +160,11 @@ class ReplicaLog:
         """
         if not self.knows_producers:
             self.learn_producers()
-        sequence = -1
-        for header, view in iterate_batches(batches):
-            check_batch(view)
-            sequence = self.append_stamped(header, view)
+        sequence, at, view = -1, 0, memoryview(batches)
+        while at < len(batches):
+            header = check_batch(view, at)
+            start, at = at, at + header.length
+            sequence = self.append_stamped(header, view[start:at])
         return sequence
 
     def append_stamped(self, header: BatchHeader, batch: bytes | memoryview) -> int:
@@ -215,7 +216,7 @@ class ReplicaLog:
 
     def written(self) -> Written:
         """The current write position; pass it to `synced` once the tree has synced it."""
-        return Written(self.log.next_offset, self._cuts)
+        return tuple.__new__(Written, (self.log.next_offset, self._cuts))  # saves a call
 
     def synced(self, written: Written) -> bool:
         """Mark a write position as durable, unless the log was truncated since.

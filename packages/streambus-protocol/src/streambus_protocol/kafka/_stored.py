@@ -96,20 +96,21 @@ def wrap_produced_batch(
         ModuleNotFoundError: the package ``crc32c`` is missing; the extra ``kafka`` installs it.
     """
     header = check_record_batch(batch)
-    if header.length + LENGTH_FROM != len(batch):
+    _, length, _, _, _, attributes, last_delta, base_ms, max_ms, _, _, _, count = header
+    if length + LENGTH_FROM != len(batch):
         raise UnsupportedBatchError("a partition takes one batch from each request")
     section = memoryview(batch)[RECORD_BATCH_HEADER_BYTES:]
     stored = _wrapped(header, section)
-    if not check_inside and header.max_timestamp_ms >= header.base_timestamp_ms:
+    if not check_inside and max_ms >= base_ms:
         return header, stored
-    if header.last_offset_delta != header.record_count - 1:
+    if last_delta != count - 1:
         raise CorruptBatchError("the offsets of a produced batch have gaps")
-    if header.attributes & CODEC_BITS or len(section) > decompressed_bytes_max:
+    if attributes & CODEC_BITS or len(section) > decompressed_bytes_max:
         records = decompress_records(header.codec, section, decompressed_bytes_max)
     else:
         records = stored[RECORDS_FROM:]
-    largest_ms = header.base_timestamp_ms + check_records(records, header.record_count)
-    if largest_ms == header.max_timestamp_ms or header.attributes & APPEND_TIME:
+    largest_ms = base_ms + check_records(records, count)
+    if largest_ms == max_ms or attributes & APPEND_TIME:
         return header, stored
     if not -(2**63) <= largest_ms < 2**63:
         raise CorruptBatchError("a record's timestamp does not fit 64 bits")
