@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.authorization import Refused, refuse_repeated_parts, split
-from streambus_broker.kafka.fetch_session import SessionCall, serve_in_session
+from streambus_broker.kafka.fetch_session import serve_in_session
 from streambus_broker.kafka.group.classic_requests import GroupRequest
 from streambus_broker.kafka.offsets_topic import may_name_it, renamed
 from streambus_broker.kafka.ordered_call import OrderedCall
@@ -167,7 +167,7 @@ class KafkaConnection(Connection):
         self._pipeline = pipeline
         self._decoder = kafka.FrameDecoder(node.server.handshake_bytes_max)
         self._entries_max = max(_ENTRIES_MAX, _ENTRIES_PER_PARTITION * node.config.partitions_max)
-        self._order: deque[OrderedCall | SessionCall | _Ready] = deque()
+        self._order: deque[OrderedCall | _Ready] = deque()
         self._codec: kafka.ProduceCodec | None = None  # of the last produce request
         self._crowded = False
         self._mechanism = ""  # selected by SaslHandshake

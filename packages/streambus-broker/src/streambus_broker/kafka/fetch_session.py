@@ -18,9 +18,9 @@ from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.fetch import ResultConverter
 from streambus_broker.kafka.fetch_wire import NO_SESSION, UnusualRequestError, fetch_wire
 from streambus_broker.kafka.offsets_topic import other_name
+from streambus_broker.kafka.ordered_call import OrderedCall
 from streambus_broker.kafka.topic_ids import UNKNOWN, names_by_id
 from streambus_broker.kafka.translation import READ_COMMITTED
-from streambus_broker.network.calls import Call
 from streambus_broker.partitions.consumer_sessions import (
     RACK_CHARACTERS_MAX,
     ConsumerSession,
@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from streambus_broker.kafka.fetch_wire import FetchWire, Position
+    from streambus_broker.network.calls import Call
     from streambus_broker.network.connection import Connection
     from streambus_broker.partitions.consumer_sessions import FetchResult, Wanted
     from streambus_broker.partitions.node import Node
@@ -42,32 +43,9 @@ if TYPE_CHECKING:
 _KEPT_BYTES_MAX = 1024
 
 
-class SessionCall(Call):
-    """A fetch in a session, and its place in the order of responses.
-
-    Attributes:
-        frame: The response frame, once it is ready.
-    """
-
-    __slots__ = ("frame", "request_bytes")
-    frame: bytes | None
-    request_bytes: int
-
-    @property
-    def size_bytes(self) -> int:
-        """Length of the request."""
-        return self.request_bytes
-
-    def deliver(self, frame: bytes) -> None:
-        """Queue the response; it is sent after those of earlier requests."""
-        self.frame = frame
-        self.connection.pending -= 1
-        self.connection.server.dirty.append(self.connection)
-
-
 def serve_in_session(
     node: Node, pipeline: Pipeline, connection: Connection, frame: bytes, entries_max: int
-) -> SessionCall | None:
+) -> OrderedCall | None:
     """Serve a fetch of a supported version; return None if the general path has to."""
     session: KafkaSession | None = connection.fetch_session
     if session is not None and session.poll is not None:
@@ -88,7 +66,7 @@ def serve_in_session(
             session = kind(node, connection, wire, committed)
         session.begin_request(node.loop.time())
         added = session.apply(topics, rest, entries_max)
-        call = SessionCall(connection, ApiKey.FETCH, version, correlation_id, b"", session.encode)
+        call = OrderedCall(connection, ApiKey.FETCH, version, correlation_id, b"", session.encode)
         call.request_bytes = len(frame)
         request = SessionFetch(max(0, wait_ms), bytes_min, max(0, bytes_max), added, session)
         pipeline.count_time(connection, began_s)
