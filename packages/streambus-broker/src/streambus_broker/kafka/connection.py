@@ -21,6 +21,7 @@ from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.authorization import Refused, refuse_repeated_parts, split
 from streambus_broker.kafka.fetch_session import serve_in_session
 from streambus_broker.kafka.group.classic_requests import GroupRequest
+from streambus_broker.kafka.large_responses import LARGE_REQUEST_BYTES, SlicedTranslation, is_large
 from streambus_broker.kafka.offsets_topic import may_name_it, renamed
 from streambus_broker.kafka.ordered_call import OrderedCall
 from streambus_broker.kafka.produce import ProduceCall
@@ -33,6 +34,7 @@ from streambus_broker.kafka.sasl import (
 )
 from streambus_broker.kafka.table import API_VERSIONS, SERVED, api_versions_response
 from streambus_broker.kafka.topic_ids import with_names
+from streambus_broker.network.calls import Turn, in_thread
 from streambus_broker.network.connection import ApiStats, Connection
 from streambus_protocol import ACKS_NONE, ApiKey, ErrorCode, ProtocolError, kafka
 from streambus_protocol.kafka.messages.sasl_authenticate import SaslAuthenticateRequest
@@ -74,7 +76,7 @@ class KafkaCall(OrderedCall):
         is_renamed: Whether the request was renamed: see `offsets_topic`.
     """
 
-    __slots__ = ("client_id", "is_renamed", "refusals", "translation")
+    __slots__ = ("_task", "client_id", "is_renamed", "refusals", "translation")
 
     def __init__(
         self,
@@ -110,6 +112,43 @@ class KafkaCall(OrderedCall):
         except Exception as error:  # noqa: BLE001 - one bad response must not affect others
             self.connection.server.unexpected(self.api, error)
             return self.refusal(ErrorCode.INTERNAL, ErrorCode.INTERNAL.advice)
+
+    def defer(self, message: Any) -> bool:
+        """Build a large response in a task; the connection's later requests wait for it."""
+        if self.api is ApiKey.FETCH and not isinstance(self.translation, GroupRequest):
+            return False
+        if self.size_bytes < LARGE_REQUEST_BYTES and not is_large(message):
+            return False
+        connection = self.connection
+        if self.api is ApiKey.AUTHENTICATE:  # its frame changes the connection
+            return False
+        connection.pending += 1
+        connection.hold_requests()
+        self._task = connection.server.loop.create_task(self._deliver_large(message))
+        return True
+
+    async def _deliver_large(self, found: Any) -> None:
+        server = self.connection.server
+        try:
+            frame = await self._large_frame(found)
+            if self.meter is not None and self._is_throttled(self.meter, frame):
+                frame = await self._large_frame(found)
+        except Exception as error:  # noqa: BLE001 - one bad response must not affect others
+            server.unexpected(self.api, error)
+            frame = self.refusal(ErrorCode.INTERNAL, ErrorCode.INTERNAL.advice)
+        self.deliver(frame)
+        self.connection.release_requests()
+        server.flush_soon()
+
+    async def _large_frame(self, found: Any) -> bytes:
+        translation = self.translation
+        turn = Turn(self.connection.server, translation.node.steady_s)
+        await turn.wait()
+        if isinstance(translation, SlicedTranslation):
+            response = await turn.run(translation.steps(found, self.throttle_ms))
+        else:
+            response = translation.to_response(found, self.throttle_ms)
+        return await in_thread(self._frame, response)
 
     def _frame(self, response: Any) -> bytes:
         if self.refusals is not None:
@@ -372,7 +411,7 @@ class KafkaConnection(Connection):
                 self._pipeline.count_time(self, began_s)
                 if type(found) is CoroutineType:
                     self._pipeline.find(call, found)
-                elif found is not None:
+                elif found is not None and not call.defer(found):
                     call.frame = call.answered(found)
             else:
                 self._pipeline.count_time(self, began_s)

@@ -20,6 +20,8 @@ from __future__ import annotations
 
 import asyncio
 import math
+from functools import partial
+from itertools import groupby
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller import topic_defaults
@@ -30,15 +32,24 @@ from streambus_broker.controller.settings import REPLICATION_FACTOR_MAX, in_forc
 from streambus_broker.errors import RefusedError
 from streambus_broker.log.delayed_fetch import WaitSet
 from streambus_broker.log.durability import DurabilityQueue
-from streambus_broker.log.keys import partition_prefix, start_mark_key
+from streambus_broker.log.keys import (
+    compaction_key,
+    deleted_key,
+    epochs_key,
+    partition_prefix,
+    start_mark_key,
+    state_key,
+)
 from streambus_broker.log.partition import PartitionLog
 from streambus_broker.log.producers import ProducerLimits, ProducerStates
 from streambus_broker.log.retention import RetentionClock
+from streambus_broker.network.calls import free_gradually
+from streambus_broker.partitions.backlog import SLICE_PARTITIONS, Backlog
 from streambus_broker.partitions.consumer_sessions import SessionCache
 from streambus_broker.partitions.disk_guard import DiskGuard
 from streambus_broker.partitions.repaired import RepairedLogs
 from streambus_broker.partitions.replica import NO_BROKER, Replica
-from streambus_broker.partitions.replica_log import ReplicaLog, drop_marks, stored_partitions
+from streambus_broker.partitions.replica_log import ReplicaLog, stored_partitions
 from streambus_broker.partitions.schema_check import SchemaCheck
 from streambus_broker.partitions.stamps import Stamps
 from streambus_broker.partitions.storage import StorageState
@@ -63,6 +74,8 @@ if TYPE_CHECKING:
 
 COMMIT_S = 10.0
 """How long a response waits for its records to be committed. After that, the client retries."""
+_MARK_KEYS = (start_mark_key, epochs_key, deleted_key, state_key, compaction_key)
+"""The keys that are stored beside a partition's log."""
 _READABLE = 1 << 40
 """The byte count to report when the real one is unknown: large enough to wake any fetch."""
 
@@ -73,6 +86,12 @@ def _cannot_restart() -> None:
         ErrorCode.INVALID_REQUEST,
         "this broker is embedded in another program; only that program can restart it",
     )
+
+
+def _has_same_roles(before: TopicRecord, topic: TopicRecord) -> bool:
+    """Whether a change of a topic leaves its replication as it is."""
+    minimums = {each.overrides.get("min_insync_replicas") for each in (before, topic)}
+    return len(minimums) == 1 and (before.partitions, before.copy) == (topic.partitions, topic.copy)
 
 
 class Node:
@@ -122,6 +141,8 @@ class Node:
         users_changed: Called when a user is removed or gets a new password.
         changed_count: How many partition changes this process has applied from the metadata log.
         wake_all: Wakes all background jobs. Called when the metadata changes or storage fails.
+        backlog: Opens the replicas of a large new topic. It is finished before the next change is
+            adopted, so to others this broker's metadata merely seems to lag.
         unlearnt: Replicas that this broker leads, but whose producer state it cannot read. It
             refuses writes to them.
         may_hold_unknown: Whether `remove_unknown` is due: after the start, or a refused removal.
@@ -195,6 +216,7 @@ class Node:
         self.flags |= {key: getattr(config, key) for key in topic_defaults.BROKER_SETTINGS}
         self.defaults: dict[str, topic_defaults.Value] = self.flags
         self.conflicting_defaults: dict[str, topic_defaults.Value] = {}
+        self.backlog = Backlog()
         self._adopted: dict[str, TopicRecord] = {}
         self._stored: set[int] | None = None  # partitions that may have data on disk
 
@@ -295,12 +317,12 @@ class Node:
         if changes.schemas is not None:
             return  # a change of the schemas changes nothing else, and no job waits for one
         mine = self.config.node_id
+        self.backlog.finish()
         self.wake_all()
         self.fetch_sessions.brokers_changed(changes.brokers)
         for topic in deleted:
             self._adopted.pop(topic.name, None)
-            for record in topic.partitions:
-                self._drop(record.partition_id)
+            self._drop([record.partition_id for record in topic.partitions])
         has_defaults = changes.settings is not None or changes.topic_defaults is not None
         if (has_defaults and self._use_defaults()) or any(
             broker.broker_id == mine for broker in changes.brokers
@@ -308,7 +330,7 @@ class Node:
             self.changed_count += sum(len(topic.partitions) for topic in changes.topics)
             self.adopt_all()
         else:
-            self.changed_count += self._adopt_topics(changes.topics)
+            self.changed_count += self._adopt_topics(changes.topics, may_wait=self.knows_latest)
             if changes.brokers:
                 self.fetchers.brokers_changed(changes.brokers)
         if changes.settings is not None:
@@ -356,6 +378,7 @@ class Node:
 
     def adopt_all(self) -> None:
         """Apply the whole metadata: after a registration, a fencing or a snapshot."""
+        self.backlog.finish()
         self.wake_all()
         self._use_defaults()
         self._use_settings()
@@ -368,30 +391,51 @@ class Node:
             record.partition_id for topic in self.state.topics.values()
             for record in topic.partitions
         }  # fmt: skip
-        for partition_id in [each for each in self.replicas if each not in known]:
-            self._drop(partition_id)
+        self._drop([each for each in self.replicas if each not in known])
         self._adopt_topics(tuple(self.state.topics.values()))
         self.fetchers.brokers_changed(tuple(self.state.brokers.values()))
         self.server.flush_soon()
 
-    def _adopt_topics(self, topics: tuple[TopicRecord, ...]) -> int:
-        """Return how many partitions changed."""
-        mine, count = self.config.node_id, 0
+    def _adopt_topics(self, topics: tuple[TopicRecord, ...], *, may_wait: bool = False) -> int:
+        """Return how many partitions changed; with ``may_wait``, new topics may use the backlog."""
+        count = 0
         for topic in topics:
-            settings = self.topic_settings(topic)
-            for number, record in self._updates(topic):
-                count += 1
-                replica = self.replicas.get(record.partition_id)
-                if mine not in record.replicas:
-                    if replica is not None:
-                        self._drop(record.partition_id)
-                    continue
-                if replica is None:
-                    replica = self._open(topic, number, record, settings)
-                elif replica.stored.log.settings != settings:
-                    replica.stored.log.use_settings(settings)
-                self._take_place(replica, record, topic)
+            before = self._adopted.get(topic.name)
+            updates = list(self._updates(topic))
+            count += len(updates)
+            if before is not None and _has_same_roles(before, topic):
+                settings = self.topic_settings(topic)
+                for _, record in updates:
+                    if replica := self.replicas.get(record.partition_id):
+                        replica.stored.log.use_settings(settings)
+                continue
+            while may_wait and before is None and len(updates) > SLICE_PARTITIONS:
+                self.backlog.add(partial(self._adopt_late, topic, updates[-SLICE_PARTITIONS:]))
+                del updates[-SLICE_PARTITIONS:]
+            self._adopt_partitions(topic, updates)
         return count
+
+    def _adopt_late(self, topic: TopicRecord, updates: list[tuple[int, PartitionRecord]]) -> None:
+        if not self.closing:
+            self._adopt_partitions(topic, updates)
+            self.wake_all()
+            self.server.flush_soon()
+
+    def _adopt_partitions(
+        self, topic: TopicRecord, updates: list[tuple[int, PartitionRecord]]
+    ) -> None:
+        mine, settings = self.config.node_id, self.topic_settings(topic)
+        for number, record in updates:
+            replica = self.replicas.get(record.partition_id)
+            if mine not in record.replicas:
+                if replica is not None:
+                    self._drop([record.partition_id])
+                continue
+            if replica is None:
+                replica = self._open(topic, number, record, settings)
+            elif replica.stored.log.settings != settings:
+                replica.stored.log.use_settings(settings)
+            self._take_place(replica, record, topic)
 
     def _updates(self, topic: TopicRecord) -> Iterable[tuple[int, PartitionRecord]]:
         """The partitions of a topic that changed since it was adopted last.
@@ -506,15 +550,22 @@ class Node:
         else:
             self.unlearnt.pop(replica.partition_id, None)
 
-    def _drop(self, partition_id: int) -> None:
-        """Drop the replica of a partition that was deleted or reassigned.
+    def _drop(self, partition_ids: list[int]) -> None:
+        """Drop the replicas of partitions that were deleted or reassigned.
 
-        Its records are deleted at once, unless this broker is still replaying old metadata. Then
+        Their records are deleted at once, unless this broker is still replaying old metadata. Then
         `remove_unknown` deletes them later.
         """
-        replica = self.replicas.pop(partition_id, None)
-        if replica is None:
-            return
+        held = [each for each in partition_ids if each in self.replicas]
+        closed = [self.replicas[each] for each in held]
+        for partition_id in held:
+            self._close(self.replicas.pop(partition_id))
+        if held and self.knows_latest:
+            self._remove_records(held)
+        free_gradually(closed)
+
+    def _close(self, replica: Replica) -> None:
+        partition_id = replica.partition_id
         self.unlearnt.pop(partition_id, None)
         replica.stop_leading("this broker no longer holds the partition")
         replica.follows = NO_BROKER
@@ -525,8 +576,6 @@ class Node:
         self.server.due += self.waits.all_of(partition_id)
         if self._stored is not None:  # records may remain: recover them if the partition returns
             self._stored.add(partition_id)
-        if self.knows_latest:
-            self._remove_records([partition_id])
 
     def remove_unknown(self) -> None:
         """Delete the records of partitions that are not assigned to this broker.
@@ -549,9 +598,16 @@ class Node:
         batch = WriteBatch()
         for partition_id in partition_ids:
             self.store.tail.forget(partition_id)
-            batch.delete_range(partition_prefix(partition_id), partition_prefix(partition_id + 1))
-            batch.delete(start_mark_key(partition_id))
-            drop_marks(batch, partition_id)
+        # A topic's partitions have consecutive ids, so a few ranges cover all of them.
+        for _, run in groupby(enumerate(sorted(partition_ids)), lambda each: each[1] - each[0]):
+            ids = [partition_id for _, partition_id in run]
+            batch.delete_range(partition_prefix(ids[0]), partition_prefix(ids[-1] + 1))
+            for key in _MARK_KEYS:
+                if len(ids) > SLICE_PARTITIONS:
+                    batch.delete_range(key(ids[0]), key(ids[-1] + 1))
+                else:  # range tombstones slow down reads
+                    for partition_id in ids:
+                        batch.delete(key(partition_id))
         try:
             self.store.tree.write(batch)
         except StorageError as error:

@@ -385,14 +385,6 @@ class ReplicaLog:
         self.knows_producers = True
 
 
-def drop_marks(batch: WriteBatch, partition_id: int) -> None:
-    """Drop the marks kept beside a partition's log, together with the log."""
-    batch.delete(epochs_key(partition_id))
-    batch.delete(deleted_key(partition_id))
-    batch.delete(state_key(partition_id))
-    batch.delete(compaction_key(partition_id))
-
-
 def stored_partitions(store: LogStore) -> set[int]:
     """The ids of the partitions with batches or other state on disk.
 

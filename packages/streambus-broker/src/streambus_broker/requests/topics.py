@@ -138,9 +138,12 @@ class TopicsApi:
             node.config.partitions_max,
             grows=topic.replication_factor == -1 and will_grow(node.state),
         )
+        turn = Turn(node.server, node.steady_s)
         state_machine.plan(node.state, command)
         if not validate_only:
+            await turn.wait_if_over()
             await self._quorum.propose(command)
+            await node.backlog.done.wait()
             node.topics_logger.info(
                 "create_topic", "topic created", topic=topic.name, partitions=command.partitions
             )
