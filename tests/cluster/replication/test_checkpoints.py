@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 _PARTITIONS = 20
 
 
-def test_event_loop_runs_between_checkpoints(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_event_loop_sleeps_between_checkpoints(monkeypatch: pytest.MonkeyPatch) -> None:
     """Checkpoints of a thousand busy partitions blocked the event loop every five seconds."""
     cluster = CalmCluster(8, replace(calm(), partitions=_PARTITIONS))
 
@@ -45,7 +45,7 @@ def test_event_loop_runs_between_checkpoints(monkeypatch: pytest.MonkeyPatch) ->
                 assert turned, "the loop has turned since the last one"
                 noted += 1
                 turned.clear()
-                loop.call_soon(turned.append, True)
+                loop.call_later(0.001, turned.append, True)
             store_mark(of, log)
 
         monkeypatch.setattr("streambus_broker.partitions.replica_log.store_mark", noting)

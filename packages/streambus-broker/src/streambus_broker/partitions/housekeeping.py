@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from streambus_broker.controller.snapshots import worth_a_snapshot
 from streambus_broker.log.producers import IdleProducers
 from streambus_broker.log.retention import expired
+from streambus_broker.network.calls import Turn
 from streambus_raft.errors import RaftError
 from streambus_storage import StorageError, WriteStallError
 
@@ -20,6 +21,8 @@ if TYPE_CHECKING:
     from streambus_broker.telemetry.logs import Logger
 
 CHECKPOINT_S = 5.0
+_PAUSES_MAX = 1_000
+"""The pauses in one pass of checkpoints; together they last at most `CHECKPOINT_S`."""
 _STALL_RETRY_S = 0.01
 
 
@@ -94,17 +97,29 @@ class Housekeeping:
             self._changed = node.changed_count
             with contextlib.suppress(RaftError):  # the log stays as it is
                 await self._take_snapshot()
-        rounds_max = self._forgetting.due(node.loop.time())
-        for replica in list(node.replicas.values()):
+        if rounds_max := self._forgetting.due(node.loop.time()):
+            turn = Turn(node.server, node.steady_s)
+            for replica in list(node.replicas.values()):
+                replica.stored.producers.expire(rounds_max)
+                await turn.wait_if_over()
+        await self._checkpoint_replicas()
+
+    async def _checkpoint_replicas(self) -> None:
+        """Write the changed replicas' checkpoints, spread over time.
+
+        A burst would keep the loop from sleeping, and so starve the thread that syncs the log.
+        """
+        node = self._node
+        replicas = list(node.replicas.values())
+        step_count, written = 1 + len(replicas) // _PAUSES_MAX, 0
+        for replica in replicas:
             if node.replicas.get(replica.partition_id) is not replica:
                 continue  # dropped meanwhile: it must not get a checkpoint
-            stored = replica.stored
             try:
-                noted = stored.checkpoint_if_moved()
+                noted = replica.stored.checkpoint_if_moved()
             except StorageError as error:
                 node.storage.failed("checkpoint", error)
                 return
-            if rounds_max:
-                stored.producers.expire(rounds_max)
-            if noted:
-                await asyncio.sleep(0)
+            written += noted
+            if noted and not written % step_count:
+                await asyncio.sleep(CHECKPOINT_S / _PAUSES_MAX)
