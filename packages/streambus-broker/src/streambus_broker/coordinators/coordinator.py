@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any
 
 from streambus_broker.coordinators import recovery
 from streambus_broker.coordinators.deferred_responses import DeferredResponses
-from streambus_broker.coordinators.entries import Kind, encode_entry
+from streambus_broker.coordinators.entries import Kind, encode_entries
 from streambus_broker.coordinators.group import membership
 from streambus_broker.coordinators.group import offsets as claims
 from streambus_broker.coordinators.group.membership import NO_UPDATES
@@ -523,7 +523,7 @@ class Coordinator:
         """
         if not entries:
             return
-        keys, values = zip(*map(encode_entry, entries), strict=True)
+        keys, values = encode_entries(entries)
         batch = encode_batch(values, keys, base_timestamp_ms=self._node.clock_ms())
         try:
             appended = append(self._node, self.replica, batch, ACKS_ALL)

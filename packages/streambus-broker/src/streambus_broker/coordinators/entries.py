@@ -7,11 +7,14 @@ their order or on gaps. The bytes are described in docs/formats/coordination.md.
 from __future__ import annotations
 
 from enum import StrEnum
-from typing import Any, TypeAlias
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 import msgpack
 
 from streambus_protocol import NO_OFFSET, NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
 
 ENTRY_VERSION = 2
 NO_MEMBER = ""
@@ -304,11 +307,17 @@ class Entry(NamedTuple):
 
 def encode_entry(entry: Entry) -> tuple[bytes, bytes | None]:
     """The key and the value of the record that stores an entry."""
-    key: bytes = msgpack.packb(entry.key)
-    if entry.value is None:
-        return key, None
-    value: bytes = msgpack.packb((ENTRY_VERSION, *entry.value))
+    [key], [value] = encode_entries((entry,))
     return key, value
+
+
+def encode_entries(entries: Sequence[Entry]) -> tuple[list[bytes], list[bytes | None]]:
+    """The keys and the values of the records that store entries."""
+    pack = msgpack.Packer().pack  # creating a packer costs more than packing an entry
+    values = [
+        None if each.value is None else pack((ENTRY_VERSION, *each.value)) for each in entries
+    ]
+    return [pack(each.key) for each in entries], values
 
 
 def decode_entry(key: bytes, value: bytes | None) -> Entry | None:

@@ -152,16 +152,15 @@ class Shard:
     def apply(self, offset: int, entry: Entry, size_bytes: int) -> None:
         """Apply an entry whose record is at this offset and has this size."""
         self.next_offset = offset + 1
-        before = self._written.pop(entry.key, None)
-        if before is not None:
-            self.live_bytes -= before % _SIZES
-        if entry.value is not None:
-            self._written[entry.key] = offset * _SIZES + size_bytes
+        key, value = entry
+        self.live_bytes -= self._written.pop(key, 0) % _SIZES
+        if value is not None:
+            self._written[key] = offset * _SIZES + size_bytes
             self.live_bytes += size_bytes
-        if entry.key.kind in OF_TRANSACTIONS:
+        if key.kind in OF_TRANSACTIONS:
             self.transactions.apply(entry)
             return
-        name = entry.key.group
+        name = key.group
         group = self.groups.get(name)
         if group is None:
             group = self.groups[name] = Group(name)

@@ -42,6 +42,7 @@ USE_NOTED_MS = 60_000
 FORGET_AFTER = 12
 """A group with expired offsets is deleted after this many retention periods."""
 _STORED = ClaimResult(ErrorCode.NONE, None)
+_new_tuple = tuple.__new__  # bypasses the NamedTuple constructor's extra call
 _progress = attrgetter("offset", "leader_epoch", "finished", "metadata")
 
 
@@ -159,22 +160,22 @@ def keep(group: Group | None, name: str, offsets: Sequence[Kept], now_ms: int) -
     known = None if group is None else group.value
     value = known or GroupValue("consumer", 0, now_ms)
     epoch, entries = value.epoch, []
-    for each in offsets:
-        before = None if group is None else group.claims.get(each.partition_id)
-        moved = (each.offset, each.leader_epoch, each.metadata)
+    claims, kind = {} if group is None else group.claims, Kind.CLAIM.value
+    for partition_id, topic, partition, offset, leader_epoch, metadata in offsets:
+        before = claims.get(partition_id)
         if before is None:
             epoch += 1
-            before = ClaimValue(each.topic, each.partition, NO_MEMBER, epoch)
-        elif (before.offset, before.leader_epoch, before.metadata) == moved:
+            ownership = (topic, partition, NO_MEMBER, epoch)
+        elif (before.offset, before.leader_epoch, before.metadata) == (
+            offset,
+            leader_epoch,
+            metadata,
+        ):
             continue
-        claim = before._replace(
-            offset=each.offset,
-            leader_epoch=each.leader_epoch,
-            finished=(),
-            committed_ms=now_ms,
-            metadata=each.metadata,
-        )
-        entries.append(Entry(Key(Kind.CLAIM, name, each.partition_id), claim))
+        else:
+            ownership = before[:4]
+        claim = _new_tuple(ClaimValue, (*ownership, offset, leader_epoch, (), now_ms, metadata))
+        entries.append(_new_tuple(Entry, (_new_tuple(Key, (kind, name, partition_id)), claim)))
     lives = group is not None and bool(group.members)
     if not entries and known is not None and (lives or now_ms - known.emptied_ms < USE_NOTED_MS):
         return []

@@ -9,7 +9,6 @@ from streambus_broker.controller.acl_checks import is_allowed
 from streambus_broker.controller.truncations import lost_from
 from streambus_broker.coordinators.entries import Kept
 from streambus_broker.coordinators.recovery import surviving_offset
-from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.group.classic import State
 from streambus_broker.kafka.group.classic_requests import GroupRequest, NamedGroups
 from streambus_broker.kafka.group.consumer_requests import EPOCH_MAX
@@ -113,6 +112,7 @@ class OffsetCommit(GroupRequest):
         request = self.request
         codes: list[int] = []
         kept = []
+        catalogue = self.groups.coordinators.catalogue()
         state, caller = self.node.state, call.connection.principal
         for topic in request.topics:
             if not topic.name:
@@ -122,30 +122,23 @@ class OffsetCommit(GroupRequest):
                 call.note_refusal(f"topic {topic.name}")
                 codes += [KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED] * len(topic.partitions)
                 continue
+            name, placed = topic.name, catalogue.topics.get(topic.name, ())
             for one in topic.partitions:
-                metadata = one.committed_metadata or ""
+                number, metadata = one.partition_index, one.committed_metadata or ""
                 if len(metadata) > _METADATA_CHARACTERS_MAX:
                     codes.append(KafkaErrorCode.OFFSET_METADATA_TOO_LARGE)
                     continue
-                try:
-                    partition_id = self.groups.placed(topic.name, one.partition_index)
-                except RefusedError:
+                if not 0 <= number < len(placed):
                     codes.append(KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
                     continue
-                if known is not None and self._is_stale(known, partition_id):
+                partition_id = placed[number].partition_id
+                if known is not None and known.members and self._is_stale(known, partition_id):
                     codes.append(KafkaErrorCode.STALE_MEMBER_EPOCH)
                     continue
                 codes.append(0)
-                kept.append(
-                    Kept(
-                        partition_id,
-                        topic.name,
-                        one.partition_index,
-                        max(-1, one.committed_offset),
-                        _kept_epoch(one.committed_offset, one.committed_leader_epoch),
-                        metadata,
-                    )
-                )
+                offset = max(-1, one.committed_offset)
+                epoch = _kept_epoch(one.committed_offset, one.committed_leader_epoch)
+                kept.append(Kept(partition_id, name, number, offset, epoch, metadata))
         if state.truncations:
             kept = [surviving_offset(each, state.truncations) for each in kept]
         return codes, kept

@@ -270,14 +270,3 @@ class KafkaGroups:
         coordinator, name, _ = group
         coordinator.keep(name, offsets)
         coordinator.when_committed(done)
-
-    def placed(self, topic: str, partition: int) -> int:
-        """The id of a partition.
-
-        Raises:
-            RefusedError: The partition does not exist.
-        """
-        placed = self.coordinators.catalogue().topics.get(topic, ())
-        if not 0 <= partition < len(placed):
-            raise RefusedError(ErrorCode.UNKNOWN_PARTITION, f"there is no {topic}[{partition}]")
-        return placed[partition].partition_id
