@@ -260,3 +260,25 @@ def test_restoring_gives_the_original_batches_up_to_a_native_one():
         pieces = []
         assert kafka.restore_record_batches(stored * 2 + behind, 0, pieces) == 2 * len(stored)
         assert b"".join(pieces) == batch * 2
+
+
+def test_mostly_idle_full_fetches_are_paced():
+    with EmbeddedBroker(kafka=True) as broker, RawClient(broker.address) as writer:
+        writer.create_topic("t", 300)
+        node, idle = broker.broker.node, {("t", number): 0 for number in range(300)}
+        with Reader(broker, -1) as reader:
+            reader.poll(idle)
+            [session] = node.consumer_sessions.sessions
+            writer.produce("t", b"small")
+            reader.poll(idle)
+            assert session.paced_until_s > session.used_s
+
+            writer.produce("t", bytes(20_000))
+            session.paced_until_s += 3600  # only the request's deadline ends it
+            assert reader.poll(idle | {T0: 1}, max_wait_ms=50, min_bytes=1)[T0].records
+            assert node.loop.time() - session.used_s > 0.04
+            assert not session.paced_until_s, "the records outweigh the idle partitions"
+
+            session.paced_until_s = session.used_s + 3600
+            reader.socket.settimeout(20)
+            assert reader.poll(idle, max_wait_ms=30_000, min_bytes=1)[T0].records, "it is behind"

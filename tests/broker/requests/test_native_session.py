@@ -154,3 +154,23 @@ def test_long_read_lets_later_requests_pass(running, reader, writer, monkeypatch
     reader.socket.sendall(b"".join(reader.encode(each, 3) for each in requests))
     assert reader.receive().session_epoch == -1
     assert [bool(one.batches) for one in reader.results().values()] == [True] * 4
+
+
+@pytest.mark.parametrize("is_interrupted", [False, True])
+def test_large_request_is_applied_in_steps(is_interrupted):
+    with EmbeddedBroker() as broker, Reader(broker.address) as client:
+        client.create_topic("t", 450)
+        node, sizes, ticks = broker.broker.node, set(), count()
+        clock = node.steady_s
+
+        def slow_clock():
+            sizes.add(node.consumer_sessions.partition_count)
+            return clock() + next(ticks) / 1000
+
+        node.steady_s = slow_clock
+        client.ask(range(450))
+        if is_interrupted:
+            client.ask()
+        assert sorted(client.results()) == list(range(450))
+        assert is_interrupted or sizes >= {200, 400, 450}
+        assert not node.server.unexpected_errors

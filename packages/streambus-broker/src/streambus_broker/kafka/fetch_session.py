@@ -4,6 +4,7 @@ A client that asks for a session (KIP-227) sends and receives only the partition
 Other clients, such as librdkafka, name every partition in every request. They get an *implicit*
 session: the broker finds the changes by comparing bytes, and keeps the encoded results of idle
 partitions. Their responses stay complete, because Sarama and Java's client reject any other.
+Such a fetch still costs both sides time for each idle partition, so mostly idle fetches are paced.
 
 An unusual request ends the session, and is left to `kafka.fetch`: an unknown, unauthorized or
 repeated partition, the offsets topic, or a request that the cache has no room for.
@@ -41,6 +42,11 @@ if TYPE_CHECKING:
     from streambus_broker.requests.pipeline import Pipeline
 
 _KEPT_BYTES_MAX = 1024
+_IDLE_BYTES = 40
+"""The approximate size of an idle partition in a response."""
+_IDLE_BYTES_PER_S = 4_000_000
+"""The pace of full responses, counting the idle partitions' bytes beyond those of the records."""
+_PACE_S_MIN, _PACE_S_MAX = 0.002, 0.02
 
 
 def serve_in_session(
@@ -199,6 +205,12 @@ class KafkaSession(ConsumerSession):
         super().remove(entry)
         del entry.topic.entries[entry.wanted[1]]
 
+    def close(self) -> None:
+        """Also break the reference cycles between topics and their partitions."""
+        super().close()
+        for topic in self._topics.values():
+            topic.entries.clear()
+
     def _take_block(self, topic: _Topic, block: bytes) -> None:
         """Apply the partitions that a request names for a topic."""
         raise NotImplementedError
@@ -312,8 +324,13 @@ class ImplicitSession(KafkaSession):
         if not self._is_laid_out:
             self._lay_out()
         pieces = self._idle.copy()
+        excess_bytes = _IDLE_BYTES * len(self.entries)
         for entry, (whole, idle) in found.items():
             pieces[entry.slot], self._idle[entry.slot] = whole, idle
+            excess_bytes -= len(whole)
+        pace_s = min(excess_bytes / _IDLE_BYTES_PER_S, _PACE_S_MAX)
+        is_paced = pace_s >= _PACE_S_MIN and found and not self.due
+        self.paced_until_s = self._node.loop.time() + pace_s if is_paced else 0.0
         return pieces
 
     def _lay_out(self) -> None:

@@ -65,6 +65,7 @@ class ConsumerSession(WaitingSubscriber):
         poll: The request that is being read or waits: see `requests.session_fetch`.
         timer: Fires at `timer_s`, no later than the deadline of the waiting request.
         used_s: When its last request came.
+        paced_until_s: A request that may wait is not read before this time.
     """
 
     def __init__(
@@ -86,7 +87,7 @@ class ConsumerSession(WaitingSubscriber):
         self.updates: dict[Entry, Any] = {}
         self.poll: Any = None
         self.timer: asyncio.TimerHandle | None = None
-        self.timer_s = self.used_s = self.recheck_s = 0.0
+        self.timer_s = self.used_s = self.recheck_s = self.paced_until_s = 0.0
         self._unchecked: list[Entry] = []
         if connection.fetch_session is not None:
             connection.fetch_session.close()
@@ -124,6 +125,8 @@ class ConsumerSession(WaitingSubscriber):
             or wanted[3] != entry.wanted[3]
         ):
             self.due[entry] = None
+            if offsets is None or wanted[2] != offsets[0]:
+                self.paced_until_s = 0.0  # the consumer has not caught up
         entry.wanted = wanted
 
     def subscribe(self, entry: Entry, log: PartitionLog | None) -> None:
@@ -163,8 +166,11 @@ class ConsumerSession(WaitingSubscriber):
             self.poll.interrupt()
         if self.timer is not None:
             self.timer.cancel()
-        for entry in list(self.entries):
-            self.remove(entry)
+        for entry in self.entries:
+            if entry.log is not None:
+                self.cache.subscriptions.remove(entry.log.partition_id, self)
+        self.cache.partition_count -= len(self.entries)
+        self.entries, self.due, self.sent, self.updates = {}, {}, {}, {}
         self.cache.sessions.pop(self, None)
         self.connection.fetch_session = None
 

@@ -17,11 +17,13 @@ from streambus_protocol import ErrorCode, FetchResponse
 if TYPE_CHECKING:
     from streambus_broker.network.calls import Call
     from streambus_broker.network.connection import Connection
+    from streambus_broker.network.steps import Steps
     from streambus_broker.partitions.consumer_sessions import FetchResult
     from streambus_broker.partitions.node import Node
     from streambus_broker.requests.session_fetch import Reader
     from streambus_protocol import FetchRequest
 
+_STEP_PARTITIONS = 200
 _NO_SESSION = FetchResponse(0, (), 0)
 _DUPLICATE: FetchResult = (
     ErrorCode.INVALID_REQUEST, "the partition is already in another slot of the fetch session",
@@ -52,8 +54,7 @@ def fetch_in_session(node: Node, reader: Reader, call: Call, request: FetchReque
         session.close()
         return _NO_SESSION
     session.begin_request(node.loop.time())
-    session.apply(request)
-    return Poll(node, reader, session, call, request).start(may_wait=not session.duplicates)
+    return Poll(node, reader, session, call, request).start(session.apply(request))
 
 
 class NativeSession(ConsumerSession):
@@ -73,20 +74,24 @@ class NativeSession(ConsumerSession):
         self._places: set[tuple[str, int]] = set()
         self._is_kept = len(request.rack or "") <= RACK_CHARACTERS_MAX
 
-    def apply(self, request: FetchRequest) -> None:
-        """Remove, add and move partitions."""
+    def apply(self, request: FetchRequest) -> Steps[bool]:
+        """Remove, add and move partitions; return whether an error has to be sent at once."""
         slots = self._slots
-        for slot in request.forgotten + request.slots:
+        for count, slot in enumerate(request.forgotten + request.slots, 1):
             if slot in slots:
                 self.remove(slots[slot])
-        if request.slots:
-            self._is_kept &= self.cache.has_room(len(request.slots), self.used_s)
-            for entry in map(Entry, request.partitions, request.slots):
-                self.add(entry)
+            if not count % _STEP_PARTITIONS:
+                yield
+        for count, entry in enumerate(map(Entry, request.partitions, request.slots), 1):
+            self._is_kept &= self.cache.has_room(1, self.used_s)
+            self.add(entry)
+            if not count % _STEP_PARTITIONS:
+                yield
         for slot, offset in zip(request.moved, request.offsets, strict=True):
             if moved := slots.get(slot):
                 topic, partition, _, leader_epoch, bytes_max = moved.wanted
                 self.move(moved, (topic, partition, offset, leader_epoch, bytes_max))
+        return bool(self.duplicates)
 
     def add(self, entry: Entry) -> None:
         """Add a partition to its slot, unless another slot has it."""

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from streambus_broker.log.delayed_fetch import Wait
 from streambus_broker.network.calls import Later
+from streambus_broker.network.steps import Steps, at_once
 from streambus_broker.partitions.consumer_sessions import NO_REPLICA
 from streambus_protocol import NamedTuple
 
@@ -76,8 +77,9 @@ class Poll:
     """One request of a session, from its arrival to its response."""
 
     __slots__ = (
-        "_call", "_found", "_is_final", "_later", "_left_out", "_node", "_reader", "_request",
-        "_room_bytes", "_session", "_share_bytes", "_size_bytes", "_unread", "deadline_s",
+        "_call", "_changes", "_found", "_is_final", "_later", "_left_out", "_node", "_reader",
+        "_request", "_room_bytes", "_session", "_share_bytes", "_size_bytes", "_unread",
+        "deadline_s",
     )  # fmt: skip
     _found: dict[Entry, Any]
     _left_out: dict[Entry, None]
@@ -100,10 +102,19 @@ class Poll:
         wait_ms = min(request.wait_max_ms, node.config.fetch_wait_ms_max)
         self.deadline_s = session.used_s + wait_ms / 1000
 
-    def start(self, *, may_wait: bool = True) -> Any:
-        """Return the response's message; None if it is sent later."""
-        self._is_final = not (may_wait and self._request.wait_max_ms)
-        response = self._proceed()
+    def start(self, changes: Steps[bool] | None = None) -> Any:
+        """Return the response's message; None if it is sent later.
+
+        Args:
+            changes: Applies the request to the session, and returns True to forbid a wait.
+        """
+        self._changes = changes
+        self._is_final = not self._request.wait_max_ms
+        response, read_s = None, min(self._session.paced_until_s, self.deadline_s)
+        if read_s > self._session.used_s:
+            self._node.loop.call_at(read_s, self._resume)
+        else:
+            response = self._proceed()
         if response is None:
             self._later, self._session.poll = Later(self._call), self
         return response
@@ -141,7 +152,7 @@ class Poll:
     def _proceed(self) -> Any:
         """Read for the rest of the slice; then queue, wait, or return the response's message."""
         node, turns = self._node, self._reader.turns
-        if turns.left_s <= 0 and self._session.due:
+        if not self._apply_changes() or (turns.left_s <= 0 and self._session.due):
             turns.add(self._resume)
             return None
         tree_reads, stop_s = node.store.tree_reads, node.steady_s() + turns.left_s
@@ -155,7 +166,21 @@ class Poll:
                 return None
         return self._finish()
 
+    def _apply_changes(self) -> bool:
+        """Take one step of the request's changes; return whether all are applied."""
+        if self._changes is not None:
+            began_s = self._node.steady_s()
+            try:
+                next(self._changes)
+                self._reader.turns.left_s -= self._node.steady_s() - began_s
+            except StopIteration as done:
+                self._changes = None
+                self._is_final |= done.value
+        return self._changes is None
+
     def _cut_short(self) -> Any:
+        if self._changes is not None:
+            at_once(self._changes)
         unread = self._unread or self._begin()
         self._room_bytes = _NO_ROOM
         while unread:
