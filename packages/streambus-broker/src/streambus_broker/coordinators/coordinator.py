@@ -64,7 +64,7 @@ if TYPE_CHECKING:
     from streambus_protocol import CommitOffsetsRequest, GroupHeartbeatRequest
 
 INTERVAL_S = 3.0
-"""How long a heartbeat may be held."""
+"""The maximum time that the coordinator delays the response to a long-polling heartbeat."""
 SLEPT_S = 1.0
 """A longer gap between two calls of `check` means that this process was paused."""
 _REFRESH_ENTRIES = 1000
@@ -160,7 +160,7 @@ class Coordinator:
         self._truncations = known
 
     def end(self, code: ErrorCode, detail: str) -> None:
-        """Refuse all held heartbeats: this broker is no longer the coordinator."""
+        """Fail all pending heartbeats, because this broker is no longer the coordinator."""
         for _, timer in self._wakes.values():
             timer.cancel()
         self._wakes.clear()
@@ -210,7 +210,9 @@ class Coordinator:
     def repeat(
         self, connection: Connection, version: int, correlation_id: int, fields: tuple[Any, ...]
     ) -> bool:
-        """Hold a heartbeat that repeats the last one; return False if `heartbeat` is needed.
+        """Handle a heartbeat that is identical to the member's previous one, on the fast path.
+
+        Returns False if the request needs the full handling of `heartbeat`.
 
         Args:
             connection: The member's connection.
@@ -307,7 +309,7 @@ class Coordinator:
     def overwriting(
         self, name: str, entries: list[Entry], partition_ids: Sequence[int] | None
     ) -> list[Entry]:
-        """Extend a write of offsets so that it drops pending transactional offsets."""
+        """Add entries to an offset write that discard the pending transactional offsets."""
         dropped = overwrite(self.shard.transactions, name, partition_ids)
         group = self.shard.groups.get(name)
         if dropped and group is not None and group.members:
@@ -315,7 +317,7 @@ class Coordinator:
         return entries + dropped
 
     def store(self, entries: Sequence[Entry]) -> None:
-        """Store a decision that was made elsewhere.
+        """Append entries that another component has built to the coordination log.
 
         Raises:
             RefusedError: As for `heartbeat`.
@@ -334,7 +336,7 @@ class Coordinator:
         return self._sessions_of(name)
 
     def current_claims(self, group: Group) -> list[ClaimValue]:
-        """A group's claims, without those of deleted topics that `check` has not dropped yet."""
+        """Return a group's per-partition owners and offsets, excluding deleted topics."""
         gone = membership.deleted_partitions(group, self._catalogue())
         return [claim for part, claim in group.claims.items() if part not in gone]
 
@@ -420,7 +422,7 @@ class Coordinator:
                 self._write(claims.expire(group, retention_ms, now_ms))
 
     def refresh(self) -> None:
-        """If the log is too long, rewrite its oldest live entries and delete its head."""
+        """Compact an oversized log: re-append its oldest live entries, then delete the prefix."""
         log = self.replica.stored.log
         if self.shard.needs_refresh(log.end_position - log.start_position):
             self._write(self.shard.oldest(_REFRESH_ENTRIES))
@@ -509,7 +511,10 @@ class Coordinator:
         self._respond(later, self._build_response(pending.topics, NO_UPDATES))
 
     def _ready_response(self, topics: tuple[str, ...]) -> GroupHeartbeatResponse | None:
-        """The response that `_over` would send; None while the state is uncommitted."""
+        """Build the response for a heartbeat whose long poll ends with no assignment change.
+
+        Returns None while the coordinator's state is uncommitted.
+        """
         is_ready = self._responses.is_committed(self.shard.next_offset)
         return self._build_response(topics, NO_UPDATES) if is_ready else None
 

@@ -46,9 +46,9 @@ class Group:
         name: The group's name.
         value: The group's own entry.
         members: Its members, by id.
-        claims: Its claims, by partition id.
+        claims: The owner and committed offset of each partition, by partition id.
         owned: The sorted partition ids of each owner, by member id.
-        by_epoch: The partition that a claim's epoch belongs to.
+        by_epoch: The partition id for each ownership epoch.
         classic: The latest generation, if the members are Kafka clients that assign partitions
             themselves.
         moves: Incremented by every change except an offset commit.
