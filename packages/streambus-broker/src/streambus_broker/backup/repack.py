@@ -72,7 +72,7 @@ class Repacker:
         """Rewrite each volume of manifests whose objects contain obsolete records.
 
         Raises:
-            DamagedObjectError: A volume is corrupt.
+            DamagedObjectError: A volume or a new copy is corrupt.
             OSError: The store fails.
         """
         standing = (await self._repository.read_volume(horizon))[0][0].standing
@@ -223,6 +223,7 @@ class _Edition:
             body = b"".join(batches for _, batches in pieces.values())
             pieces.clear()
             digest = await self._repository.create(name, body)
+            await self._repository.read(name, digest)  # verify: the originals will be deleted
             self._objects.append(SavedObject(name, size_bytes, digest, tuple(placed)))
         self._waiting_bytes = 0
 
