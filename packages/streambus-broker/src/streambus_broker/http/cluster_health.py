@@ -49,7 +49,7 @@ async def cluster_health(
         topics: The only topics to assess; None for all.
     """
     turn = Turn(broker.node.server, broker.node.steady_s)
-    own = broker.status.report(BrokerStatusRequest(with_layout=True))
+    own = await turn.run(broker.status.status(BrokerStatusRequest(with_layout=True)))
     await turn.wait_if_over()
     own = redact_topics(own, may_describe)
     await turn.wait_if_over()

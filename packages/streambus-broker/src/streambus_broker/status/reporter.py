@@ -9,6 +9,7 @@ from streambus_broker._version import __version__
 from streambus_broker.controller.describe import placement_key
 from streambus_broker.controller.election import min_in_sync_of
 from streambus_broker.controller.topic_defaults import SETTING_NAMES
+from streambus_broker.network.calls import Turn
 from streambus_broker.quorum.describe import describe_cluster
 from streambus_protocol import (
     BrokerCondition,
@@ -22,9 +23,10 @@ from streambus_protocol import (
 from streambus_storage import DiskFullError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Coroutine, Iterator
 
     from streambus_broker.controller.state import ClusterState
+    from streambus_broker.network.steps import Steps
     from streambus_broker.partitions.node import Node
     from streambus_broker.quorum.metadata import MetadataQuorum
     from streambus_broker.status.stalls import Stalls
@@ -58,8 +60,15 @@ class StatusReporter:
         parts = tuple(ComponentHealth(*each) for each in components)
         return HealthResponse(self._node.config.node_id, live, ready, uptime_ms, parts, __version__)
 
-    def report(self, request: BrokerStatusRequest) -> BrokerStatusResponse:
+    def report(
+        self, request: BrokerStatusRequest
+    ) -> BrokerStatusResponse | Coroutine[Any, Any, BrokerStatusResponse]:
+        """Handle BROKER_STATUS."""
+        return Turn(self._node.server, self._node.steady_s).start(self.status(request))
+
+    def status(self, request: BrokerStatusRequest) -> Steps[BrokerStatusResponse]:
         """The response to BROKER_STATUS."""
+        layout = (yield from self._layout()) if request.with_layout else None
         node, credentials = self._node, self._node.server.credentials
         own = (BrokerCondition(code, detail, (), -1) for code, detail in self._of_machine())
         return BrokerStatusResponse(
@@ -67,16 +76,16 @@ class StatusReporter:
             node.me is not None and not node.lapsed() and not node.closing,
             None if credentials is None else credentials.has_authority,
             (*own, *self._of_peers(), *self.stalls.conditions()),
-            self._layout() if request.with_layout else None,
+            layout,
         )
 
-    def _layout(self) -> ClusterLayout:
+    def _layout(self) -> Steps[ClusterLayout]:
         state, quorum = self._node.state, self._quorum
         cluster = describe_cluster(state, quorum)
         voters = () if cluster.error else tuple(sorted(quorum.membership.voters))
         return ClusterLayout(
             quorum.cluster_id, cluster.controller, cluster.applied, voters, cluster.members,
-            _placements(state), bool(state.links),
+            (yield from _placements(state)), bool(state.links),
         )  # fmt: skip
 
     def _of_machine(self) -> Iterator[tuple[str, str]]:
@@ -107,11 +116,12 @@ class StatusReporter:
                 yield BrokerCondition("brokers_disconnected", f"broker {peer}: {problem}", (), peer)
 
 
-def _placements(state: ClusterState) -> tuple[PartitionPlacement, ...]:
+def _placements(state: ClusterState) -> Steps[tuple[PartitionPlacement, ...]]:
     grouped: dict[PartitionPlacement, list[PartitionName]] = {}
     by_key: dict[object, list[PartitionName]] = {}
-    for topic in state.topics.values():
+    for topic in list(state.topics.values()):
         for number, each in enumerate(topic.partitions):
+            yield
             names = by_key.get(key := placement_key(each, topic))
             if names is None:
                 placement = PartitionPlacement(
