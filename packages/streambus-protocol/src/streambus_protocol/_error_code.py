@@ -107,9 +107,11 @@ _ADVICE: dict[ErrorCode, str] = {
     ErrorCode.NONE: "No error.",
     ErrorCode.INTERNAL: "The broker had an internal error; see its log.",
     ErrorCode.MALFORMED_REQUEST: "The sender's request could not be decoded.",
-    ErrorCode.UNSUPPORTED_VERSION: "Client and broker share no version; upgrade the older.",
+    ErrorCode.UNSUPPORTED_VERSION: (
+        "Client and broker have no protocol version in common; upgrade the older of the two."
+    ),
     ErrorCode.UNSUPPORTED_API: "The broker does not know this request; upgrade the broker.",
-    ErrorCode.FRAME_TOO_LARGE: "The frame is larger than accepted; send smaller requests.",
+    ErrorCode.FRAME_TOO_LARGE: "The frame exceeds the size limit; send smaller requests.",
     ErrorCode.CORRUPT_BATCH: "The checksum or the layout of the batch is wrong; send it again.",
     ErrorCode.MESSAGE_TOO_LARGE: "The batch is larger than the topic's max_message_bytes allows.",
     ErrorCode.UNSUPPORTED_CODEC: "The codec is unknown; use none, gzip, snappy, lz4 or zstd.",
@@ -118,14 +120,18 @@ _ADVICE: dict[ErrorCode, str] = {
     ErrorCode.TOPIC_EXISTS: "A topic of this name exists already.",
     ErrorCode.INVALID_TOPIC_NAME: "Use 1 to 249 of the characters a-z A-Z 0-9 . _ - (not . or ..).",
     ErrorCode.INVALID_PARTITIONS: "The partition count must be at least 1, and cannot decrease.",
-    ErrorCode.INVALID_REPLICATION_FACTOR: "Use a factor between 1 and the number of brokers.",
+    ErrorCode.INVALID_REPLICATION_FACTOR: (
+        "Use a replication factor between 1 and the number of brokers."
+    ),
     ErrorCode.INVALID_CONFIG: "A setting is unknown or out of its range.",
     ErrorCode.INVALID_REQUEST: "The request has conflicting fields.",
     ErrorCode.OFFSET_OUT_OF_RANGE: "The offset is outside the range that the log retains.",
     ErrorCode.NOT_LEADER: "Another broker leads this partition; refresh the metadata.",
     ErrorCode.LEADER_NOT_AVAILABLE: "The partition has no leader at the moment; try again.",
     ErrorCode.NOT_ENOUGH_REPLICAS: "Fewer in-sync replicas than min_insync_replicas; try again.",
-    ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND: "Written, but by too few replicas; try again.",
+    ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND: (
+        "The records were appended, but to too few in-sync replicas; try again."
+    ),
     ErrorCode.FENCED_LEADER_EPOCH: "The leader epoch is stale; refresh the metadata.",
     ErrorCode.UNKNOWN_LEADER_EPOCH: "The leader epoch is newer than the broker's; try again.",
     ErrorCode.REQUEST_TIMED_OUT: "The request's timeout expired.",
@@ -137,17 +143,21 @@ _ADVICE: dict[ErrorCode, str] = {
     ErrorCode.WRONG_CLUSTER: "This broker belongs to another cluster; check the address.",
     ErrorCode.TOO_MANY_CONNECTIONS: "The broker has reached its connection limit; try later.",
     ErrorCode.UNKNOWN_PRODUCER_ID: "The producer id is unknown or has expired; request a new one.",
-    ErrorCode.OUT_OF_ORDER_SEQUENCE: "A batch before this one is missing; nothing was appended.",
+    ErrorCode.OUT_OF_ORDER_SEQUENCE: (
+        "The producer's sequence numbers have a gap; nothing was appended."
+    ),
     ErrorCode.INVALID_PRODUCER_EPOCH: "A newer producer has taken over this producer id.",
     ErrorCode.STALE_BROKER_EPOCH: "The broker's registration has ended; it must register again.",
     ErrorCode.STALE_PARTITION_EPOCH: "The partition epoch is stale; refresh the metadata.",
     ErrorCode.DUPLICATE_BROKER: "Another broker has this node id; ids must be unique.",
-    ErrorCode.UNKNOWN_BROKER: "There is no broker of this id; see the list of members.",
+    ErrorCode.UNKNOWN_BROKER: "No broker has this node id; see `streambus cluster members`.",
     ErrorCode.NO_REASSIGNMENT: "No reassignment of this partition is under way.",
     ErrorCode.OFFSET_NOT_AVAILABLE: "The offset is not available on this broker yet; try again.",
     ErrorCode.DUPLICATE_SEQUENCE: "The batch is already in the log, at an unknown offset.",
     ErrorCode.MISSING_KEY: "A compacted topic requires a key on every record.",
-    ErrorCode.UNKNOWN_SCHEMA: "The topic takes only records that name one of its schemas.",
+    ErrorCode.UNKNOWN_SCHEMA: (
+        "The topic only accepts records that carry the id of one of its schemas."
+    ),
     ErrorCode.NOT_AUTHENTICATED: "The client is not authenticated; log in.",
     ErrorCode.NOT_ALLOWED: "Permission denied; ask an administrator.",
     ErrorCode.NO_QUORUM: "No majority of the voters can be reached; try again.",
@@ -157,8 +167,14 @@ _ADVICE: dict[ErrorCode, str] = {
     ErrorCode.CLAIM_LOST: "Another member now owns this partition; the offset is unchanged.",
     ErrorCode.GROUP_NOT_EMPTY: "The group has members; stop them first.",
     ErrorCode.TRANSACTION_ENDED: "The transaction was aborted or has ended; begin another.",
-    ErrorCode.TOPIC_IS_IMPORTING: "The topic takes imported records only; end its import first.",
-    ErrorCode.TOPIC_NOT_IMPORTING: "The topic takes no imported records; set importing to true.",
-    ErrorCode.IMPORT_CONFLICT: "The log's end offset or records differ; query its end offset.",
+    ErrorCode.TOPIC_IS_IMPORTING: (
+        "The topic is read-only while it is imported from another cluster; end the import first."
+    ),
+    ErrorCode.TOPIC_NOT_IMPORTING: (
+        "The topic does not accept imported records; set importing=true on the topic."
+    ),
+    ErrorCode.IMPORT_CONFLICT: (
+        "The import does not match the log's end offset or records; query the end offset again."
+    ),
     ErrorCode.UNKNOWN_LINK: "There is no such link; see `streambus link list`.",
 }

@@ -78,7 +78,9 @@ class WriteBatch(Prefixable["WriteBatch"]):
         if not _are_bytes(checked_values, VALUE_BYTES_MAX):
             checked_values = [as_value(value) for value in checked_values]
         if len(checked_keys) != len(checked_values):
-            raise InvalidArgumentError(f"{len(checked_keys)} keys and {len(checked_values)} values")
+            raise InvalidArgumentError(
+                f"mismatched counts: {len(checked_keys)} keys and {len(checked_values)} values"
+            )
         self.keys += checked_keys
         self.values += checked_values
 
@@ -87,7 +89,7 @@ class WriteBatch(Prefixable["WriteBatch"]):
 
         Raises:
             InvalidTypeError: The key is not bytes-like.
-            InvalidArgumentError: The argument is too long.
+            InvalidArgumentError: The key is too long.
         """
         self.keys.append(prefixed_key(self._prefix, key))
         self.values.append(None)
@@ -130,10 +132,10 @@ class WriteBatch(Prefixable["WriteBatch"]):
 
 
 def _are_bytes(column: list[bytes], length_max: int) -> bool:
-    """Report whether all items are bytes within the limit, without a call for each of them."""
+    """Check in bulk whether every item is a bytes object of at most ``length_max`` bytes."""
     return set(map(type, column)) == {bytes} and max(map(len, column)) <= length_max
 
 
 def bounds_bytes(ranges: list[RangeOperation]) -> int:
-    """Add up the lengths of the keys that bound range deletes."""
+    """Return the total length of the start and stop keys of the given range deletes."""
     return sum(len(start) + len(stop) for _, start, stop in ranges)

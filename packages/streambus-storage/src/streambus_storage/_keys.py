@@ -18,7 +18,10 @@ END_OF_KEYS = b"\xff" * (KEY_BYTES_MAX + 1)
 """Greater than every valid key; the upper bound of an unbounded range."""
 
 UNCHECKED_BYTES_MAX = VALUE_BYTES_MAX - 1
-"""Longer values are checked by `as_value`. CPython compares numbers below 2 ** 30 faster."""
+"""Values up to this length skip the full check in `as_value`.
+
+The bound is one below the real limit, because CPython compares integers below 2 ** 30 faster.
+"""
 
 
 def as_key(key: Buffer) -> bytes:
@@ -108,7 +111,7 @@ def prefix_bounds(prefix: Buffer) -> tuple[bytes, bytes]:
 
 
 def bounds(start: Buffer | None, stop: Buffer | None, prefix: Buffer | None) -> tuple[bytes, bytes]:
-    """Combine the three ways to bound a scan into one half-open range.
+    """Combine a scan's ``start``, ``stop`` and ``prefix`` into one half-open range.
 
     Raises:
         InvalidTypeError: A bound is not bytes-like.

@@ -121,7 +121,7 @@ def _edge(heads: list[_Head], *, reverse: bool) -> bytes | None:
 
 
 def _step_forward(heads: list[_Head], edge: bytes) -> list[tuple[int, Slice]]:
-    """Take from all heads the entries up to ``edge``."""
+    """Consume the entries with keys up to ``edge`` from every open source."""
     parts: list[tuple[int, Slice]] = []
     for head in heads:
         cut = bisect_right(head.keys, edge, head.low, head.high)
@@ -132,7 +132,7 @@ def _step_forward(heads: list[_Head], edge: bytes) -> list[tuple[int, Slice]]:
 
 
 def _step_back(heads: list[_Head], edge: bytes) -> list[tuple[int, Slice]]:
-    """Take from all heads the entries from ``edge`` on."""
+    """Consume the entries with keys at or after ``edge`` from every open source."""
     parts: list[tuple[int, Slice]] = []
     for head in heads:
         cut = bisect_left(head.keys, edge, head.low, head.high)
@@ -143,7 +143,10 @@ def _step_back(heads: list[_Head], edge: bytes) -> list[tuple[int, Slice]]:
 
 
 def _join(parts: list[tuple[int, Slice]]) -> Slice:
-    """Join parts of the same key range into one slice; the lowest rank is the newest."""
+    """Merge several sources' entries for one key range into a sorted slice.
+
+    For a duplicate key, the newest source (the one with the lowest rank) wins.
+    """
     if len(parts) == 1:
         return parts[0][1]
     joined: dict[bytes, Any] = {}

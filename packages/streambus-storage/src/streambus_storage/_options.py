@@ -96,11 +96,12 @@ class Options:
         level1_bytes: Target size of level 1; each level below holds `level_multiplier` times
             as much.
         level_multiplier: Size ratio between adjacent levels, ≥ 2.
-        holes_max: Holes that range deletes may leave in one table before it is rewritten, ≥ 1.
+        holes_max: Number of deleted key ranges that a table may contain before it is rewritten, ≥
+            1.
         filter_bits_per_key: Size of the bloom filters, 0 (none) to 32; 10 gives about 2 % false
             positives.
-        cache_bytes: Limit of the block cache, ≥ 0. Blocks count as stored, and decoded ones with
-            Python's overhead for each entry.
+        cache_bytes: Limit of the block cache, ≥ 0. A block is charged at its stored size, plus
+            Python's per-entry overhead if it is decoded.
         open_files_max: Table files open at once, ≥ 1; a closed file is reopened when it is read.
         compression: None, ``"lz4"`` or ``"zstd"`` for blocks (never for raw values); needs the
             extra ``streambus-storage[compression]``. Tables written with other settings stay
@@ -108,10 +109,10 @@ class Options:
         compaction_filter: Decides which entries compaction removes. It must be deterministic.
             Removed entries may disappear from reads at any time, but only in views that are opened
             later.
-        key_partitioner: Output files are split where its result changes; see
+        key_partitioner: Maps a key to its partition. Output files are split between partitions; see
             `partition_bytes`.
         compaction_bytes_per_second: Limit for reads and writes of compaction; None: no limit.
-        slice_seconds: Background work holds the interpreter for about this long at a time,
+        slice_seconds: Background work holds the interpreter lock for about this long at a time,
             before it lets other threads run.
         reserve_bytes: Minimum disk space to reserve, ≥ 0; 0 disables the reserve. On a full disk,
             the reserve lets range deletes succeed and free the tables they cover; see
@@ -132,8 +133,8 @@ class Options:
         compaction_style: ``"leveled"``, or ``"tiered"`` for many logs whose keys ascend within
             each partition. Tiered compaction rewrites appended entries rarely, and removes deleted
             ones within `purge_seconds`. It needs a `key_partitioner`, which also receives the start
-            of each deleted range. It excludes `raw_values_in_log`, uses no helper process, and
-            works best with a `table_bytes` of four memtables.
+            of each deleted range. It cannot be combined with `raw_values_in_log`, uses no helper
+            process, and works best with a `table_bytes` of four memtables.
         extents_max: Tiered only: small extents that a tier may have before its oldest tables are
             merged, ≥ 1. An extent is one partition's part of a table, and takes about 60 bytes.
         purge_seconds: Tiered only: the longest time before the files that hold a deleted or

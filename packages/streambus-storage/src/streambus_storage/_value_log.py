@@ -29,7 +29,7 @@ MISSING_SEGMENT = "a value log segment is missing"
 
 
 class LogPart(NamedTuple):
-    """A table's values that stay in the log.
+    """Describes the values of a table that are stored in a WAL segment instead of the table file.
 
     Attributes:
         segment: Number of the segment.
@@ -111,12 +111,12 @@ class ValueLogSegment:
             raise CorruptionError(self.path, 0, MISSING_SEGMENT)
 
     def evict_handle(self) -> None:
-        """Drop the handle, unless it is held; a read in progress still completes."""
+        """Release the file handle, unless `hold` pinned it. Reads in progress still finish."""
         if not self._held:
             self._file = None
 
     def file(self) -> ReadFile:
-        """Return the file, open.
+        """Return the segment's file, opening it if necessary.
 
         Raises:
             CorruptionError: The file is missing.

@@ -55,7 +55,10 @@ Url = Annotated[str, typer.Argument(metavar="[URL]", help="The backup's URL. [th
 @app.command()
 def start(
     url: Annotated[
-        str, typer.Argument(metavar="URL", help="A folder that all brokers share, or s3://, gs://.")
+        str,
+        typer.Argument(
+            metavar="URL", help="A folder that all brokers share, or an s3:// or gs:// URL."
+        ),
     ],
     keep: Annotated[
         str, typer.Option(metavar="TIME", help="How far back you can restore: 30d. [everything]")
@@ -167,7 +170,8 @@ def list_moments(
 def verify_backup(
     url: Url = "",
     sample: Annotated[
-        float, typer.Option(metavar="PERCENT", min=0.01, max=100, help="Share of objects to read.")
+        float,
+        typer.Option(metavar="PERCENT", min=0.01, max=100, help="Fraction of objects to verify."),
     ] = 100.0,
     key: Key = "",
     brokers: Brokers = SERVERS,

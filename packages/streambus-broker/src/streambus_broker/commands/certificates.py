@@ -197,7 +197,12 @@ def token(
 
 
 def revoke(
-    owner: Annotated[str, typer.Argument(metavar="USER|ID@", help="A user, or a broker: 3@.")],
+    owner: Annotated[
+        str,
+        typer.Argument(
+            metavar="USER|ID@", help="A user name, or a node id followed by @, such as 3@."
+        ),
+    ],
     brokers: Brokers = SERVERS,
     timeout_s: TimeoutS = TIMEOUT_S,
 ) -> None:

@@ -18,7 +18,7 @@ def demo(
         typer.Argument(metavar="[FILE]...", help="Files to stream, '-' for standard input."),
     ] = None,
     brokers: Annotated[
-        int, typer.Option(help="1, or 3 to 9 for a cluster whose leader is killed.")
+        int, typer.Option(help="Number of brokers: 1, or 3 to 9 to show leader failover.")
     ] = 1,
 ) -> None:
     """Stream files through a real broker, kill it with SIGKILL midway, and lose nothing.

@@ -27,11 +27,15 @@ if TYPE_CHECKING:
 def recover(
     paths: Annotated[
         list[str],
-        typer.Argument(metavar="PATH", help="Every survivor: its directory or survey file."),
+        typer.Argument(
+            metavar="PATH", help="Each surviving broker's data directory or --export file."
+        ),
     ],
     export: Annotated[
         str | None,
-        typer.Option(metavar="FILE", help="Only write a survey file for the other machines."),
+        typer.Option(
+            metavar="FILE", help="Only export this broker's state, for the other machines."
+        ),
     ] = None,
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Only show what may be lost; change nothing.")

@@ -43,7 +43,8 @@ def restore(
     at: Annotated[
         str,
         typer.Option(
-            metavar="TIME", help="'2026-12-17 14:03:20', or -5m. [the latest restore point]"
+            metavar="TIME",
+            help="Time to restore to: '2026-12-17 14:03:20', or -5m. [the latest restore point]",
         ),
     ] = "",
     topic: Annotated[

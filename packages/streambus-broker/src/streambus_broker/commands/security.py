@@ -61,7 +61,7 @@ def init(
     brokers: Annotated[
         str,
         typer.Option(
-            metavar="ID@HOST:PORT,...", help="The initial brokers; this machine's comes first."
+            metavar="ID@HOST:PORT,...", help="The initial brokers; list the local broker first."
         ),
     ] = "",
     profile: Profile = "default",
@@ -73,7 +73,7 @@ def init(
     ] = None,
     ca_key: Annotated[
         Path | None,
-        typer.Option(parser=options.path, metavar="FILE", help="Private key of that CA."),
+        typer.Option(parser=options.path, metavar="FILE", help="Private key of the existing CA."),
     ] = None,
 ) -> None:
     """Create the CA and TLS certificates of a cluster; run once, on the first machine.

@@ -49,7 +49,7 @@ def manifest(
         str, typer.Argument(metavar="[NAME]", help="The cluster's name, like a Helm release.")
     ] = "streambus",
     namespace: Annotated[
-        str, typer.Option("--namespace", "-n", metavar="NAMESPACE", help="Where it runs.")
+        str, typer.Option("--namespace", "-n", metavar="NAMESPACE", help="Kubernetes namespace.")
     ] = "default",
     file: Annotated[
         list[Path] | None,
@@ -58,12 +58,12 @@ def manifest(
             "-f",
             parser=options.path,
             metavar="FILE",
-            help="Values, YAML or JSON; repeatable.",
+            help="Helm values file, YAML or JSON; repeatable.",
         ),
     ] = None,
     value: Annotated[
         list[str] | None,
-        typer.Option("--set", metavar="NAME=VALUE", help="One value; repeatable."),
+        typer.Option("--set", metavar="NAME=VALUE", help="Set one Helm value; repeatable."),
     ] = None,
 ) -> None:
     """Print the manifests of a cluster.

@@ -107,7 +107,10 @@ def plan(
     brokers: Annotated[
         str,
         typer.Option(
-            *("--brokers", "-b"), metavar="HOST:PORT", envvar="STREAMBUS_BROKERS", help="StreamBus."
+            *("--brokers", "-b"),
+            metavar="HOST:PORT",
+            envvar="STREAMBUS_BROKERS",
+            help="StreamBus brokers.",
         ),
     ] = "127.0.0.1:9092",
     source_config: Annotated[

@@ -66,7 +66,7 @@ NO_PRODUCER = ProducerStamp(NO_PRODUCER_ID, -1, -1)
 
 
 class Columns(NamedTuple):
-    """The records of one batch, a sequence for each attribute, all of ``record_count`` length.
+    """The records of one batch, stored as one column of ``record_count`` items per attribute.
 
     Attributes:
         header: the batch's header.
@@ -112,7 +112,7 @@ class Columns(NamedTuple):
 
 
 def flatten_headers(headers: Iterable[tuple[str, bytes | None]]) -> list[str | bytes | None]:
-    """Turn pairs into the stored flat form.
+    """Convert (name, value) header pairs to the stored form: name, value, name, value ...
 
     Raises:
         InvalidRecordError: a name is not text, a value neither bytes nor None, or there are more
@@ -172,7 +172,7 @@ def encode_batch(
     """
     count = len(values)
     if not 0 < count <= RECORDS_MAX:
-        raise InvalidRecordError(f"a batch holds 1 to {RECORDS_MAX} records, not {count}")
+        raise InvalidRecordError(f"a batch must hold 1 to {RECORDS_MAX} records, not {count}")
     if verify and not _are_bytes_or_none(values):
         raise InvalidRecordError("every value must be bytes or None: encode other types first")
     max_timestamp_ms = base_timestamp_ms
@@ -217,10 +217,12 @@ def encode_batch(
 def check_columns(
     count: int, keys: Sequence[bytes | None] | None, columns: list[Any], *, verify: bool = True
 ) -> None:
-    """Refuse columns that a decoder would refuse; values were checked before."""
+    """Reject columns that a decoder would reject. The caller has already validated the values."""
     for column in columns:
         if column is not None and len(column) != count:
-            raise InvalidRecordError(f"a column has {len(column)} entries for {count} values")
+            raise InvalidRecordError(
+                f"length mismatch: a column has {len(column)} entries for {count} values"
+            )
     if verify and keys is not None and not _are_bytes_or_none(keys):
         raise InvalidRecordError("every key must be bytes or None: encode other types first")
     _, _, deltas, flat_headers, offset_deltas = columns
@@ -243,7 +245,7 @@ def _invalid_other_columns(
     if offset_deltas is not None and not _is_ascending(offset_deltas, thinned=thinned):
         return "offset deltas do not ascend from 0"
     if flat_headers is not None and not _are_flat_headers(flat_headers):
-        return f"headers are not name, value, name, value ..., {HEADERS_MAX} at most"
+        return f"headers are not a flat list of at most {HEADERS_MAX} name and value pairs"
     return None
 
 

@@ -1,4 +1,4 @@
-"""The shape of a message: its NamedTuple declaration, read once into a small tree.
+"""Message schemas (shapes): type trees that are built once from NamedTuple declarations.
 
 Field types map to msgpack as follows:
 
@@ -54,19 +54,19 @@ class ScalarShape(NamedTuple):
 
 
 class OptionalShape(NamedTuple):
-    """The inner shape, or None."""
+    """The schema of a nullable field: a value of the inner type, or None."""
 
     inner: Shape
 
 
 class ListShape(NamedTuple):
-    """Any number of the inner shape; a tuple in the message, an array on the wire."""
+    """The schema of a repeated field: a tuple in the message, and an array on the wire."""
 
     inner: Shape
 
 
 class MapShape(NamedTuple):
-    """A map."""
+    """The schema of a map field, with the types of its keys and values."""
 
     key: Shape
     value: Shape
@@ -82,13 +82,13 @@ class Field(NamedTuple):
 
 
 class MessageShape(NamedTuple):
-    """A NamedTuple; fields of later versions follow those of earlier ones."""
+    """The schema of a NamedTuple message. Fields are ordered by the version that added them."""
 
     type: type[tuple[Any, ...]]
     fields: tuple[Field, ...]
 
     def present(self, version: int) -> tuple[Field, ...]:
-        """The fields that a body of ``version`` holds."""
+        """Return the fields that exist in API version ``version``."""
         return tuple(field for field in self.fields if field.since <= version)
 
 
@@ -97,7 +97,7 @@ Shape: TypeAlias = IntShape | ScalarShape | OptionalShape | ListShape | MapShape
 
 @cache
 def message_shape(message_type: type[tuple[Any, ...]]) -> MessageShape:
-    """Read the declaration of a message.
+    """Build a message's schema from its NamedTuple declaration.
 
     Raises:
         TypeError: the declaration is invalid; this is a programming error.
@@ -109,9 +109,13 @@ def message_shape(message_type: type[tuple[Any, ...]]) -> MessageShape:
         since = next((note.version for note in notes if isinstance(note, Since)), 0)
         default = defaults.get(name)
         if since and name not in defaults:
-            raise TypeError(f"{message_type.__name__}.{name}: a later field needs a default")
+            raise TypeError(
+                f"{message_type.__name__}.{name}: a field added in a later version needs a default"
+            )
         if fields and since < fields[-1].since:
-            raise TypeError(f"{message_type.__name__}.{name}: later fields must come last")
+            raise TypeError(
+                f"{message_type.__name__}.{name}: fields added in later versions must come last"
+            )
         fields.append(Field(name, _shape(hint), since, default))
     return MessageShape(message_type, tuple(fields))
 
@@ -131,7 +135,7 @@ def _shape(hint: Any) -> Shape:
         return ScalarShape(hint)
     if isinstance(hint, type) and issubclass(hint, tuple):
         return message_shape(hint)
-    raise TypeError(f"{hint!r} cannot be a field of a message; an int declares its width")
+    raise TypeError(f"{hint!r} cannot be a field of a message; an int needs a width, as in Int32")
 
 
 def newest_version(shape: Shape) -> int:
@@ -151,14 +155,14 @@ def newest_version(shape: Shape) -> int:
 
 @cache
 def _downgrade_plan(message_type: type[tuple[Any, ...]], version: int) -> tuple[int, list[int]]:
-    """The number of fields in ``version``, and the indexes of those that contain later fields."""
+    """Return the field count in ``version``, and the indexes of fields with newer nested fields."""
     present = message_shape(message_type).present(version)
     changed = [at for at, field in enumerate(present) if newest_version(field.shape) > version]
     return len(present), changed
 
 
 def downgrade(shape: Shape, value: Any, version: int) -> Any:
-    """Leave out the fields that a body of ``version`` does not have, at every depth."""
+    """Recursively remove the fields that were added after API version ``version``."""
     match shape:
         case MessageShape():
             count, changed = _downgrade_plan(shape.type, version)

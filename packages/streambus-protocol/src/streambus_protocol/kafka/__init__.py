@@ -7,7 +7,8 @@ one module for each API: ``streambus_protocol.kafka.messages.fetch`` and so on.
 
     from streambus_protocol import kafka
 
-Many names here are those of StreamBus's own protocol, one level up, so import the module.
+Import the module rather than its members, because ``streambus_protocol`` uses many of the same
+names for the native protocol.
 """
 
 from streambus_protocol.kafka._apis import APIS, Api, find_api

@@ -40,12 +40,12 @@ class Api:
 
     @cached_property
     def request(self) -> type[tuple[Any, ...]]:
-        """The NamedTuple of its requests; its module is imported on the first call."""
+        """The request class of this API. Its module is imported on first use."""
         return self._message("Request")
 
     @cached_property
     def response(self) -> type[tuple[Any, ...]]:
-        """The NamedTuple of its responses; its module is imported on the first call."""
+        """The response class of this API. Its module is imported on first use."""
         return self._message("Response")
 
     def is_flexible(self, version: int) -> bool:
@@ -53,13 +53,13 @@ class Api:
         return self.flexible_from is not None and version >= self.flexible_from
 
     def check(self, version: int) -> None:
-        """Make sure that this codec knows a version.
+        """Check that this codec supports the given version of the API.
 
         Raises:
             UnsupportedKafkaVersionError: the version is outside the supported range.
         """
         if not self.version_min <= version <= self.version_max:
-            known = f"of {self.name}, {self.version_min} to {self.version_max} are known"
+            known = f"only {self.name} versions {self.version_min} to {self.version_max} are known"
             raise UnsupportedKafkaVersionError(self.key, version, known)
 
     def _message(self, side: str) -> type[tuple[Any, ...]]:
@@ -78,7 +78,7 @@ def find_api(key: int, version: int) -> Api:
     """Find the API of a request.
 
     Raises:
-        UnsupportedKafkaVersionError: the API is unknown, or the version is.
+        UnsupportedKafkaVersionError: the API key or the version is not supported.
     """
     api = APIS.get(key)
     if api is None:

@@ -49,7 +49,7 @@ class RequestHeader(NamedTuple):
     Attributes:
         api_key: the number of the API, not checked.
         api_version: its version, not checked.
-        correlation_id: the response repeats it.
+        correlation_id: the id that the broker echoes in its response.
         client_id: the name that the client reports, or None.
         body_at: where the body begins in the frame.
     """
@@ -149,7 +149,7 @@ def decode_response(
     *,
     entries_max: int = ENTRIES_MAX,
 ) -> Response[_MessageT]:
-    """Decode a response; the request says which class and version it has.
+    """Decode a response, using the message class and version that match the request.
 
     A broker that does not know a version of ApiVersions responds in version 0; that is decoded too.
 
@@ -206,7 +206,7 @@ class FrameDecoder:
 
     @property
     def pending_bytes(self) -> int:
-        """How many bytes of an unfinished frame are held."""
+        """The number of buffered bytes that belong to an incomplete frame."""
         if self._rest is not None:
             return self._length - self._rest.missing + _LENGTH_BYTES
         return len(self._start)

@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from streambus_protocol._records.header import BatchHeader
 
 SEAL = struct.Struct(">HI")
-"""Kafka's attributes and CRC32C, between header and records."""
+"""The layout of Kafka's attributes and CRC32C, stored between the batch header and the records."""
 RECORDS_FROM = BATCH_HEADER_BYTES + SEAL.size
 _SEALED_HEADER = struct.Struct(CHECKED_HEADER.format + SEAL.format[1:])
 
@@ -78,14 +78,14 @@ def wrap_produced_batch(
 ) -> tuple[RecordBatchHeader, bytes]:
     """Check a producer's batch, as a broker must before consumers see it, and wrap it.
 
-    A wrong largest timestamp is replaced by the records' own, as Kafka's brokers do. Retention and
-    searches by time rely on it, and Sarama, kafka-go and KafkaJS may misstate it.
+    An incorrect max timestamp in the header is recomputed from the records, as Kafka's brokers do.
+    Retention and searches by time rely on it, and Sarama, kafka-go and KafkaJS may misstate it.
 
     Args:
         batch: exactly one batch of magic 2; its CRC32C is verified.
         check_inside: check each record, too. Records are always checked if the largest timestamp
             lies below the base timestamp.
-        decompressed_bytes_max: the maximum memory that its records section may take for that.
+        decompressed_bytes_max: the maximum decompressed size of the records when they are checked.
 
     Returns:
         Kafka's header, and the batch as ``wrap_record_batch`` returns it.
@@ -98,7 +98,9 @@ def wrap_produced_batch(
     header = check_record_batch(batch)
     _, length, _, _, _, attributes, last_delta, base_ms, max_ms, _, _, _, count = header
     if length + LENGTH_FROM != len(batch):
-        raise UnsupportedBatchError("a partition takes one batch from each request")
+        raise UnsupportedBatchError(
+            "a produce request must contain exactly one batch per partition"
+        )
     section = memoryview(batch)[RECORD_BATCH_HEADER_BYTES:]
     stored = _wrapped(header, section)
     if not check_inside and max_ms >= base_ms:
@@ -153,7 +155,7 @@ def _wrapped(header: RecordBatchHeader, section: memoryview) -> bytes:
         producer_id, producer_epoch, base_sequence, count,
     ) = header  # fmt: skip
     if not count:
-        raise CorruptBatchError("a batch without records is not stored")
+        raise CorruptBatchError("a batch without records cannot be stored")
     head = _SEALED_HEADER.pack(
         RECORDS_FROM + len(section), KAFKA_MAGIC, attributes & CODEC_BITS, header.flags, count,
         last_delta, 0, base_ms, max_ms, producer_id, base_sequence, producer_epoch, 0,
@@ -185,7 +187,7 @@ def unwrap_record_batch(stored: bytes | memoryview, *, verify: bool = True) -> b
 
 
 def _restored(header: BatchHeader, stored: bytes | memoryview) -> bytes:
-    """Put Kafka's header before the records again."""
+    """Rebuild the original Kafka batch from a stored batch by restoring Kafka's header."""
     attributes, crc = SEAL.unpack_from(stored, BATCH_HEADER_BYTES)
     section = memoryview(stored)[RECORDS_FROM : header.length]
     length = RECORD_BATCH_HEADER_BYTES - LENGTH_FROM + len(section)

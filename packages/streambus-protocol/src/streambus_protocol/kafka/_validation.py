@@ -13,18 +13,21 @@ from streambus_protocol.errors import CorruptBatchError
 from streambus_protocol.kafka._records import decode_any, read_headers, read_zigzag
 
 _RUN_MIN = 24
-"""Shorter runs are faster to check record by record than by slicing."""
+"""Minimum number of consecutive same-size records to validate in bulk; fewer are faster singly."""
 _RUN_MAX = 512
-"""Limits the slicing work that is wasted if a run ends early."""
+"""Maximum records per bulk check, which limits the wasted work if their layouts differ."""
 _OFFSETS_MAX = 1 << 14
-"""Runs are detected only within this many records of a batch."""
+"""Bulk validation of same-size records applies only to this many leading records of a batch."""
 _HIGH_BIT = bytes(byte & 128 for byte in range(256))
 _LOW_BITS = bytes(byte & 127 for byte in range(256))
 _BYTES = bytes(range(256))
 _BELOW_ALL_DELTAS = -(1 << 70)
 _NOWHERE = 1 << 40
 _LENGTHS = [_NOWHERE] * (1 << 15)
-"""A varint's first two bytes → how many bytes follow it; _NOWHERE for a longer or negative one."""
+"""Maps the first two bytes of a length varint to the number of bytes that follow the varint.
+
+The entry is `_NOWHERE` if the varint is negative or longer than two bytes.
+"""
 _LENGTHS[: 1 << 14 : 2] = range(1 << 13)
 _LENGTHS[1] = 0  # None
 
@@ -55,7 +58,7 @@ def check_records(section: bytes, count: int) -> int:
 
 
 def _walk(data: bytes, count: int) -> int | None:
-    """Walk over the lengths of records; return their largest timestamp delta.
+    """Check each record's length fields in turn, and return the largest timestamp delta.
 
     On None or an error, the caller falls back to ``decode_any``.
     """
@@ -151,7 +154,9 @@ def _skip_long_record(data: bytes, at: int, offset: int) -> tuple[int, int]:
 
 
 def _run_at(data: bytes, at: int, done: int, count: int) -> tuple[int, int, int] | None:
-    """Check the run of records with the same layout as record number ``done``, at ``at``.
+    """Validate in bulk the consecutive records that have the layout of the record at ``at``.
+
+    ``done`` is the number of records that have already been checked.
 
     Returns:
         The position after them, the total number checked, and their largest timestamp delta.
@@ -205,5 +210,5 @@ def _largest_delta(data: bytes, first: range, stop: int, stride: int) -> int:
 
 @cache
 def _offset_digits(digit: int) -> bytes:
-    """One digit of the varint of each offset delta, without its high bit."""
+    """Return byte number ``digit`` of each offset delta's varint, without the continuation bit."""
     return bytes(2 * offset >> 7 * digit & 127 for offset in range(_OFFSETS_MAX))

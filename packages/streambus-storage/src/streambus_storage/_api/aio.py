@@ -49,7 +49,7 @@ class AsyncLSMTree:
     """
 
     def __init__(self, tree: LSMTree, stall_seconds_max: float) -> None:
-        """Use `AsyncLSMTree.open`."""
+        """Not for direct use; call `AsyncLSMTree.open` instead."""
         self.tree = tree
         self._stall_seconds_max = stall_seconds_max
         self._writes = 0
@@ -124,7 +124,7 @@ class AsyncLSMTree:
         await self.write(collected, sync=sync)
 
     async def _write(self, write: Callable[[], int], *, sync: bool) -> int:
-        """Write at once, or as soon as flush and compaction have caught up."""
+        """Call ``write``, retrying while it is stalled by a flush or compaction backlog."""
         pause, waited = PAUSE_SECONDS, 0.0
         while True:
             try:
@@ -240,7 +240,7 @@ async def in_thread_shielded(function: Callable[[], None]) -> None:
 
 
 async def sleep(seconds: float) -> None:
-    """Let other tasks run for a while."""
+    """Suspend the current task for ``seconds``, on asyncio or trio."""
     if trio := _trio():
         await trio.sleep(seconds)
     else:

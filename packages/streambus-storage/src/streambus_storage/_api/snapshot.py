@@ -38,7 +38,11 @@ class Snapshot(Readable, Prefixable["Snapshot"]):
         check: Callable[[], None],
         prefix: bytes = b"",
     ) -> None:
-        """Use `LSMTree.snapshot`. ``check`` raises if the tree is closed, and keeps it alive."""
+        """Not for direct use; call `LSMTree.snapshot` instead.
+
+        ``check`` raises if the tree is closed. Holding ``check`` also prevents the tree from being
+        garbage-collected.
+        """
         self.sequence = view.sequence
         self._view: View | None = view
         self._release = release

@@ -43,7 +43,7 @@ class Changes:
         self._order: list[bytes] | None = []  # the keys in order; None: to be sorted again
 
     def put(self, key: bytes, value: bytes | None) -> None:
-        """Store a value; None deletes."""
+        """Record an uncommitted put, or a delete if ``value`` is None."""
         if key not in self.values:
             self._order = None
         self.values[key] = value
@@ -56,7 +56,7 @@ class Changes:
             self._order = None
 
     def find(self, key: bytes) -> tuple[bool, bytes | None]:
-        """Return (known, value); (True, None) means that this transaction deleted the key."""
+        """Return whether this transaction changed ``key``, and the new value (None if deleted)."""
         if key in self.values:
             return True, self.values[key]
         return inside(self.deleted, key), None
@@ -110,7 +110,7 @@ class TransactionState:
         changes: The uncommitted writes.
         keys: The keys of point reads, including missing keys.
         ranges: The ranges that were scanned, as far as each scan got.
-        ended: Committed or aborted.
+        ended: Whether the transaction has been committed or aborted.
     """
 
     def __init__(self, store: Store, check: Callable[[], None]) -> None:
@@ -125,7 +125,7 @@ class TransactionState:
         self.ended = False
 
     def note(self, low: bytes, high: bytes) -> None:
-        """Remember that [low, high) was read. A running scan reports a growing range."""
+        """Add [low, high) to the read set. A scan calls this repeatedly as its range grows."""
         if self.ranges:
             before = self.ranges[-1]
             if low <= before[0] and before[1] <= high:
@@ -151,7 +151,7 @@ class Transaction(Mapping, Prefixable["Transaction"]):
     __slots__ = ("_prefix", "_sync", "_work", "_writer")
 
     def __init__(self, work: TransactionState, writer: Writer, prefix: bytes, sync: bool) -> None:
-        """Use `LSMTree.transaction`."""
+        """Not for direct use; call `LSMTree.transaction` instead."""
         self._work = work
         self._writer = writer
         self._prefix = prefix

@@ -74,7 +74,7 @@ class LSMTree(Mapping, Prefixable["TreeView"], Durable, TreeAliases):
     """
 
     def __init__(self, path: str, recovery: RecoveryReport, engine: Engine) -> None:
-        """Use `LSMTree.open`."""
+        """Not for direct use; call `LSMTree.open` instead."""
         self.path = path
         self.recovery = recovery
         self._engine = engine
@@ -335,7 +335,7 @@ class LSMTree(Mapping, Prefixable["TreeView"], Durable, TreeAliases):
 
         Raises:
             InvalidTypeError: The key is not bytes-like.
-            InvalidArgumentError: The argument is too long.
+            InvalidArgumentError: The key is too long.
             ClosedError: The tree is closed.
             CorruptionError: The file that holds the key or its value is corrupt.
             StorageIOError: The file cannot be read.
@@ -409,7 +409,7 @@ class LSMTree(Mapping, Prefixable["TreeView"], Durable, TreeAliases):
 
         Raises:
             InvalidTypeError: The prefix is not bytes-like.
-            InvalidArgumentError: The argument is too long.
+            InvalidArgumentError: The prefix is too long.
         """
         return TreeView(self, as_key(prefix))
 
@@ -435,7 +435,10 @@ class LSMTree(Mapping, Prefixable["TreeView"], Durable, TreeAliases):
         return super()._scan(low, high, shape)
 
     def _check_open(self) -> None:
-        """Raise `ClosedError` if the tree is closed. The bound method keeps the tree alive."""
+        """Raise `ClosedError` if the tree is closed.
+
+        A reader that holds this bound method prevents the tree from being garbage-collected.
+        """
         self._store.check_open()
 
     def _edge(self, low: bytes, high: bytes, *, last: bool) -> Pair | None:
@@ -544,9 +547,10 @@ class LSMTree(Mapping, Prefixable["TreeView"], Durable, TreeAliases):
         return scrub_store(self._store)
 
     def damaged_ranges(self, damage: Damage) -> list[tuple[bytes, bytes]]:
-        """Narrow a `Damage` to the key ranges that its table holds and that are not deleted.
+        """Return the non-deleted key ranges that the corrupt table stores within ``damage``.
 
-        A table of a tiered tree holds a short range of each of many partitions. No file is read.
+        In a tiered tree, these ranges can be much smaller than the range of the `Damage`, because a
+        table stores only a short key range from each of many partitions. No file is read.
 
         Raises:
             ClosedError: The tree is closed.
@@ -594,7 +598,7 @@ class TreeView(Mapping, Prefixable["TreeView"]):
     __slots__ = ("_prefix", "tree")
 
     def __init__(self, tree: LSMTree, prefix: bytes) -> None:
-        """Use `LSMTree.prefixed` or `LSMTree.named`."""
+        """Not for direct use; call `LSMTree.prefixed` or `LSMTree.named` instead."""
         self.tree = tree
         self._prefix = prefix
 

@@ -43,7 +43,7 @@ SWEPT_BY_A_WRITE = 10
 SWEPT_AT_ONCE = 1_000
 
 TTL_SECONDS_MAX = 1e15
-"""The deadline must fit into 63 bits of milliseconds."""
+"""The maximum TTL, chosen so that the expiry time in milliseconds fits into 63 bits."""
 
 
 class Expiring:
@@ -152,7 +152,7 @@ class Expiring:
         return not deadline or deadline > now
 
     def _sweep_some(self, now: int, count_max: int) -> tuple[int, bool]:
-        """Remove the earliest expired entries; return their number, and whether more may be due."""
+        """Remove the oldest expired entries; return their count and whether more may remain."""
         with self._lock:
             self._due = math.inf  # concurrent writes may lower it again
         removed, following = 0, float(now)

@@ -41,11 +41,11 @@ if TYPE_CHECKING:
     from streambus_storage._value_log import LogPart
 
 SLICE_KEYS = 1024
-"""Keys merged and sorted at once: well under a millisecond."""
+"""Number of keys merged and sorted per step, which takes well under a millisecond."""
 
 
 class CompactionFilterError(StorageError):
-    """The compaction filter raised, or returned no verdict. The inputs were kept."""
+    """The compaction filter raised or did not return a `FilterVerdict`. Input tables are kept."""
 
 
 def write_memtable(
@@ -56,15 +56,15 @@ def write_memtable(
     deleted: tuple[Range, ...] = (),
     part: LogPart | None = None,
 ) -> None:
-    """Hand a frozen memtable to a builder: the newest version of each key, deletes included.
+    """Pass the newest version of each memtable key, including tombstones, to a table builder.
 
     Args:
         memtable: The memtable to write. Older snapshots keep reading the memtable.
         moment: A snapshot of the key order, taken after the memtable was frozen.
-        builder: Gets the entries.
+        builder: The table builder that receives the entries.
         tick: Called between slices.
-        deleted: The ranges that were durably deleted since; their keys are left out.
-        part: The memtable's segment, if values stay in it.
+        deleted: Key ranges that newer, durable range deletes cover; their keys are left out.
+        part: The memtable's WAL segment, if large values remain there instead of being copied.
 
     Raises:
         OSError: Writing failed.
@@ -103,7 +103,7 @@ def single_table(
 
 
 class Merging:
-    """Runs one merge.
+    """Merges the input tables of one compaction.
 
     Attributes:
         filtered: Entries that the compaction filter removed.
@@ -130,7 +130,10 @@ class Merging:
                 builder.add(*kept)
 
     def _inputs(self) -> list[Source]:
-        """Return the inputs as sources, newest first; disjoint tables of a level form one."""
+        """Return the input tables as merge sources, newest first.
+
+        The disjoint tables of one level are combined into a single source.
+        """
         chains: list[list[TableMeta]] = []
         level_of_last = 0
         for level, table in self._plan.inputs:
@@ -184,7 +187,9 @@ def apply_filter(decide: CompactionFilter, keys: list[bytes], values: list[Any])
         elif verdict is FilterVerdict.REMOVE:
             kept.append(None)
         else:
-            raise CompactionFilterError(f"the compaction filter returned {verdict!r}")
+            raise CompactionFilterError(
+                f"the compaction filter returned {verdict!r} instead of a FilterVerdict"
+            )
     return kept
 
 
@@ -200,7 +205,8 @@ class FlushJob:
         first_sequence: The memtable's first sequence number.
         last_sequence: The memtable's last sequence number.
         deleted: See `write_memtable`.
-        is_plain: The entries are small, and no range delete concerns them: see `PackedRuns`.
+        is_plain: Whether the entries are small and unaffected by range deletes, so that
+            `PackedRuns` can sort them.
     """
 
     directory: str
@@ -248,7 +254,7 @@ class FlushJob:
                 last = item.last_sequence
                 tick(0)
         if last != self.last_sequence:
-            reason = f"its last write is {last}, not {self.last_sequence}"
+            reason = f"the WAL segment ends at sequence {last}, expected {self.last_sequence}"
             raise CorruptionError(path, self.length, reason)
 
     @property

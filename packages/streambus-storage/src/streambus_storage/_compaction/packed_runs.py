@@ -26,14 +26,14 @@ if TYPE_CHECKING:
     from streambus_storage._merge import Slice
 
 CHUNK_KEYS = 64
-"""Entries that are packed together. The merge has about one decoded chunk of each run."""
+"""Number of entries per encoded chunk. The merge keeps about one chunk of each run decoded."""
 
 SLICE_CHUNKS = 16
 """Approximate size of a merged slice, in chunks."""
 
 
 class _Run:
-    """Sorted entries: the first ones decoded, the others in packed chunks."""
+    """A sorted run whose leading entries are decoded, while the rest remain in encoded chunks."""
 
     __slots__ = ("_chunks", "_keys", "_values")
 

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 DEEPEST = LEVELS - 1
 
 WASTED = "a log segment is wasted"
-"""The reason given to value log garbage collection, which frees more space than it uses."""
+"""The `Merge.reason` of a value log garbage collection, which frees more space than it uses."""
 
 USED_SHARE = 0.45
 """A value log segment is rewritten when its live fraction falls below this value.
@@ -91,7 +91,8 @@ class Targets(NamedTuple):
 
     Attributes:
         base: The level that level 0 is merged into.
-        bytes: Target size by level; 0 for those above the base; the deepest has none (-1).
+        bytes: The target size of each level. Levels above the base level have 0, and the deepest
+            level has -1, meaning unlimited.
     """
 
     base: int
@@ -251,8 +252,8 @@ def closure(
 def whole_range(version: Version, start: bytes, stop: bytes, *, force: bool) -> Merge | None:
     """Return a plan that compacts [start, stop) into one level.
 
-    None if it is in one level already, without deletes or holes. ``force`` merges anyway, so that a
-    compaction filter sees the entries.
+    Return None if the range is already in one level and has no point or range tombstones. ``force``
+    merges anyway, so that a compaction filter sees the entries.
     """
     inputs = closure(version, start, stop, range(LEVELS))
     if not inputs:

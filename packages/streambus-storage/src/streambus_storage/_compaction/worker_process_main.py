@@ -29,7 +29,7 @@ _HEAD = struct.Struct("<4sI")
 _MAGIC = b"SBW1"
 
 NICENESS = 5
-"""If cores are scarce, the tree's process has priority; the helper gets a third as much CPU."""
+"""The helper process's nice value. Under contention it gets a third of its parent's CPU share."""
 
 SLICE_SECONDS = 0.000_5
 """How often the helper yields the CPU to other processes.
@@ -42,7 +42,7 @@ that shares the helper's core would wait that long.
 class YieldingScheduler(ThreadScheduler):
     """A scheduler whose short pauses yield the CPU, and return immediately if it is not contended.
 
-    Its clock is processor time: a helper that was kept from running has nothing to yield.
+    The clock measures CPU time, so time spent descheduled does not count towards the next yield.
     """
 
     def now(self) -> float:
@@ -69,7 +69,7 @@ def send(fd: int, data: bytes) -> None:
 
 
 def receive(fd: int) -> bytes:
-    """Read one message, and leave it pickled.
+    """Read one message from a pipe and return its bytes without unpickling them.
 
     Raises:
         EOFError: The peer closed the pipe, or the bytes are not a message, such as a stray print.

@@ -25,10 +25,10 @@ if TYPE_CHECKING:
     from streambus_storage._read.view import TreeState
 
 BYTES_PER_SECOND_MAX = 64 << 20
-"""The limit at `level0_slow`: about one writer's top speed, so throttling starts smoothly."""
+"""The write rate limit at `level0_slow`. It is near one writer's top speed, for a smooth onset."""
 
 HALVINGS = 10
-"""The limit falls to 1/1024 of the maximum, or 64 KiB/s, at `level0_stop`."""
+"""How often the write rate limit halves from `level0_slow` to `level0_stop` (down to 64 KiB/s)."""
 
 SLEEP_SECONDS_MIN = 0.001
 """The minimum sleep; each sleep overshoots by about 60 µs."""
@@ -96,7 +96,10 @@ def measure(state: TreeState | None, options: Options, *, prepared: bool) -> Pac
 
 
 def _backlog(version: Version, options: Options) -> int:
-    """Return the overlap depth of level 0 or its tiered equivalent; exact from `level0_slow` on."""
+    """Return the overlap depth of level 0, or its equivalent for a tiered tree.
+
+    The result may be approximate while it is below `Options.level0_slow`.
+    """
     if options.compaction_style == TIERED:
         return backlog(version, options)
     return depth(version.levels[0])[0] if len(version.levels[0]) >= options.level0_slow else 0
@@ -116,6 +119,6 @@ class WriteThrottle:
         return min(left, WAIT_SECONDS_MAX) if left >= SLEEP_SECONDS_MIN else 0.0
 
     def add(self, size: int, pace: Pace, now: float) -> None:
-        """Note that a write of ``size`` bytes is admitted ``now``."""
+        """Charge a write of ``size`` bytes, admitted at time ``now``, against the rate limit."""
         seconds = (size + WRITE_BYTES) / pace.bytes_per_second
         self._paid = min(max(self._paid, now) + seconds, now + WAIT_SECONDS_MAX)

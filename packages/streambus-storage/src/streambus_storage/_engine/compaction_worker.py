@@ -56,7 +56,7 @@ class Compactor:
         self._helper.stop()
 
     def abandon_in_child(self) -> None:  # pragma: no cover - in a forked child: not measured
-        """Forget the parent's helper in a forked child."""
+        """In a forked child, close the inherited pipes to the parent's helper process."""
         self._helper.abandon()
 
     def compact(self, start: bytes, stop: bytes) -> None:
@@ -77,7 +77,7 @@ class Compactor:
             store.check_writable()
 
     def purge(self) -> None:
-        """Make all garbage in the tables of a tiered tree due now."""
+        """Schedule an immediate rewrite of tiered tables with deleted or overwritten entries."""
         if self._tiered is not None:
             self._tiered.is_purge_requested = True
             self.worker.wake()
@@ -225,13 +225,13 @@ def _guarded() -> Iterator[None]:
 
 
 def _drop(plan: Drop, version: Version) -> VersionEdit:
-    """Return the edit of a drop; a flush may have dropped some of the tables meanwhile."""
+    """Return the manifest edit that drops the plan's tables, skipping any already dropped."""
     there = {table.number for _, table in version.tables()}
     return VersionEdit(removed=[t.number for t in plan.tables if t.number in there])
 
 
 def _move(plan: Move, version: Version) -> VersionEdit:
-    """Return the edit of a move; a flush may have dropped some of the tables meanwhile."""
+    """Return the manifest edit that moves the plan's tables, skipping any that a flush dropped."""
     there = {table.number for _, table in version.tables()}
     tables = [table for table in plan.tables if table.number in there]
     return VersionEdit(

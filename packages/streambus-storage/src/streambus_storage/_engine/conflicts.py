@@ -19,10 +19,13 @@ if TYPE_CHECKING:
     from streambus_storage._memtable.range_tombstones import Range
 
 FLUSHED_MAX = 4
-"""The most memtables kept for transactions. A transaction that outlasts them must retry."""
+"""Maximum number of flushed memtables retained for conflict detection.
+
+A transaction that stays open across more flushes than this must be retried.
+"""
 
 FIRST_KEYS = 16
-"""Size of the first slice of a range check; most transactions scan only a few keys."""
+"""Number of keys first fetched when checking a range for conflicts; most scans are short."""
 
 
 class History:
@@ -38,7 +41,10 @@ class History:
         self._forgotten = -1  # writes up to this sequence number are no longer tracked
 
     def begin(self, sequence: int) -> Release:
-        """Track all writes from now on, until the result is released or dropped."""
+        """Register a transaction that starts at ``sequence``, so that later writes are tracked.
+
+        Tracking ends when the returned handle is released or garbage-collected.
+        """
         self._forget_ended()
         self._begun.append(sequence)
         ended = self._ended
@@ -59,7 +65,10 @@ class History:
             self._begun.remove(self._ended.popleft())
 
     def forget(self, sequence: int) -> None:
-        """Record a bulk load, which bypasses the memtables."""
+        """Record that writes up to ``sequence`` can no longer be checked for conflicts.
+
+        Called after a bulk load, which bypasses the memtables.
+        """
         self._forgotten = sequence
 
     def check(

@@ -37,7 +37,10 @@ KEPT_SHARE = 0.5
 """A WAL segment becomes a value log if values fill this fraction of it; the rest is wasted."""
 
 SMALL_ENTRY_BYTES = 512
-"""Entries up to this mean size in the log are sorted faster in packed runs, which copy them."""
+"""A flush sorts with `PackedRuns` if the mean entry size in the WAL is at most this value.
+
+`PackedRuns` copies the entries, so it is faster only for small entries.
+"""
 
 RETRY_SECONDS = 0.5
 """The pause before a flush is retried after a transient failure, such as a full disk."""
@@ -64,7 +67,8 @@ class Flusher:
     def expect(self, memtable: MemTable) -> None:
         """Start the helper early, once per memtable, while large batches are filling it.
 
-        A short log is not flushed when the tree is closed, so its helper might never get a job.
+        Does nothing while the WAL is short: closing the tree would not flush the memtable, so the
+        helper process might never be needed.
         """
         if (
             memtable.segment != self._announced
@@ -80,7 +84,7 @@ class Flusher:
         self._helper.stop()
 
     def abandon_in_child(self) -> None:  # pragma: no cover - in a forked child: not measured
-        """Forget the parent's helper in a forked child."""
+        """In a forked child, close the inherited pipes to the parent's helper process."""
         self._helper.abandon()
 
     def _step(self) -> bool:
@@ -279,7 +283,7 @@ class Flusher:
         )
 
     def _edit(self, version: Version, memtable: MemTable, tables: list[TableMeta]) -> VersionEdit:
-        """Return the edit that installs a flush; under the manifest lock."""
+        """Return the manifest edit that adds the flushed tables. Requires the manifest lock."""
         compacting = self._store.compacting
         busy = (compacting.lower, compacting.upper) if compacting is not None else None
         edit = VersionEdit(

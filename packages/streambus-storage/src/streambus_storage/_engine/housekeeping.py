@@ -31,7 +31,10 @@ RETRY_SECONDS = 0.5
 """The pause before a retry after a transient failure, such as a full disk."""
 
 SWEEP_SECONDS = 1.0
-"""How long range deletes are collected before a sweep, which costs two syncs."""
+"""Delay between a range delete and dropping the tables that it covers.
+
+The delay lets several range deletes share one sweep, which costs two syncs.
+"""
 
 
 class Housekeeper:
@@ -50,11 +53,11 @@ class Housekeeper:
         self.worker = store.scheduler.worker("streambus-storage-housekeeping", self._step)
 
     def wake(self) -> None:
-        """Ask for a new segment, if one is needed."""
+        """Wake the worker so that it prepares the next WAL segment, if necessary."""
         self.worker.wake()
 
     def sweep_soon(self) -> None:
-        """Schedule a sweep after a range delete; immediately if the disk was full."""
+        """Schedule dropping the tables under a range delete, immediately if the disk was full."""
         self.worker.wake(0.0 if self._store.reserve.spent else SWEEP_SECONDS)
 
     def stop(self) -> None:
@@ -99,7 +102,7 @@ class Housekeeper:
                 store.prepared = store.create_segment()
 
     def _flush_within(self, seconds: float) -> None:
-        """Set the active memtable's deadline, unless it has an earlier one."""
+        """Schedule a flush of the active memtable in ``seconds``, unless a flush is due sooner."""
         segment, due = self._store.present().active.segment, self._store.scheduler.now() + seconds
         if segment != self._deadline[0] or due < self._deadline[1]:
             self._deadline = segment, due

@@ -58,7 +58,7 @@ class Opened(NamedTuple):
     Attributes:
         store: Its state.
         report: The recovery's findings.
-        lock: Held until the tree is closed; None: read-only.
+        lock: The directory lock, held until the tree is closed; None for a read-only tree.
         secondary: Follows another process's writes; None if the tree is open for writing.
     """
 
@@ -126,10 +126,14 @@ def _check_fresh(fs: FileSystem, path: str, listing: Listing, *, create: bool) -
         reason = f"it holds other files, such as {listing.foreign[0]!r}"
         raise NotATreeError(path, reason, has_other_files=True)
     if listing.tables:
-        raise CorruptionError(path, 0, "there are tables, but no CURRENT")
+        raise CorruptionError(
+            path, 0, "the directory has tables, but no CURRENT file to name the manifest"
+        )
     for number in listing.segments:
         if _has_records(fs, path, number):
-            raise CorruptionError(path, 0, "there are log records, but no CURRENT")
+            raise CorruptionError(
+                path, 0, "the directory has log records, but no CURRENT file to name the manifest"
+            )
     if not create:
         raise NotATreeError(path, "there is no CURRENT file")
 
@@ -200,7 +204,10 @@ def _open_locked(
 def _check_unknown_segments(
     fs: FileSystem, path: str, listing: Listing, state: ManifestState
 ) -> None:
-    """Check that segments unknown to the manifest are empty; records there mean lost edits."""
+    """Check that WAL segments not listed in the manifest are empty.
+
+    Records in such a segment indicate that the manifest has lost edits.
+    """
     for number in listing.segments:
         if number >= state.next_segment and _has_records(fs, path, number):
             raise CorruptionError(

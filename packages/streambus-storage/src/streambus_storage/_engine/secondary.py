@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 Result = TypeVar("Result")
 
 ATTEMPT_SECONDS_MAX = 10.0
-"""How long to retry; a busy writer can invalidate several attempts in a row."""
+"""How long a read-only tree retries loading files that the writer keeps changing."""
 
 PAUSE_SECONDS = 0.001
 
@@ -69,7 +69,7 @@ class Tail:
 
     Attributes:
         seed: The seed of its records' checksums, which distinguishes segments with the same number.
-        memtable: Holds its writes.
+        memtable: The writes replayed from the segment so far.
         place: Where the next record begins, and its sequence number; None before the first read.
             Both change atomically, so an interrupted reader can resume.
     """
@@ -216,7 +216,7 @@ class Secondary:
                 self._replay_tail(files, segment, tails[segment.number])
 
     def _show(self, store: Store, tables: Tables, sequence: int) -> None:
-        """Publish the tails' memtables and these tables to readers."""
+        """Make the replayed memtables and the given tables visible to readers."""
         memtables = [tail.memtable for _, tail in sorted(self._tails.items(), reverse=True)]
         with store.write_lock:
             active = memtables[0] if memtables else store.present().active
@@ -243,7 +243,7 @@ class Secondary:
 
 
 def _new_tail(files: LogFiles, segment: Segment, store: Store) -> Tail:
-    """Return a tail positioned at the start of a segment."""
+    """Return a `Tail` for replaying a WAL segment from its start."""
     header = files.read(segment, 0, WAL_HEADER_BYTES)
     seed = check_wal_header(header, segment.number, files.path(segment))
     return Tail(seed, store.new_memtable(segment.number, 0), None)

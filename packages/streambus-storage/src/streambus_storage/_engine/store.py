@@ -105,7 +105,7 @@ class Compacting:
     Attributes:
         lower: Smallest key of its inputs.
         upper: End of their range.
-        inputs: Their numbers.
+        inputs: The file numbers of the input tables.
     """
 
     lower: bytes
@@ -200,7 +200,7 @@ class Store:
         return kept
 
     def new_memtable(self, segment: int, first_sequence: int) -> MemTable:
-        """Return an empty memtable whose entries will be freed in slices."""
+        """Return an empty memtable whose memory will be freed incrementally in the background."""
         memtable = MemTable(segment, first_sequence)
         memtable.deferred_free = self.deferred_free
         return memtable
@@ -273,7 +273,7 @@ class Store:
         return view, self._release(sequence)
 
     def retain(self, sequence: int) -> Release:
-        """Pin the versions of a live snapshot's ``sequence``, independently of that snapshot."""
+        """Keep the data visible at ``sequence`` readable even after its open snapshot is closed."""
         with self.write_lock:
             self.forget_released()
             insort(self.snapshots, sequence)
@@ -299,7 +299,10 @@ class Store:
             return self.last_sequence, writers
 
     def _mark(self, durable: int) -> None:
-        """Append a durability mark to the log, unless a later write does. Needs the sync lock."""
+        """Append a WAL record that stores the durable sequence number. Requires the sync lock.
+
+        Skipped if newer writes exist, because every WAL record carries that number.
+        """
         with self.write_lock:
             # The next write carries the mark for free; without it, damage to the last record could
             # not be told from a torn tail.

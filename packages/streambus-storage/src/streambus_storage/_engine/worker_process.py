@@ -206,7 +206,7 @@ class Helper:
         self._give_up(f"it failed to start or died: {error!r}")
 
     def _give_up(self, reason: str) -> None:
-        """Stop using the helper: this failure would repeat."""
+        """Permanently disable the helper process after a failure that would recur."""
         self._unable = True
         self.stop()
         logger.info("no helper process, %s", reason)

@@ -51,13 +51,16 @@ PARTS_BYTES = 8192
 """Values of at least this length use a vectored write, which avoids copying them."""
 
 FREEING_BYTES_MAX = 16_384
-"""A batch with range deletes and at most this many other bytes counts as freeing space.
+"""Maximum size of the other operations in a range delete batch that counts as freeing space.
 
-Such a batch may use the reserve.
+On a full disk, such a batch may use the reserved disk space.
 """
 
 BULK_OPERATIONS = 256
-"""Batches this large fill a memtable faster than a helper process can start."""
+"""Batches with at least this many operations start the flush helper process early.
+
+Such batches fill a memtable faster than the process can start.
+"""
 
 FINISH_ATTEMPTS = 3
 """Maximum number of attempts to complete an interrupted write."""
@@ -85,7 +88,7 @@ class Writer:
         self._parts_bytes = min(PARTS_BYTES, self._placed_bytes)
 
     def _admit(self) -> None:
-        """Recheck admission if `Store.gate` is set once the write lock is held.
+        """Recheck that the tree accepts writes. Called under the write lock if `Store.gate` is set.
 
         Raises:
             ClosedError, ReadOnlyError, TreeFailedError: The tree does not accept writes.
@@ -257,7 +260,10 @@ class Writer:
     # -- rotation --------------------------------------------------------------------------
 
     def _rotate_if_full(self) -> None:
-        """Rotate if the next segment is ready; otherwise the memtable grows to twice its size."""
+        """Switch from a full memtable to a new one, if the next WAL segment is ready.
+
+        Until that segment is ready, the memtable may grow to twice its size limit.
+        """
         store = self._store
         if store.prepared is None:
             self._housekeeper.wake()
@@ -292,7 +298,7 @@ class Writer:
         return newest
 
     def _freeze(self, *, force: bool, create: bool) -> tuple[MemTable | None, bool]:
-        """Do the rotation; return the newest frozen memtable, and whether it is a new one."""
+        """Rotate the memtable; return the newest frozen one and whether this call froze it."""
         store = self._store
         with store.rotate_lock:  # this lock guards `closing`
             if store.closing:
@@ -368,7 +374,7 @@ class Writer:
         store.check_writable()
 
     def _refuse_to_wait(self) -> None:
-        """Raise `WriteStallError` if no write may wait, not even for a bulk load."""
+        """Raise `WriteStallError` rather than wait for a bulk load if `stall_seconds_max` is 0."""
         if not self._store.options.stall_seconds_max:
             raise WriteStallError(0.0, "a bulk load is being installed")
 
@@ -407,7 +413,10 @@ class Writer:
         store.counters.slowdown_seconds += store.scheduler.now() - begin
 
     def _stall(self, frees: bool) -> None:
-        """Wait until the pressure falls, at most `stall_seconds_max`. Raises as `_pass_gate`."""
+        """Block until the write stall ends, for at most `stall_seconds_max`.
+
+        Raises the same errors as `_pass_gate`.
+        """
         store = self._store
         self._check_room(frees)
         begin = store.scheduler.now()

@@ -34,7 +34,7 @@ class DeferredFree:
             self._left.append(container)
 
     def clear(self, tick: Callable[[int], None]) -> None:
-        """Free everything, in slices with a ``tick`` after each.
+        """Free all queued containers in small steps, calling ``tick`` after each step.
 
         If a tick raises, the exception propagates and the rest is not freed yet.
         """

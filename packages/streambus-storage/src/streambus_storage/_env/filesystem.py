@@ -39,7 +39,7 @@ _PARTS_MAX = 512
 """Buffers per pwritev; IOV_MAX is 1024 on Linux, 16 is the least that POSIX promises."""
 
 _PREFETCH_BYTES = 128 * 1024
-"""Linux's minimum default readahead; larger requests may be truncated."""
+"""Bytes per prefetch request: Linux's minimum default readahead. Larger ones may be truncated."""
 
 
 class AppendFile(Protocol):
@@ -50,7 +50,10 @@ class AppendFile(Protocol):
     """Bytes appended so far, including the file's length when it was opened."""
 
     def append(self, data: Buffer) -> None:
-        """Write all of ``data`` at `size`, and advance `size`; on `OSError` neither happened."""
+        """Write all of ``data`` at offset `size`, then advance `size`.
+
+        After an `OSError`, the data does not count as appended and `size` is unchanged.
+        """
 
     def append_parts(self, parts: Sequence[Buffer]) -> None:
         """Write all ``parts``, one after the other, as if they were one buffer."""
@@ -63,7 +66,7 @@ class AppendFile(Protocol):
         """
 
     def sync(self) -> None:
-        """Make everything appended so far durable. A failure is final for the file."""
+        """Make everything appended so far durable. A failed sync must not be retried."""
 
     def close(self) -> None:
         """Close the file. Does not sync. Closing twice does nothing."""

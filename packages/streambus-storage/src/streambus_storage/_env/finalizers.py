@@ -47,7 +47,7 @@ class OpenTree(Protocol):
         """Close the tree."""
 
     def abandon_in_child(self) -> None:
-        """Close every handle of a forked child, quietly."""
+        """In a forked child, close the inherited file handles without writing anything."""
 
 
 _open: set[weakref.ref[OpenTree]] = set()  # not a WeakSet: another thread may add during iteration
@@ -55,12 +55,12 @@ _dropped: set[OpenTree] = set()  # unreferenced trees that are being closed
 
 
 def watch(tree: OpenTree) -> None:
-    """Remember a tree that was opened."""
+    """Register an open tree for clean-up at exit and after a fork."""
     _open.add(weakref.ref(tree, _open.discard))
 
 
 def forget(tree: OpenTree) -> None:
-    """Forget a tree that was closed."""
+    """Unregister a closed tree from clean-up at exit and after a fork."""
     _open.discard(weakref.ref(tree))
     _dropped.discard(tree)
 
@@ -81,7 +81,7 @@ def drop(tree: OpenTree) -> None:
 
 
 def await_dropped(directory: str) -> None:
-    """Wait until no dropped tree is being closed in this directory."""
+    """Wait until any garbage-collected tree in this directory has finished closing."""
     for tree in list(_dropped):
         if tree.directory == directory:
             _close(tree)
@@ -89,7 +89,7 @@ def await_dropped(directory: str) -> None:
 
 
 def collect_dropped(directory: str) -> bool:
-    """Look for a dropped tree in reference cycles; return whether there may be one.
+    """Garbage-collect an unreferenced, unclosed tree; return whether one may exist.
 
     A tree held only by a cycle, such as a traceback, is not finalized until the garbage collector
     runs.

@@ -20,7 +20,7 @@ sync, which a second call must not hide."""
 
 
 def fsync(descriptor: int, *, data_only: bool = False) -> None:
-    """Sync a file or a directory; ``data_only`` may skip the times, but not the length.
+    """Sync a file or directory. ``data_only`` may skip timestamps, but never the file length.
 
     Raises:
         OSError: The sync failed.

@@ -23,7 +23,7 @@ class Cancelled(Exception):  # noqa: N818 - not an error: the tree is closing
 
 
 class Pacer:
-    """Counts time and bytes of one piece of background work.
+    """Throttles one background job by tracking its running time and the bytes it processes.
 
     Attributes:
         cancelled: Returns True if the work was cancelled.
@@ -37,7 +37,7 @@ class Pacer:
         cancelled: Callable[[], bool],
         urgent: Callable[[], bool],
     ) -> None:
-        """Begin a slice.
+        """Create a pacer and start its first time slice.
 
         Args:
             scheduler: Provides the clock and sleeping.
@@ -55,7 +55,7 @@ class Pacer:
         self._debt_seconds = 0.0
 
     def tick(self, done_bytes: int = 0) -> None:
-        """Account for ``done_bytes`` and let others run if the slice is over.
+        """Count ``done_bytes``, and yield to other threads if the time slice has elapsed.
 
         Raises:
             Cancelled: The work was cancelled.

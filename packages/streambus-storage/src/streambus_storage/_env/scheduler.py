@@ -48,7 +48,7 @@ class Scheduler(Protocol):
     """Creates background workers, and provides waiting and a clock."""
 
     def worker(self, name: str, step: Step) -> Worker:
-        """Register an activity. It sleeps until its first `Worker.wake`."""
+        """Register a background worker, which is idle until its first `Worker.wake`."""
 
     def now(self) -> float:
         """Return a monotonic time in seconds. Used for slices, throttling and statistics."""
@@ -156,7 +156,7 @@ class ThreadWorker:
                 self._work()
 
     def _work(self) -> None:
-        """Run one step, and ask for the next if there is more."""
+        """Run one step, and schedule another if the step reports more work."""
         try:
             more = self._step()
         except Exception:
@@ -186,7 +186,7 @@ class ThreadScheduler:
         time.sleep(seconds)
 
     def wait(self, condition: Callable[[], bool], timeout_seconds: float | None = None) -> bool:
-        """See `Scheduler.wait`. Without a common lock: a signal handler may raise anywhere."""
+        """See `Scheduler.wait`. Uses no shared lock, as a signal handler may raise at any point."""
         deadline = None if timeout_seconds is None else time.monotonic() + timeout_seconds
         wakeup = threading.Lock()
         wakeup.acquire()

@@ -19,7 +19,10 @@ if TYPE_CHECKING:
     from streambus_storage._env.filesystem import AppendFile, Buffer
 
 STEP_BYTES = 1 << 20
-"""Writeback covers only complete steps, because appending to a page under writeback may block."""
+"""Writeback is started in whole chunks of this size.
+
+The incomplete last chunk is excluded, because appending to a page under writeback may block.
+"""
 
 _START_WRITING = 2
 """SYNC_FILE_RANGE_WRITE of fcntl.h."""
@@ -52,7 +55,7 @@ class _EagerFile(RealAppendFile):
 
 
 class EagerFileSystem(RealFileSystem):
-    """The real file system, for the tables of a helper process."""
+    """A real file system that starts writeback early. Helper processes use it to write tables."""
 
     __slots__ = ()
 

@@ -80,7 +80,10 @@ def write_checkpoint(tree: Flushable, store: Store, directory: str) -> None:
 
 
 def _is_unfinished_checkpoint(names: list[str]) -> bool:
-    """Report whether a crash may have left these files. A tree that was opened has a LOCK."""
+    """Report whether these files could be the remains of an interrupted checkpoint.
+
+    A LOCK file rules that out, because it shows that the directory was opened as a tree.
+    """
     listing = sort_names([name for name in names if name != CURRENT + TEMPORARY])
     return not (LOCK in names or listing.foreign or listing.temporary)
 
@@ -111,7 +114,7 @@ def _link_or_copy(fs: FileSystem, source: str, target: str) -> None:
 
 
 def _remove(fs: FileSystem, directory: str) -> None:
-    """Remove a flat directory."""
+    """Remove a directory that contains only files, together with those files."""
     for name in fs.list_directory(directory):
         fs.unlink(os.path.join(directory, name))
     fs.remove_directory(directory)

@@ -32,7 +32,7 @@ _CHECKSUM_BYTES = 8
 
 
 class _Format(NamedTuple):
-    """The fixed part of a kind of file.
+    """The layout of the fixed-size header or footer of one file type.
 
     A header is magic, version, other fields, checksum. A footer has them in reverse order.
     """

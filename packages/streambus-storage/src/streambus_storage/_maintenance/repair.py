@@ -237,7 +237,7 @@ class _Repair:
         return replace(meta, lower=lower, upper=upper, log=self._log_part(table))
 
     def _log_part(self, table: Table) -> LogPart | None:
-        """Find a table's values in the log, from the references in its blocks."""
+        """Reconstruct a table's value log metadata from the value references in its blocks."""
         found: dict[int, int] = {}
         for number in range(len(table.index().offsets)):
             with contextlib.suppress(CorruptionError):  # `_salvage` reports the damage
@@ -378,7 +378,7 @@ class _Repair:
         remove_orphans(self._fs, self._directory, listing, fresh, manifest.number, RecoveryReport())
 
     def _keep(self, path: str) -> None:
-        """Note a corrupt file. It is set aside only after every file has been read."""
+        """Record a corrupt file, to be preserved as ``.damaged`` once all files have been read."""
         self._damaged[path] = None
 
     def _set_aside(self, path: str) -> None:
@@ -412,4 +412,4 @@ def _raise_unless_damage(error: CorruptionError | StorageIOError) -> None:
 
 
 def _no_tick(size: int) -> None:
-    """Do not pause: nothing else runs during a repair."""
+    """A pacing callback that does nothing, because no other work runs during a repair."""

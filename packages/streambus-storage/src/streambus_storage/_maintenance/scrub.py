@@ -107,12 +107,15 @@ def _joined(adjacent: list[Damage]) -> Damage:
 
 
 def _live(table: Table, hidden: list[Range], start: bytes, stop: bytes) -> list[Range]:
-    """Return the table's extents within [start, stop), except those that are wholly hidden."""
+    """Return the table's occupied key ranges in [start, stop), unless ``hidden`` covers them."""
     return [part for part in table.meta.occupied.clip(start, stop) if not covers(hidden, *part)]
 
 
 def _steps(store: Store, table: Table) -> Iterator[Scrubbed]:
-    """Read a table in key order. An intact step separates non-adjacent corrupt regions."""
+    """Verify a table in key order, yielding the result of each read.
+
+    A result without damage is always yielded between two non-adjacent corrupt regions.
+    """
     lower, upper = table.meta.lower, table.meta.upper
     try:
         size_bytes = table.check_frame()

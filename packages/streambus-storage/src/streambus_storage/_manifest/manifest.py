@@ -156,7 +156,7 @@ def read_whole(file_system: FileSystem, path: str, bytes_max: int = FILE_BYTES_M
         with translate(path, "read"):
             size = file.size()
             if size > bytes_max:
-                raise CorruptionError(path, bytes_max, f"{size} bytes long: too long")
+                raise CorruptionError(path, bytes_max, f"the file is too long: {size} bytes")
             return file.read(0, size)
     finally:
         file.close()
@@ -166,7 +166,7 @@ class ManifestReader:
     """Tails the current manifest of a directory, applying each edit once.
 
     Attributes:
-        place: Number of the manifest, and where the edits that were read end in it.
+        place: The manifest's file number, and the offset up to which it has been read.
     """
 
     def __init__(self, file_system: FileSystem, directory: str) -> None:
@@ -176,7 +176,7 @@ class ManifestReader:
         self.place = 0, 0
 
     def read(self) -> ManifestState:
-        """Return the current state: the next call may change it.
+        """Apply new manifest edits and return the state, which the next call may mutate.
 
         Raises:
             CorruptionError: CURRENT or the manifest are corrupt, or the manifest is missing.

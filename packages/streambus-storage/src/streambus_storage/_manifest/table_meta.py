@@ -23,7 +23,7 @@ class TableMeta:
         lower: Its first key.
         upper: The end of its range, exclusive.
         clean: Range deletes up to this sequence number are already applied in it.
-        log: Its values that stayed in the log; None if there are none.
+        log: Describes the table's values that are stored in the value log; None if there are none.
         extents: The ranges that hold its keys; None unless tiered compaction has recorded them.
     """
 
@@ -39,14 +39,14 @@ class TableMeta:
 
     @property
     def occupied(self) -> Extents:
-        """The table's extents, or its whole range if they are unknown."""
+        """The key ranges that contain the table's keys, or its full range if none are recorded."""
         if self.extents is None:
             return Extents.of([(self.lower, self.upper, self.weight)])
         return self.extents
 
     @property
     def data_bytes(self) -> int:
-        """The bytes of its keys and values; the file's weight if they are unknown."""
+        """The total size of the table's keys and values, or `weight` if that size is unknown."""
         return self.weight if self.extents is None else self.extents.totals[-1]
 
     @property

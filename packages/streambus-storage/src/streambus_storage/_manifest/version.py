@@ -56,7 +56,7 @@ class Version:
     """The set of tables and range deletes that make up the tree at one time.
 
     Attributes:
-        levels: The tables of each level, in the order that the rules give.
+        levels: The tables of each level, newest first in level 0 and in key order in deeper levels.
         holes: Range deletes that still hide something.
         sequence: Everything up to this sequence number is in the tables.
         sublevels: The index of the tables' extents; None if no table has extents.
@@ -86,7 +86,7 @@ class Version:
         return {table.log.segment for _, table in self.tables() if table.log is not None}
 
     def overlapping(self, level: int, start: bytes, stop: bytes) -> list[TableMeta]:
-        """Return the tables of a level that share a key with [start, stop), in its order."""
+        """Return the tables of a level that overlap [start, stop), in the level's order."""
         tables = self.levels[level]
         if level == 0:
             return [table for table in tables if table.overlaps(start, stop)]

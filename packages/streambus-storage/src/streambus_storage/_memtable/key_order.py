@@ -28,10 +28,10 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 RUN_KEYS = 4096
-"""Keys sorted at once: about two thirds of a millisecond."""
+"""Number of new keys that are sorted into one run, which takes about 0.7 ms."""
 
 LATE_KEYS_MAX = 512
-"""Maximum number of sorted keys outside runs; copying this many takes half a microsecond."""
+"""Maximum number of sorted keys not yet added to a run. Copying this many takes 0.5 µs."""
 
 SPAN_KEYS = 2048
 """The initial number of keys per span; merging them takes 0.2 to 0.5 ms.
@@ -40,10 +40,10 @@ Shorter pieces of runs would cost more for each key: `list.sort` merges none bel
 """
 
 SPAN_GROWTH = 4
-"""A span that has grown by this factor means that the bounds are out of date."""
+"""Key range (span) boundaries are recomputed when one span has grown by this factor."""
 
 SAMPLE_STEP = 64
-"""Span bounds are computed from every n-th key."""
+"""The sampling interval, in keys, for choosing the boundaries between key ranges (spans)."""
 
 INSERTED_MAX = 16
 """Up to this many new keys are inserted individually; more are sorted in bulk."""
@@ -57,11 +57,11 @@ OrderSnapshot = tuple[int, list[bytes]]
 
 
 class _Spans(NamedTuple):
-    """All keys of the runs, cut at ``bounds``.
+    """The keys of all sorted runs, divided into consecutive key ranges (spans) at ``bounds``.
 
     Attributes:
         bounds: Least possible key of each span; the first is the empty key.
-        merged: For each span its keys of the first runs, and the number of those runs.
+        merged: For each span, the keys merged so far and the number of runs they came from.
         runs: Number of runs that the bounds were drawn from.
     """
 
@@ -74,7 +74,7 @@ class KeyOrder:
     """Keeps a memtable's keys in order, merging them lazily.
 
     Attributes:
-        ordered: Number of the dict's first keys that are in order. The others are pending.
+        ordered: How many keys have been sorted, counted in insertion order. Later keys are pending.
     """
 
     __slots__ = ("_entries", "_late", "_runs", "_spans", "ordered")
@@ -198,7 +198,7 @@ class KeyOrder:
     def _within(
         self, first: int, last: int, low: bytes, high: bytes | None
     ) -> list[tuple[list[bytes], int, int]]:
-        """Return where the runs from ``first`` to before ``last`` have keys of [low, high)."""
+        """Return (run, start, stop) index ranges of keys in [low, high) in ``runs[first:last]``."""
         found: list[tuple[list[bytes], int, int]] = []
         for run in self._runs[first:last]:
             if low <= run[-1] and (high is None or run[0] < high):
@@ -222,7 +222,7 @@ def _cut(keys: list[bytes], low: bytes, high: bytes, count: int, reverse: bool) 
 
 
 def _draw(runs: list[list[bytes]]) -> _Spans:
-    """Split the keys into unmerged spans of about equal size."""
+    """Divide the key space into ranges (spans) of similar key count, without merging the runs."""
     sample = [key for run in runs for key in run[SAMPLE_STEP // 2 :: SAMPLE_STEP]]
     sample.sort()
     step = SPAN_KEYS // SAMPLE_STEP

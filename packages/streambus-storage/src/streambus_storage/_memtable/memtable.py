@@ -38,7 +38,7 @@ ENTRY_OVERHEAD_BYTES = 200
 """Python's overhead for an entry: two bytes headers (66), `NUMBER_BYTES`, dict and list slots."""
 
 NUMBER_BYTES = 88
-"""The part of that overhead that a bare value saves: the tuple (56) and its number (32)."""
+"""Memory saved by storing a value without its sequence number: a tuple (56) and an int (32)."""
 
 BARE_OVERHEAD_BYTES = ENTRY_OVERHEAD_BYTES - NUMBER_BYTES
 
@@ -49,10 +49,10 @@ Entry = tuple[Any, ...]
 """(sequence, value) or (sequence, value, older entry); a None value is a delete."""
 
 Stored = Entry | bytes
-"""An entry, or a bare value: see the module's rules."""
+"""A memtable value: an `Entry` with a sequence number, or plain bytes if no number is needed."""
 
 SPARE_KEYS = 2
-"""Each memtable gives a few keys more than its share of the requested count."""
+"""Extra keys that a scan fetches from each memtable, beyond an even share of the request."""
 
 
 class MemTable:
@@ -110,7 +110,10 @@ class MemTable:
 
     @property
     def user_bytes(self) -> int:
-        """Bytes of keys and values written, overwritten ones too (a batch counts as encoded)."""
+        """Total size of all keys and values written, including overwritten ones.
+
+        A batch is counted at its encoded size.
+        """
         operations = self.last_sequence - self.first_sequence + 1
         ranges = self._range_deletes
         return (
@@ -141,7 +144,10 @@ class MemTable:
     def put_columns(
         self, sequence: int, keys: list[bytes], values: list[bytes | None], size: int, snapshot: int
     ) -> None:
-        """Store a version for each key, consecutive sequence numbers; ``size``: encoded bytes."""
+        """Store a batch of keys and values under consecutive sequence numbers.
+
+        ``size`` is the batch's encoded size in bytes.
+        """
         entries, count = self.entries, len(keys)
         fresh: Any
         if not self.is_numbered and all(values):
@@ -172,7 +178,7 @@ class MemTable:
         self.last_sequence = max(self.last_sequence, sequence)
 
     def numbered(self, stored: Stored) -> Entry:
-        """Return a stored value or entry as an entry."""
+        """Convert a stored value to an `Entry`, adding a sequence number if it has none."""
         return (self.first_sequence, stored) if isinstance(stored, bytes) else stored
 
     def entry(self, key: bytes) -> Entry | None:
@@ -181,7 +187,7 @@ class MemTable:
         return None if stored is None else self.numbered(stored)
 
     def newest(self, key: bytes) -> tuple[bool, bytes | None]:
-        """Return (known, value) of the newest version; (True, None) indicates a tombstone.
+        """Return whether the memtable has ``key``, and its newest value (None if deleted).
 
         Lock-free: see the module's rules for the order of the two reads.
         """
@@ -198,7 +204,10 @@ class MemTable:
     def at(
         self, key: bytes, sequence: int, intervals: RangeTombstones
     ) -> tuple[bool, bytes | None]:
-        """Return (known, value) as of ``sequence``, under the range deletes of that time."""
+        """Return whether ``key`` had been written by ``sequence``, and its value at that point.
+
+        ``intervals`` are the range tombstones as of ``sequence``. A deleted key has the value None.
+        """
         entry = self.entry(key)
         while entry is not None and entry[0] > sequence:
             entry = entry[2] if len(entry) == 3 else None
@@ -306,7 +315,7 @@ def merged(
 
 
 def _as_of(views: Sequence[MemView], key: bytes, sequence: int) -> Iterator[bytes | None]:
-    """Yield the value of ``key`` at ``sequence``, if it was known then."""
+    """Yield the value of ``key`` as of ``sequence``, or nothing if no memtable had the key yet."""
     for memtable, intervals, _ in views:
         is_known, value = memtable.at(key, sequence, intervals)
         if is_known:

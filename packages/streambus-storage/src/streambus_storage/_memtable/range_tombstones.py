@@ -27,7 +27,7 @@ class RangeTombstones:
     __slots__ = ("sequences", "starts", "stops")
 
     def __init__(self, items: Iterable[tuple[bytes, bytes, int]] = ()) -> None:
-        """Take ``(start, stop, sequence)``, sorted and disjoint."""
+        """Build the map from sorted, disjoint ``(start, stop, sequence)`` tuples."""
         rows = list(items)
         self.starts = [row[0] for row in rows]
         self.stops = [row[1] for row in rows]
@@ -51,7 +51,7 @@ class RangeTombstones:
         return bisect_right(self.stops, start), bisect_left(self.starts, stop)
 
     def add(self, start: bytes, stop: bytes, sequence: int) -> RangeTombstones:
-        """Return the map with [start, stop) deleted at ``sequence``, newer than all in it."""
+        """Return a copy with [start, stop) deleted at ``sequence``, which must be the newest."""
         if start >= stop:
             return self
         changed = RangeTombstones()
@@ -86,7 +86,7 @@ class RangeTombstones:
         return RangeTombstones(sorted(rows))
 
     def above(self, sequence: int, start: bytes, stop: bytes) -> list[Range]:
-        """Return the parts of [start, stop) deleted after ``sequence``, neighbours joined."""
+        """Return the parts of [start, stop) deleted after ``sequence``, merging adjacent ranges."""
         first, last = self._touched(start, stop)
         found: list[Range] = []
         for index in range(first, last):
@@ -101,7 +101,7 @@ class RangeTombstones:
 
 
 def flatten(intervals: RangeTombstones) -> list[Range]:
-    """Return the ranges without their sequence numbers, neighbours joined."""
+    """Return the deleted ranges without their sequence numbers, merging adjacent ranges."""
     joined: list[Range] = []
     for start, stop, _ in intervals:
         if joined and joined[-1][1] == start:
@@ -126,7 +126,7 @@ def union(left: list[Range], right: list[Range]) -> list[Range]:
 
 
 def visible(start: bytes, stop: bytes, holes: list[Range]) -> list[Range]:
-    """Return the remainder of [start, stop) without the (sorted, disjoint) holes."""
+    """Return the parts of [start, stop) outside ``holes``, the sorted, disjoint deleted ranges."""
     if not holes:
         return [(start, stop)] if start < stop else []
     left: list[Range] = []
@@ -144,12 +144,12 @@ def visible(start: bytes, stop: bytes, holes: list[Range]) -> list[Range]:
 
 
 def covers(holes: list[Range], start: bytes, stop: bytes) -> bool:
-    """Return whether [start, stop) lies in one of the (sorted, disjoint) holes."""
+    """Return whether one of the sorted, disjoint ranges in ``holes`` contains [start, stop)."""
     index = bisect_right(holes, start, key=lambda hole: hole[0]) - 1
     return index >= 0 and stop <= holes[index][1]
 
 
 def inside(holes: list[Range], key: bytes) -> bool:
-    """Return whether ``key`` lies in one of the (sorted, disjoint) holes."""
+    """Return whether one of the sorted, disjoint ranges in ``holes`` contains ``key``."""
     index = bisect_right(holes, key, key=lambda hole: hole[0]) - 1
     return index >= 0 and key < holes[index][1]

@@ -40,7 +40,7 @@ class Cursor:
     )
 
     def __init__(self, capture: Capture, low: bytes, high: bytes, skip: int) -> None:
-        """Use `LSMTree.cursor`."""
+        """Not for direct use; call `LSMTree.cursor` instead."""
         self._capture = capture
         self._low = low
         self._high = high
@@ -156,7 +156,10 @@ class Cursor:
     def _enter(
         self, part: Slice | None, ahead: Iterator[Slice] | None, behind: Iterator[Slice] | None
     ) -> bool:
-        """Move to the near end of a slice, or out of the range if ``part`` is None."""
+        """Move to the first entry of ``part``, or to its last entry when moving backwards.
+
+        If ``part`` is None, move outside the cursor's range and return False.
+        """
         if part is None:
             self._leave(self._high if behind is None else self._low)
             return False

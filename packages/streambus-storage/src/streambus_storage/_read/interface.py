@@ -47,7 +47,7 @@ class Readable:
         raise NotImplementedError  # pragma: no cover - each subclass has its own
 
     def _find(self, key: bytes) -> Any:
-        """Return the value of a key: bytes, a `Pending` one, or None."""
+        """Return a key's value: bytes, `Pending` for an unread large value, or None if missing."""
         raise NotImplementedError  # pragma: no cover - each subclass has its own
 
     # -- one key -----------------------------------------------------------------------------
@@ -61,7 +61,7 @@ class Readable:
 
         Raises:
             InvalidTypeError: The key is not bytes-like.
-            InvalidArgumentError: The argument is too long.
+            InvalidArgumentError: The key is too long.
             ClosedError: The tree, snapshot or transaction was closed.
             CorruptionError: The file that holds the key or its value is corrupt.
             StorageIOError: The file cannot be read.
@@ -146,7 +146,7 @@ class Readable:
         return iter(self.keys())
 
     def items(self) -> Scan[Pair]:
-        """Iterate over all entries, as a dict does; `scan` takes a range."""
+        """Iterate over all entries, as a dict does. Use `scan` to read only a range."""
         return self.scan()
 
     def values(self) -> Iterator[bytes]:
@@ -219,7 +219,7 @@ class Readable:
     def first(self, prefix: Buffer | None = None) -> Pair | None:
         """Return the entry with the smallest key (that begins with ``prefix``), or None.
 
-        Cost: O(1) blocks, however many keys were deleted in front of it by range.
+        Cost: O(1) blocks, regardless of how many smaller keys range deletes have removed.
         """
         return self._edge(*prefixed_bounds(self._prefix, None, None, prefix), last=False)
 

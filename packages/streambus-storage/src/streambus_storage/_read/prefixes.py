@@ -29,7 +29,7 @@ class Prefixable(Generic[View]):
 
         Raises:
             InvalidTypeError: The prefix is not bytes-like.
-            InvalidArgumentError: The argument is too long.
+            InvalidArgumentError: The prefix is too long.
         """
         raise NotImplementedError  # pragma: no cover - each subclass has its own
 

@@ -31,7 +31,7 @@ Entry = TypeVar("Entry")
 
 
 class Release:
-    """Calls back once: on request, or when its last reference is dropped.
+    """Runs a callback once, when `now` is called or this object is garbage-collected.
 
     Thread-safe: only one of several concurrent callers can pop the callback.
     """
@@ -58,7 +58,7 @@ class Release:
 
 
 class Sources(Protocol):
-    """The input of a scan: a `View`, possibly with changes above it."""
+    """The input of a scan: a `View`, optionally overlaid with a transaction's changes."""
 
     def sources(self, start: bytes, stop: bytes, few: int, *, reverse: bool) -> list[Source]:
         """Return the sources that may hold keys of [start, stop), newest first.
@@ -107,7 +107,7 @@ class Scan(Generic[Entry]):
     __slots__ = ("_iterator", "_pieces", "_release")
 
     def __init__(self, capture: Capture, start: bytes, stop: bytes, shape: Shape) -> None:
-        """Use `LSMTree.scan` or `LSMTree.keys`."""
+        """Not for direct use; call `LSMTree.scan` or `LSMTree.keys` instead."""
         self._release = capture.release
         reverse, limit, with_values, _ = shape
         few = FEW_ENTRIES if limit is None else limit
@@ -143,7 +143,7 @@ class Scan(Generic[Entry]):
 
 
 class _Pieces:
-    """Turns slices into iterators of entries, and keeps ``release`` alive."""
+    """Converts a scan's slices into entry iterators, while keeping the scan's snapshot pinned."""
 
     __slots__ = ("_error", "_release", "_shape", "_slices")
 
@@ -235,7 +235,7 @@ def _bounded(
     shape: Shape,
     note: Callable[[bytes, bytes], None] | None,
 ) -> Iterator[Slice]:
-    """Yield the slices up to the limit of ``shape``, and note how far the range was read."""
+    """Yield slices until the scan's limit is reached, passing the range read so far to ``note``."""
     reverse, left, _, _ = shape
     if left == 0:
         return
@@ -263,7 +263,7 @@ def live(
     reverse: bool,
     values: bool = True,
 ) -> Iterator[Slice]:
-    """Yield slices of live entries: no deletes, and no pending values unless ``values`` is off."""
+    """Yield slices of entries without tombstones. Large values are loaded if ``values`` is True."""
     check = capture.check
     if start >= stop:
         return

@@ -64,7 +64,11 @@ def _expand(stored: bytes, codec: int, path: str, offset: int) -> bytes:
         if codec == CODEC_LZ4:
             (length,) = struct.unpack_from("<I", stored)
             if length > INFLATED_BYTES_MAX:
-                raise CorruptionError(path, offset, f"a block claims {length} bytes")
+                raise CorruptionError(
+                    path,
+                    offset,
+                    f"a block claims {length} bytes when decompressed, which exceeds the limit",
+                )
             return bytes(cramjam.lz4.decompress_block(stored))
         return bytes(cramjam.zstd.decompress(stored))
     except (cramjam.DecompressionError, struct.error) as exc:

@@ -1,4 +1,4 @@
-"""Bloom filters, blocked: one 64-bit word per key, four bits in it.
+"""Blocked Bloom filters, in which each key sets four bits within a single 64-bit word.
 
 A lookup takes one hash, one word and one comparison, which is cheap even in pure Python (about 0.25
 µs). With 10 bits per key the false positive rate is about 2 %.
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 hash_key = xxh3_64_intdigest
 
 _PAIR = [(1 << (pair & 63)) | (1 << (pair >> 6)) for pair in range(4096)]
-"""Two bits of a word for each 12-bit number."""
+"""Maps each 12-bit number to a 64-bit mask; each 6-bit half of the number selects one bit."""
 
 
 class Filter:
@@ -64,7 +64,7 @@ def build_slices(
 
 
 def from_bytes(data: bytes | memoryview) -> Filter | None:
-    """Return the filter stored as ``data``, or None if there is none (no whole word)."""
+    """Decode a Bloom filter; return None if ``data`` is shorter than one 64-bit word."""
     if not data or len(data) % 8:
         return None
     words = array("Q")

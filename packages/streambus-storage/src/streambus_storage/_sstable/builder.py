@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from streambus_storage._options import KeyPartitioner, Options
 
 PIECE_KEYS = 1024
-"""Keys handed to a writer at once: a few hundred microseconds of work."""
+"""Number of keys passed to a table writer per call, which takes a few hundred microseconds."""
 
 
 def partitions(keys: list[bytes], partitioner: KeyPartitioner) -> Iterator[tuple[int, int]]:
@@ -95,7 +95,7 @@ class TableBuilder:
         self._done: list[str] = []
 
     def add(self, keys: list[bytes], values: list[Any]) -> None:
-        """Append a slice of at least one key, greater than all before; see `TableWriter.extend`.
+        """Append one or more entries that sort after all earlier keys; see `TableWriter.extend`.
 
         Raises:
             OSError: Writing failed; call `abandon`.

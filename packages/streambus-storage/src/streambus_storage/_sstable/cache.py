@@ -22,10 +22,18 @@ if TYPE_CHECKING:
 
 
 MISSES_TO_ENTER = 3
-"""With uniform reads over four times the cache size, 2 admits 1/3 of misses and 3 admits 1/12."""
+"""Number of recent misses after which a full cache admits a block.
+
+With uniform reads over four times the cache size, a value of 2 admits 1/3 of the missed blocks, and
+a value of 3 admits 1/12.
+"""
 
 History = tuple["array[int]", bytearray]
-"""For each block of an owner: `BlockCache.misses` at its last miss, and its misses in a row."""
+"""The cache miss history of a table's blocks.
+
+For each block, this stores the value of `BlockCache.misses` at the block's last miss, and the
+block's number of consecutive misses.
+"""
 
 
 def new_history(blocks: int) -> History:
@@ -48,7 +56,7 @@ class Cached(Protocol):
 
 
 class ClockSlot:
-    """A slot in the clock, which identifies a cached block."""
+    """A slot in the ring of the clock eviction algorithm, which identifies a cached block."""
 
     __slots__ = ("cost", "index", "owner")
 
@@ -84,9 +92,9 @@ class BlockCache:
         self._clock: deque[ClockSlot] = deque()
 
     def admits(self, history: History, index: int, cost: int) -> bool:
-        """Count a miss of an owner's block; report whether the block is worth keeping.
+        """Record a cache miss for a block, and return whether the block should be cached.
 
-        Takes no lock: a race between threads only keeps a block sooner or later.
+        Takes no lock: a race between threads only changes how soon a block is admitted.
         """
         self.misses = misses = self.misses + 1
         if cost <= self.bytes_max - self.bytes:
@@ -121,7 +129,7 @@ class BlockCache:
                 self._evict_one()
 
     def leave(self, blocks: list[Any]) -> None:
-        """Queue an owner's blocks to be freed. Called from its destructor, so it takes no lock."""
+        """Queue a table's cached blocks to be freed. Lock-free, because destructors call it."""
         if self._deferred_free is not None:
             self._deferred_free.leave(blocks)
 

@@ -45,11 +45,11 @@ _PAIR = b"\x92"
 """The first byte of a msgpack array of two."""
 
 SHORT_BYTES = 256
-"""Keys and values below this length are short; see `short_ends`."""
+"""Keys and values below this length have a two-byte msgpack header; see `short_ends`."""
 
 SHORT_HEAD = 0xC4
 SHORT_HEAD_BYTES = 2
-"""The msgpack header of a short key or value: this byte, and the length."""
+"""The size of the msgpack header of a key or value under 256 bytes: a type and a length byte."""
 
 _SHORT_HEADS = [bytes((SHORT_HEAD, size)) for size in range(SHORT_BYTES)]
 
@@ -108,7 +108,7 @@ def encode_entries(
 
 
 def short_ends(lengths: Sequence[int], before: int) -> Iterable[int]:
-    """Return where the entries of a block end, if all keys and values are short.
+    """Return each entry's end offset in a block. Keys and values must be under `SHORT_BYTES`.
 
     Args:
         lengths: The cumulative length of keys and values up to each entry.
@@ -210,7 +210,7 @@ class Packed:
     )
 
     def __init__(self, payload: bytes, size: int, path: str, offset: int) -> None:
-        """Take a checked payload of ``size`` bytes; ``path`` and ``offset`` are for errors.
+        """Wrap a verified payload of ``size`` bytes. ``path`` and ``offset`` appear in errors.
 
         Raises:
             CorruptionError: The payload is too short for the index of its entries.
@@ -251,7 +251,7 @@ class Packed:
         return key, self._checked([key], [value])[0]
 
     def ends_with(self, key: bytes) -> bool:
-        """Report whether ``key`` is the last one; raises as `entry`."""
+        """Report whether ``key`` is the block's last key; raises as `entry`."""
         size = len(key)
         if size >= SHORT_BYTES:
             return self.entry(self.count - 1)[0] == key

@@ -16,7 +16,10 @@ from streambus_storage.errors import CorruptionError, FormatVersionError
 
 TABLE_MAGIC = b"SBUSSST\n"
 TABLE_VERSION = 2
-"""Version 1 has no values in the log, and one of two block layouts: see `legacy_block`."""
+"""The current table format version.
+
+Version 1 has no value log references, and uses either of two block layouts; see `legacy_block`.
+"""
 
 _FOOTER = struct.Struct("<QIQIQQI8s")
 _CHECKSUM = struct.Struct("<Q")

@@ -86,7 +86,7 @@ def longest(sizes: list[int]) -> int:
 def running_totals(key_sizes: list[int], value_sizes: list[int]) -> Sequence[int]:
     """Return the cumulative key and value length at each entry. The lists must not be empty.
 
-    Entries of a fixed width need no additions: they give a range.
+    If all entries have the same size, the result is a `range`, which avoids summing them.
     """
     width = key_sizes[0] + value_sizes[0]
     if width and _are_equal(key_sizes) and _are_equal(value_sizes):

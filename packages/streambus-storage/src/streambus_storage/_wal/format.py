@@ -53,7 +53,7 @@ _KEY_KINDS = frozenset((bytes,))
 _VALUE_KINDS = frozenset((bytes, type(None)))
 
 RangeOperation = tuple[int, bytes, bytes]
-"""(position among the batch's operations, start, stop)"""
+"""A range delete in a batch: (position among the batch's operations, start key, stop key)."""
 
 
 class WalRecord(NamedTuple):
@@ -81,12 +81,12 @@ class WalRecord(NamedTuple):
 
     @property
     def is_mark(self) -> bool:
-        """Whether it has no operations, and only records the durable sequence number."""
+        """Whether this record has no operations and only stores the durable sequence number."""
         return not (self.keys or self.ranges)
 
     @property
     def last_sequence(self) -> int:
-        """Sequence number of the last operation; for a mark, that of the preceding operation."""
+        """Sequence number of this record's last operation, or the preceding one if it has none."""
         return self.sequence + len(self.keys) + len(self.ranges) - 1
 
 
@@ -147,7 +147,10 @@ def encode_delete(seed: int, sequence: int, durable: int, key: bytes) -> bytes:
 
 
 def encode_mark(seed: int, sequence: int, durable: int) -> bytes:
-    """Encode a mark of the durable sequence number; ``sequence`` is the next one to come."""
+    """Encode a WAL record that has no operations and only stores the durable sequence number.
+
+    ``sequence`` is the sequence number that the next write will receive.
+    """
     body = _HEAD.pack(_MARK_TAG, 0, sequence, durable)
     return _CHECKSUM.pack(xxh3_64_intdigest(body, seed)) + body
 

@@ -48,7 +48,7 @@ class GroupCommit:
         synced: Callable[[int], None],
         fail: Callable[[StorageError], None],
     ) -> None:
-        """Begin with everything up to ``durable`` durable.
+        """Initialize group commit; writes up to sequence number ``durable`` are already synced.
 
         Args:
             scheduler: Runs the sync worker.
@@ -117,7 +117,7 @@ class GroupCommit:
         self._synced(last)
 
     def on_durable(self, sequence: int, callback: Callable[[StorageError | None], object]) -> None:
-        """Call ``callback(error or None)`` once, when ``sequence`` is durable or cannot be."""
+        """Call ``callback`` once: with None when ``sequence`` is durable, or with the error."""
         with self._waiters_lock:
             heapq.heappush(self._waiters, (sequence, next(self._order), callback))
         self._worker.wake()

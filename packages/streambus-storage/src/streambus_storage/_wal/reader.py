@@ -138,7 +138,10 @@ def apply_batch(
     ranges: list[tuple[int, bytes, bytes]],
     snapshot: int,
 ) -> None:
-    """Store a batch with range deletes, point writes first; see the memtable's rules."""
+    """Apply a batch with range deletes to a memtable.
+
+    Point writes are applied before the range deletes, as the memtable's lock-free readers require.
+    """
     memtable.is_numbered = True
     at = {position for position, _, _ in ranges}
     places = (place for place in range(len(keys) + len(ranges)) if place not in at)
@@ -158,17 +161,21 @@ def classify_tail(
         offset: Where the last good record ends.
         reason: Why the bytes there are invalid.
         last: Sequence number of the last good record.
-        durable: Newest durable mark in any valid record.
+        durable: The highest durable sequence number stored in any valid record.
         sealed: The segment's length according to the manifest, if sealed.
 
     Returns:
         The error, or None for a torn tail.
     """
     if sealed is not None and offset < sealed:
-        return CorruptionError(path, offset, f"{reason}, in a log that was durable up to {sealed}")
+        return CorruptionError(
+            path, offset, f"{reason}, in a log that was durable up to byte {sealed}"
+        )
     if durable > last:
         return CorruptionError(
-            path, offset, f"{reason}, though sequence {durable} was durable and {last} is the last"
+            path,
+            offset,
+            f"{reason}, though sequence {durable} was durable and {last} is the last readable",
         )
     return None
 
@@ -266,7 +273,7 @@ def _first_sequence(files: LogFiles, segments: list[Segment]) -> int | None:
 
 
 def _durable_in(files: LogFiles, segment: Segment, above: int) -> int:
-    """Return the newest durable mark of a segment, or ``above``."""
+    """Return the highest durable sequence number stored in a segment, but at least ``above``."""
     data = files.get(segment)
     seed = check_wal_header(data, segment.number, files.path(segment))
     return newest_durable_mark(data, WAL_HEADER_BYTES, seed, above)

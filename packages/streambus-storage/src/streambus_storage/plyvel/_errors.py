@@ -35,7 +35,7 @@ class IteratorInvalidError(Error):
 
 
 def translate_errors(function: Callable[P, T]) -> Callable[P, T]:
-    """Make a function raise plyvel's errors. TypeError and ValueError are the same in both."""
+    """Wrap a function so that it raises plyvel's errors. TypeError and ValueError pass through."""
 
     @functools.wraps(function)
     def calling(*args: P.args, **kwargs: P.kwargs) -> T:

@@ -13,8 +13,7 @@ class SimulatedClock:
 
     Args:
         read: an external source of time, such as a simulated event loop's ``time``. Such a clock
-            cannot be advanced from here: `advance` and `advance_to` leave it alone, and say so by
-            returning False.
+            cannot be advanced from here: `advance` and `advance_to` do nothing and return False.
     """
 
     __slots__ = ("_now", "_read")

@@ -42,7 +42,7 @@ class PowerCut(BaseException):
 
 
 class SimulatedFileSystem:
-    """A file system in memory, with power cuts, faults, a size and a trace.
+    """An in-memory file system with power cuts, fault injection, a capacity and call tracing.
 
     Args:
         capacity_bytes: how many bytes of content fit; None is no limit. May be changed at any
@@ -104,7 +104,10 @@ class SimulatedFileSystem:
         self._cut_at = None
 
     def cut_at(self, number: int) -> None:
-        """Raise `PowerCut` from call ``number`` (see `call_count`) on, before it takes effect."""
+        """Make disk call ``number`` and all later calls raise `PowerCut` before taking effect.
+
+        Calls are numbered as in `call_count`.
+        """
         self._cut_at = number
 
     def power_cut(self, source: random.Random, mode: CutMode = "random") -> SimulatedFileSystem:
@@ -176,7 +179,10 @@ class SimulatedFileSystem:
         return after
 
     def _names_after_cut(self, source: random.Random, mode: CutMode) -> dict[int, dict[str, Node]]:
-        """Return the names after a power cut, by id, of each directory with a surviving change."""
+        """Return the entries of each directory with a change that survives a power cut.
+
+        The result is keyed by directory id.
+        """
         journal = self._journal
         if mode == "drop" or not journal:
             return {}
@@ -400,7 +406,7 @@ class SimulatedFileSystem:
         return None
 
     def error(self, fault: Fault, path: str) -> OSError:
-        """The error of a fault, as the system would raise it."""
+        """Return the `OSError` for an injected fault, as the operating system would raise it."""
         return self._os_error(fault.errno, path)
 
     def _check(self, kind: str, path: str) -> None:
@@ -430,7 +436,7 @@ class SimulatedFileSystem:
         return directory
 
     def _place(self, path: str) -> tuple[Directory, str]:
-        """The directory of a name, and the last part of the name."""
+        """Return the parent directory of ``path`` and the path's final component."""
         parent, _, name = path.rstrip("/").rpartition("/")
         return self._directory(parent), name
 

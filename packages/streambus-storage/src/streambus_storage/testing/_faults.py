@@ -27,17 +27,17 @@ KINDS = (
     "sync_directory",
     "lock",
 )
-"""All call kinds. Close and release never fail, because a caller could not handle that."""
+"""The kinds of simulated disk calls. Close and release never fail, as callers cannot recover."""
 
 INFALLIBLE = frozenset({"exists"})
-"""Kinds that never fail, as on a real system. They are still counted and can trigger a cut."""
+"""Kinds of calls that never fail, as on a real system. They still count towards a power cut."""
 
 
 class Call(NamedTuple):
     """One call to the simulated disk."""
 
     number: int
-    """Counted from 1 over all kinds."""
+    """The position of this call among all calls to the disk, starting at 1."""
     kind: str
     path: str
 
@@ -73,7 +73,7 @@ class Fault:
     """Calls that failed so far."""
 
     def strikes(self, call: Call) -> bool:
-        """Count a call, and tell whether it fails."""
+        """Count the call if it matches this fault, and return whether the call must fail."""
         if self.path not in call.path or (
             call.kind in INFALLIBLE if self.kind == "*" else self.kind != call.kind
         ):

@@ -22,7 +22,7 @@ SECTOR_BYTES = 512
 
 
 class File:
-    """The content of a file, whatever names it has."""
+    """A simulated inode: a file's content, shared by all of its hard links."""
 
     __slots__ = ("data", "links", "locked", "lost", "reserved", "synced", "writers")
 
@@ -47,13 +47,13 @@ class File:
         return self.room_bytes - before
 
     def own(self) -> bytearray:
-        """The content for writing: a private copy, if it was shared."""
+        """Return the file's content for writing, copying it first if a clone shares it."""
         if type(self.data) is not bytearray:
             self.data = bytearray(self.data)
         return self.data
 
     def write(self, offset: int, data: bytes | bytearray | memoryview) -> int:
-        """Write at ``offset``, at most the file's length; return the change in disk usage."""
+        """Write at ``offset``, which must not be past the end; return the change in disk usage."""
         content = self.own()
         before = len(content)
         if offset == before:
@@ -72,7 +72,7 @@ class File:
         self.synced = len(self.data)
 
     def lose(self) -> None:
-        """A sync failed: the unsynced bytes count as clean and are never written."""
+        """Simulate a failed sync: mark the unsynced bytes as clean without making them durable."""
         if self.synced < len(self.data):
             self.lost.append((self.synced, len(self.data)))
             self.synced = len(self.data)
@@ -115,7 +115,7 @@ class File:
         return made
 
     def _damaged_tail(self, source: random.Random, mode: str) -> bytes:
-        """Lose a part of the unsynced bytes: torn at a byte, or block by block."""
+        """Simulate partial loss of the unsynced bytes, by truncation or sector by sector."""
         data, start = self.data, self.synced
         if mode == "torn":
             return bytes(data[: source.randint(start, len(data))])
@@ -135,7 +135,7 @@ class File:
 
 
 class Directory:
-    """Names as processes see them, and names as they would be found after a power cut."""
+    """A simulated directory, with its visible entries and the entries that survive a power cut."""
 
     __slots__ = ("durable", "names")
 

@@ -65,14 +65,14 @@ class SimulatedScheduler:
     """Runs background work inline and deterministically.
 
     Args:
-        seed: draws the order among pending workers, and whether a wake runs them.
+        seed: seeds the random order of pending workers, and whether a wake runs them.
         clock: the time; by default its own, starting at 0.
         eagerness: probability, 0 to 1, that a wake runs everything pending at once. At 1,
             background work is instant. At 0, it runs only when a caller waits for it or the test
             runs it by hand.
         defer: lets a host run pending work itself, for example ``lambda run: loop.call_soon(run)``.
-            A wake then never runs a step, and hands `run_until_idle` over instead, once until that
-            call was made.
+            A wake then never runs a step, but passes `run_until_idle` to ``defer``, unless such a
+            call is already pending.
     """
 
     def __init__(
@@ -96,7 +96,7 @@ class SimulatedScheduler:
     # The `Scheduler` interface.
 
     def worker(self, name: str, step: Step) -> _SimulatedWorker:
-        """Register an activity; it sleeps until its first wake."""
+        """Register a background worker, which is idle until it is first woken."""
         made = _SimulatedWorker(self, name, step)
         self._workers.append(made)
         return made
@@ -140,7 +140,7 @@ class SimulatedScheduler:
 
     @property
     def pending(self) -> list[str]:
-        """The names of the workers that would run next, due or not."""
+        """The names of the workers with pending work, including work that is still delayed."""
         return [worker.name for worker in self._workers if worker.due is not None]
 
     def run_one(self) -> bool:
@@ -179,13 +179,13 @@ class SimulatedScheduler:
         while self.run_one():
             steps += 1
             if steps >= STEPS_MAX:
-                raise DeadlockError(f"{steps} steps, and still {self.pending} pending")
+                raise DeadlockError(f"workers {self.pending} are still pending after {steps} steps")
         return steps
 
     # For its workers.
 
     def woken(self) -> None:
-        """A worker became pending: run it now, hand it to the host, or leave it for later."""
+        """Handle a wake-up: run the work now, pass it to ``defer``, or leave it pending."""
         if self._depth:
             return
         if self._defer is not None:
@@ -196,7 +196,7 @@ class SimulatedScheduler:
             self.run_until_idle()
 
     def forget(self, worker: _SimulatedWorker) -> None:
-        """A worker was stopped: drop it."""
+        """Unregister a stopped worker."""
         if worker in self._workers:
             self._workers.remove(worker)
 
@@ -206,7 +206,10 @@ class SimulatedScheduler:
         )
 
     def _make_due(self, moment: float) -> None:
-        """Treat a delay as over, because the clock has an external owner that is not running."""
+        """Make all work scheduled up to ``moment`` runnable now.
+
+        Used when the clock is driven externally, so that the scheduler cannot advance it.
+        """
         for worker in self._workers:
             if worker.due is not None and worker.due <= moment:
                 worker.due = self.clock.now()

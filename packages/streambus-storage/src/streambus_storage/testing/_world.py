@@ -42,11 +42,12 @@ class SimulatedWorld:
     def power_cut(self, mode: CutMode = "random", *, seed: int | None = None) -> SimulatedWorld:
         """Return the machine as it would be after a power cut, with no locks and a new clock.
 
-        This world is not changed, so one run can be cut at every call.
+        This world is not changed, so a single run can test a power cut at every disk call.
 
         Args:
             mode: the fate of unsynced data; see `SimulatedFileSystem.power_cut`.
-            seed: draws the fate of each block and name; by default from this world's source.
+            seed: seeds the choice of surviving blocks and directory entries; by default this
+                world's random source is used.
         """
         seed = self.random.getrandbits(32) if seed is None else seed
         disk = self.disk.power_cut(random_source(seed, "cut"), mode)

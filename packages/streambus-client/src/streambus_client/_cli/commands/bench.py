@@ -23,7 +23,8 @@ def bench(
         typer.Option("--records", "-n", min=1, metavar="N", help="Records to produce and consume."),
     ] = 200_000,
     sends: Annotated[
-        int, typer.Option("--sends", min=1, metavar="N", help="Single sends to time.")
+        int,
+        typer.Option("--sends", min=1, metavar="N", help="Number of sends in the latency test."),
     ] = 2_000,
     size_bytes: Annotated[
         int,
@@ -32,7 +33,7 @@ def bench(
         ),
     ] = 100,
     partitions: Annotated[
-        int, typer.Option("--partitions", "-p", min=1, metavar="N", help="The topic's partitions.")
+        int, typer.Option("--partitions", "-p", min=1, metavar="N", help="Number of partitions.")
     ] = 1,
     acks: Annotated[
         str,

@@ -63,7 +63,8 @@ SCRIPTS = {Shell.bash: _BASH, Shell.zsh: _ZSH, Shell.fish: _FISH}
 
 def completion(
     shell: Annotated[
-        Shell | None, typer.Argument(metavar="bash|zsh|fish", help="Your login shell by default.")
+        Shell | None,
+        typer.Argument(metavar="bash|zsh|fish", help="The shell to set up. [your login shell]"),
     ] = None,
     install: Annotated[
         bool, typer.Option("--install", help="Load the script in every new shell.")

@@ -113,7 +113,7 @@ def consume(
     ] = None,
     output: Annotated[
         Shape | None,
-        typer.Option(metavar="lines|json|jsonl", help="Values, a JSON array, or JSON objects."),
+        typer.Option(metavar="lines|json|jsonl", help="Print values, a JSON array, or JSON lines."),
     ] = None,
     decode: Annotated[
         bool,

@@ -49,7 +49,7 @@ Profile = Annotated[
     typer.Option(
         "--source-profile",
         metavar="NAME",
-        help="For a secured source: a folder in link_profiles of each broker.",
+        help="Credentials for the source: a folder under each broker's link_profiles.",
     ),
 ]
 _ATOMIC_HELP = "Keep transactions whole in `promote --now`; briefly pauses the source's commits."

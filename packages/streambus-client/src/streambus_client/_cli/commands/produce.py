@@ -116,7 +116,7 @@ def produce(
     header: Annotated[
         list[str] | None,
         typer.Option(
-            "--header", "-H", metavar="NAME=VALUE", help="Add to every record; repeatable."
+            "--header", "-H", metavar="NAME=VALUE", help="Header for every record; repeatable."
         ),
     ] = None,
     partition: Annotated[

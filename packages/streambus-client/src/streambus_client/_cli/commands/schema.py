@@ -40,7 +40,10 @@ app = typer.Typer(
 )
 
 Subject = Annotated[
-    str, typer.Argument(metavar="SUBJECT", help="Such as orders-value, for the topic orders.")
+    str,
+    typer.Argument(
+        metavar="SUBJECT", help="The subject, such as orders-value for the topic orders."
+    ),
 ]
 File = Annotated[
     Path,
@@ -91,7 +94,7 @@ def list_(
 @app.command()
 def show(
     subject: Annotated[
-        str, typer.Argument(metavar="SUBJECT|ID", help="A subject, or the id that records carry.")
+        str, typer.Argument(metavar="SUBJECT|ID", help="A subject name or a schema id.")
     ],
     version: Annotated[
         int | None, typer.Option(min=1, metavar="N", help="Version to show. [latest]")
@@ -211,7 +214,7 @@ def config(
         str | None, typer.Option(metavar="MODE", help="readwrite, readonly or import.")
     ] = None,
     reset: Annotated[
-        bool, typer.Option("--reset", help="Reset the rule and the mode to their defaults.")
+        bool, typer.Option("--reset", help="Reset compatibility and mode to their defaults.")
     ] = False,
     output: OutputOption = Output.table,
     brokers: Brokers = DEFAULT_BROKERS,
