@@ -16,7 +16,10 @@ if TYPE_CHECKING:
     from prometheus_client.metrics_core import Metric
 
 RENAMED_SETTINGS = {"broker_session_ms": "broker_timeout_ms"}
-"""Former name → present name. Each works in the file, the environment, flags and `BrokerConfig`."""
+"""Maps each former setting name to its current name.
+
+Former names work in the configuration file, the environment, flags and `BrokerConfig`.
+"""
 
 _Config = TypeVar("_Config", bound=type)
 
@@ -24,7 +27,8 @@ _Config = TypeVar("_Config", bound=type)
 def accept_renamed_settings(config: _Config) -> _Config:
     """Let a settings class take the former names as arguments.
 
-    A former name wins over the present one, which ``dataclasses.replace`` always passes too.
+    If both names are passed, the former name takes precedence, because ``dataclasses.replace``
+    always passes the current name too.
     """
     build = vars(config)["__init__"]
 
@@ -54,7 +58,7 @@ class ConfigAliases:
 
     @property
     def clustered(self: Any) -> bool:
-        """Whether the settings name other brokers, by ``voters`` or ``join``."""
+        """Whether other brokers are configured, through the ``voters`` or ``join`` setting."""
         return bool(self.voters or self.join)
 
 

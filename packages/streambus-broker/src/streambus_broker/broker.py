@@ -97,7 +97,7 @@ _SHUTDOWN_GRACE_S = 0.05
 
 
 async def _until(holds: Callable[[], bool]) -> None:
-    """Poll until a condition holds; a wait that happens only once needs no event."""
+    """Poll until ``holds()`` returns true; for one-time waits that do not justify an event."""
     while not holds():  # noqa: ASYNC110 - an event would cost every request
         await asyncio.sleep(_POLL_S)
 
@@ -119,12 +119,12 @@ class Broker(BrokerAliases):
         registration: This broker's registration with the controller, and its lease.
         control: The broker's role as controller.
         pipeline: The stages that every request passes.
-        handlers: The request handlers whose counters others read.
+        handlers: The request handlers that expose counters to other components.
         logins: Authenticates clients, in every protocol.
         schemas: The schema registry.
         conductor: The broker's role in backups.
         links: The service that runs links between clusters.
-        status: Reports this broker's share of the cluster's health.
+        status: Supplies this broker's part of the cluster health report.
         jobs: The background work.
         history: Its recent metrics; present while HTTP is on.
         failed: Set when the broker cannot continue and must be stopped.
@@ -272,7 +272,10 @@ class Broker(BrokerAliases):
             self.jobs.begin(trace_requests(self.node.server, self.pipeline, config.node_id))
 
     async def _open_trees(self, stack: contextlib.AsyncExitStack) -> None:
-        """Open both trees concurrently: each waits for disk syncs, seven if the tree is new."""
+        """Open the metadata tree and the data tree concurrently.
+
+        Opening an LSM tree waits for disk syncs: seven of them if the tree is new.
+        """
         loop, directory = asyncio.get_running_loop(), self._directory
         opening = loop.run_in_executor(None, directory.open_data)
         try:
@@ -302,7 +305,7 @@ class Broker(BrokerAliases):
         node.kafka_advertised = split_address(config.kafka_advertise or self.kafka_address)
 
     async def _make_parts(self, server: DataServer) -> None:
-        """Create the stateful parts, and the request pipeline that leads to them."""
+        """Create the broker's stateful components, and the request pipeline that calls them."""
         config, random = self.config, self._environment.random
         identity = identify(
             self.meta_tree, self.data_tree, self._directory, config, random, self._logger
@@ -413,11 +416,14 @@ class Broker(BrokerAliases):
         jobs.every(self.config.retention_check_ms / 1000, "compaction", compactor.compact)
 
     def _is_settled(self) -> bool:
-        """Whether a single broker leads its partitions, or is currently unable to lead them."""
+        """Whether a single-broker cluster can stop waiting for its startup to finish.
+
+        True once the broker has registered, has failed, or has no space for its metadata log.
+        """
         return self.node.me is not None or self.failed.is_set() or self.quorum.full is not None
 
     async def _take_part(self, work: Coroutine[Any, Any, None]) -> None:
-        """Run a membership task; fail the broker if the cluster refuses its release."""
+        """Run a cluster membership task; fail the broker if its software version is rejected."""
         try:
             await work
         except IncompatibleReleaseError as error:
@@ -520,7 +526,10 @@ class Broker(BrokerAliases):
             self._fail(error)
 
     def _met_damage(self, error: StorageError) -> bool:
-        """Pass corruption to the scrubber; if it declines, call `_damaged` and return False."""
+        """Report corruption to the scrubber; return whether the scrubber will handle it.
+
+        If the scrubber will not, `_damaged` is called.
+        """
         is_taken = self.scrubber is not None and self.scrubber.takes(error)
         if not is_taken:
             self._damaged(error)
@@ -559,12 +568,12 @@ class Broker(BrokerAliases):
 
     @property
     def api_stats(self) -> Mapping[str, ApiStats]:
-        """API name → counters."""
+        """The request counters of each API, by API name."""
         return self.pipeline.stats
 
     @property
     def trees(self) -> Mapping[str, LSMTree]:
-        """Name → storage tree."""
+        """The broker's LSM trees, by name."""
         return {"data": self.data_tree, "meta": self.meta_tree}
 
     @property

@@ -36,10 +36,10 @@ class EmbeddedBroker:
     Args:
         config: The broker's configuration. Unless it sets them, ``data_dir`` is a temporary
             directory, ``listen`` a free port, and ``http`` off.
-        kafka: Without a configuration: listen for Kafka's clients, too, and create topics when they
+        kafka: If ``config`` is omitted, also listen for Kafka clients, and create topics when they
             are first used, as Kafka does.
         log_stream: Where JSON log lines go; None disables logging.
-        settings: Without a configuration: settings to override, by name, as in
+        settings: If ``config`` is omitted, the settings to override, by name, as in
             ``EmbeddedBroker(auto_create_topics=True)``.
 
     Attributes:

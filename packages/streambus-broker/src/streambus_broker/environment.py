@@ -55,7 +55,9 @@ def real_disk_space(path: str) -> tuple[int, int] | None:
 
 
 class ObjectStore(Protocol):
-    """A folder or a bucket, as backups need it. Names have slashes; objects are never changed.
+    """The directory or bucket that stores a backup.
+
+    Object names are slash-separated paths, and objects are immutable.
 
     Every method raises OSError if the store fails, rejects the request or times out.
     """

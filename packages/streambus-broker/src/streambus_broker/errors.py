@@ -106,10 +106,10 @@ class StoredStateError(DataDirectoryError):
 
 
 class RecoveryError(BrokerError):
-    """The given survivors cannot be made into a cluster; nothing was changed.
+    """A cluster cannot be recovered from the given surviving brokers; nothing was changed.
 
     Attributes:
-        problem: Why they are refused.
+        problem: Why the recovery is refused.
         remedy: Advice for the operator.
     """
 
@@ -165,7 +165,7 @@ class ServeTimeoutError(BrokerError):
 
 
 class RefusedError(BrokerError):
-    """A request, or a part of it, is refused; nothing of that part was done.
+    """A request, or one item of it, was rejected; the rejected part had no effect.
 
     Attributes:
         code: The error code that the client gets.

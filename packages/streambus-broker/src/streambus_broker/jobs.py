@@ -66,7 +66,7 @@ class Jobs:
         broken: Called when a task started by `begin` fails: the broker cannot continue without it.
 
     Attributes:
-        jobs: Every job that was begun.
+        jobs: Every job that has been started.
     """
 
     def __init__(self, logger: Logger, broken: Callable[[Exception], None]) -> None:

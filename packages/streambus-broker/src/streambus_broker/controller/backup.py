@@ -168,7 +168,9 @@ def restore(state: ClusterState, command: c.Restore) -> Changes:
     try:
         saved.load(command.metadata)
     except ValueError as exc:
-        raise RefusedError(ErrorCode.INVALID_REQUEST, f"the saved metadata: {exc}") from exc
+        raise RefusedError(
+            ErrorCode.INVALID_REQUEST, f"the saved metadata cannot be decoded: {exc}"
+        ) from exc
     if _is_begun(state, saved):
         return Changes()  # an interrupted restore is being resumed
     has_schemas = state.schemas.records not in ({}, saved.schemas.records)

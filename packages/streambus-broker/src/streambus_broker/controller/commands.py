@@ -834,7 +834,7 @@ def decode_command(data: bytes) -> Command:
     try:
         version, kind, *row = msgpack.unpackb(data, use_list=False)
         if version != FORMAT_VERSION or kind not in KINDS:
-            raise ValueError(f"metadata command of version {version}, kind {kind}")
+            raise ValueError(f"unsupported command format (version {version}, kind {kind})")
         command: Command = KINDS[kind](*row)
     except (TypeError, ValueError, msgpack.UnpackException) as exc:
         raise ValueError(

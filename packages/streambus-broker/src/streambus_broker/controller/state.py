@@ -253,7 +253,10 @@ class ClusterState:
             )
         broker = self.registered_broker(broker_id, epoch)
         if broker.incarnation != incarnation:
-            raise RefusedError(ErrorCode.STALE_BROKER_EPOCH, f"this is not broker {broker_id}")
+            raise RefusedError(
+                ErrorCode.STALE_BROKER_EPOCH,
+                f"the sender is not the process that is registered as broker {broker_id}",
+            )
         return broker
 
     def topic(self, name: str) -> TopicRecord:

@@ -94,7 +94,7 @@ class Deletion(NamedTuple):
 
 
 class Wanted(NamedTuple):
-    """The grants that a set of new ACLs translates to.
+    """The StreamBus grants that result from translating a set of new Kafka ACLs.
 
     Attributes:
         grants: The grants, by user.
@@ -122,7 +122,10 @@ def acls_of(holder: str, grant: Grant) -> Iterator[Acl]:
 def authorized_operations(
     state: ClusterState, caller: Principal | None, kind: str, name: str
 ) -> int:
-    """A bit for each of Kafka's operations that the caller may perform on a resource (KIP-430)."""
+    """Return the bit mask of Kafka operations that the caller may perform on a resource.
+
+    Source: KIP-430.
+    """
     return sum(
         1 << OPERATIONS[operation]
         for operation in _AUTHORIZED[kind]
@@ -131,7 +134,7 @@ def authorized_operations(
 
 
 def listed(state: ClusterState) -> set[Acl]:
-    """The stored ACLs, and those that are equivalent to grants."""
+    """Return the stored ACLs, plus the StreamBus grants expressed as ACLs."""
     granted = (
         acl
         for holder, grants in state.grants.items()
@@ -165,7 +168,7 @@ def problem_of(acl: Acl) -> str | None:
 
 
 def deletion(state: ClusterState, filters: Sequence[Filter]) -> Deletion:
-    """Find the ACLs and grants that the filters select together."""
+    """Find the ACLs and grants that the filters of a DeleteAcls request match."""
     matches = [set(filter(each.matches, state.acls)) for each in filters]
     found = Deletion(matches, [], set())
     for holder, held in state.grants.items():
@@ -188,7 +191,10 @@ def deletion(state: ClusterState, filters: Sequence[Filter]) -> Deletion:
 
 
 def _origins(grant: Grant, held: Sequence[Grant], parts: set[Acl]) -> Iterator[Acl]:
-    """The unlisted ACLs that `wanted` may have translated into this grant."""
+    """Yield the All and AlterConfigs ACLs from which `wanted` may have created this grant.
+
+    These ACLs do not appear in listings.
+    """
     acl = min(parts, default=None)
     if acl is None or acl.resource_type not in _PERMISSIONS:
         return
@@ -220,7 +226,7 @@ def wanted(acls: Iterable[Acl]) -> Wanted:
             if acl.operation not in _FREE:
                 refused[place] = "see `streambus grant` for monitor, operate and admin"
         elif acl.resource_type not in _TYPES or acl.pattern_type not in (a.LITERAL, a.PREFIXED):
-            refused[place] = "only literal or prefixed topic, group and transaction ACLs convert"
+            refused[place] = "grants need a literal or prefixed topic, group or transaction ACL"
         elif "*" in acl.resource_name and (acl.resource_name, acl.pattern_type) != ("*", a.LITERAL):
             refused[place] = "Kafka treats a * within a name literally: use a prefixed ACL"
         else:

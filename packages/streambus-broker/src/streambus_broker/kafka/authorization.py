@@ -38,7 +38,7 @@ class Parts(NamedTuple):
 
 
 class Refused(NamedTuple):
-    """The parts of a request that are refused.
+    """The items of a request, such as topics or groups, that failed authorization.
 
     Attributes:
         request: The request with only the refused parts.
@@ -103,7 +103,7 @@ def split(
 
 
 def refuse_repeated_parts(key: int, request: Any) -> None:
-    """Refuse a request that keeps asking for the same group, offset or resource.
+    """Reject a request with too many duplicate groups, partitions or resources.
 
     Raises:
         RefusedError: It repeats too many names.
@@ -120,12 +120,12 @@ def _topic(item: Any, _: Node) -> Resource:
 
 
 def _identified(item: Any, node: Node) -> Resource:
-    """A topic by its name or its id; an unknown id names no topic."""
+    """Return the topic resource for an item's name or id; an unknown id matches no topic."""
     return Resource("topic", item.name or names_by_id(node).get(item.topic_id, UNKNOWN))
 
 
 def _setting(item: Any, _: Node) -> Resource:
-    """The topic for topic settings; the cluster for all other settings."""
+    """Return the resource to authorize: the topic for topic configs, otherwise the cluster."""
     return Resource("topic", item.resource_name) if item.resource_type == TOPIC else CLUSTER
 
 
@@ -138,7 +138,11 @@ def _group(item: Any, _: Node) -> Resource:
 
 
 def _requested_offsets(request: Any) -> list[Hashable]:
-    """The groups that are asked for as a whole, and the single partitions of the others."""
+    """List an OffsetFetch request's entries, to detect duplicates.
+
+    A group is one entry if all its offsets are requested. Otherwise each of its requested
+    partitions is an entry.
+    """
     groups = request.groups or (request,)  # before version 8, a request names one group
     whole: list[Hashable] = [group.group_id for group in groups if group.topics is None]
     return whole + [
@@ -156,7 +160,7 @@ _DESCRIBED: dict[int, Callable[[Any], Sequence[Hashable]]] = {
     32: lambda request: [(each.resource_type, each.resource_name) for each in request.resources],
     69: lambda request: request.group_ids,
 }
-"""By Kafka API key: the names in a request that each cause a large response."""
+"""For each Kafka API key, a function that lists the request entries with large responses."""
 
 _PARTS: dict[int, tuple[Parts, ...]] = {
     1: (Parts("topics", "responses", _topic),),
@@ -177,4 +181,7 @@ _PARTS: dict[int, tuple[Parts, ...]] = {
     75: (Parts("topics", "topics", _topic),),
     44: (Parts("resources", "responses", _setting),),
 }
-"""The location of the parts, by Kafka API key; the first non-empty field is used."""
+"""For each Kafka API key, the message fields that list separately authorized items.
+
+The first non-empty field is used.
+"""

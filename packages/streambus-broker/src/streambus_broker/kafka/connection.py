@@ -53,7 +53,7 @@ _PRODUCE_NAME = SERVED[0].name
 _PRODUCE_HEADS = frozenset(
     version.to_bytes(4) for version in range(SERVED[0].version_min, SERVED[0].version_max + 1)
 )
-"""API key 0 and a version: the first bytes of a frame that may be large."""
+"""The first bytes (API key 0 and a version) of Produce frames, which may be large."""
 _FETCH = SERVED[1]
 _FETCH_HEADS = frozenset(
     _FETCH.key.to_bytes(2) + version.to_bytes(2)
@@ -73,7 +73,8 @@ class KafkaCall(OrderedCall):
     Attributes:
         client_id: The name that the client reports.
         refusals: Merges the refused parts of the request into its response.
-        is_renamed: Whether the request was renamed: see `offsets_topic`.
+        is_renamed: Whether the name ``__consumer_offsets`` was translated in the request; see
+            `offsets_topic`.
     """
 
     __slots__ = ("_task", "client_id", "is_renamed", "refusals", "translation")
@@ -226,7 +227,10 @@ class KafkaConnection(Connection):
 
     @property
     def is_backed_up(self) -> bool:
-        """See `Connection`; here the responses wait for those of earlier requests, too."""
+        """Whether the queued responses exceed the per-connection limit.
+
+        This includes finished responses that are waiting for the responses to earlier requests.
+        """
         order = self._order
         return self._write_paused or (
             len(order) > 1
@@ -246,7 +250,10 @@ class KafkaConnection(Connection):
             self.server.loop.call_soon(self.release_requests)
 
     def _serve_next(self, frames: deque[Any]) -> bytes | None:
-        """Remove and serve the first request, and those that join it; `flush` responds."""
+        """Dequeue and serve the first request, and any produce requests merged with it.
+
+        `flush` sends the responses.
+        """
         started_ns, count = perf_counter_ns(), len(frames)
         stats = self._take_general_way(frames.popleft(), frames)
         if stats is None:
@@ -289,7 +296,10 @@ class KafkaConnection(Connection):
         return self._pipeline.stats_of(_PRODUCE_NAME)
 
     def _advance(self, call: ProduceCall, began_s: float, *, is_new: bool) -> bool:
-        """Validate a produce request for one turn; if that finishes, serve it and return True."""
+        """Validate a produce request for one time slice.
+
+        If validation is complete, serve the request and return True.
+        """
         pipeline = self._pipeline
         has_rules = pipeline.has_rules
         try:
@@ -306,7 +316,7 @@ class KafkaConnection(Connection):
         return True
 
     def _resume(self, call: ProduceCall) -> None:
-        """Give a large produce request its next turn; after the last, serve the backlog."""
+        """Continue a large produce request; once it is done, serve the queued requests."""
         if not self._advance(call, perf_counter(), is_new=False):
             self.server.loop.call_soon(self._resume, call)
             return

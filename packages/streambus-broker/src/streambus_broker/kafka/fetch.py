@@ -33,7 +33,10 @@ if TYPE_CHECKING:
     from streambus_protocol import ErrorCode
 
 TRANSLATED_BYTES_MAX = 16 * 1024 * 1024
-"""A response ends with the native batch that reaches this size, counted without compression."""
+"""The limit on the uncompressed bytes converted to Kafka's format for one response.
+
+The native batch that reaches the limit is still included.
+"""
 _RECORD_BYTES = 50  # translating a record costs about as much as this many bytes
 _LEADERS_FROM = 16
 _CONTROL = int(BatchFlags.CONTROL)
@@ -119,7 +122,7 @@ class FetchTranslation(Translation):
 
 
 class ResultConverter:
-    """Converts the results of one response.
+    """Converts the per-partition results of one fetch response to Kafka's format.
 
     Attributes:
         room_bytes: What is left of `TRANSLATED_BYTES_MAX`.
@@ -134,7 +137,7 @@ class ResultConverter:
         self._offsets = OffsetRecords(node.state)
 
     def reset(self) -> None:
-        """Begin a session's next response."""
+        """Reset the converter for the next response of a fetch session."""
         self.room_bytes = TRANSLATED_BYTES_MAX
         self.hints.endpoints.clear()
 

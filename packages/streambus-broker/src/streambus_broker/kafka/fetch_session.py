@@ -45,14 +45,20 @@ _KEPT_BYTES_MAX = 1024
 _IDLE_BYTES = 40
 """The approximate size of an idle partition in a response."""
 _IDLE_BYTES_PER_S = 4_000_000
-"""The pace of full responses, counting the idle partitions' bytes beyond those of the records."""
+"""The rate limit for the bytes that idle partitions add to full fetch responses.
+
+Only the amount by which these bytes exceed the record bytes is counted.
+"""
 _PACE_S_MIN, _PACE_S_MAX = 0.002, 0.02
 
 
 def serve_in_session(
     node: Node, pipeline: Pipeline, connection: Connection, frame: bytes, entries_max: int
 ) -> OrderedCall | None:
-    """Serve a fetch of a supported version; return None if the general path has to."""
+    """Serve a fetch of a supported version through a fetch session.
+
+    Returns None if `kafka.fetch` has to serve the request without a session.
+    """
     session: KafkaSession | None = connection.fetch_session
     if session is not None and session.poll is not None:
         return None  # the client pipelines its fetches
@@ -116,7 +122,7 @@ class _Entry(Entry):
 
 
 class KafkaSession(ConsumerSession):
-    """What implicit and incremental sessions share: topics, positions and converted results."""
+    """Base class of Kafka fetch sessions; tracks topics, fetch offsets and encoded results."""
 
     _id = 0
 
@@ -133,7 +139,7 @@ class KafkaSession(ConsumerSession):
         self._converter = ResultConverter(node, wire.version)
 
     def continues(self, wire: FetchWire, committed: bool, session_id: int, epoch: int) -> bool:
-        """Whether a request is this session's next one, and the session is still valid."""
+        """Whether the request is the next in this fetch session, and the session is valid."""
         node = self._node
         if self._metadata_index != node.state.index:
             if any(self._name_of(key) != topic.name for key, topic in self._topics.items()):
@@ -171,7 +177,7 @@ class KafkaSession(ConsumerSession):
         return added
 
     def begin_response(self) -> None:
-        """Renew the conversion budget."""
+        """Reset the per-response limit on bytes converted to Kafka's batch format."""
         self._converter.reset()
 
     def convert(self, entry: Entry, result: FetchResult) -> tuple[bytes, bytes] | None:
@@ -187,7 +193,7 @@ class KafkaSession(ConsumerSession):
         return b"".join((head, wire.length(len(records)), records, tags)), head + wire.no_records
 
     def response(self, found: dict[Entry, Any]) -> bytes:
-        """Join the response, from its topics on."""
+        """Return the encoded response body, starting at its topics array."""
         pieces, endpoints = self._arrange(found), self._converter.hints.endpoints
         pieces.append(
             self._wire.endpoint_tags(endpoints.values()) if endpoints else self._wire.tags
@@ -200,23 +206,23 @@ class KafkaSession(ConsumerSession):
         return self._wire.frame(call.correlation_id, call.throttle_ms, self._id, body)
 
     def remove(self, entry: Entry) -> None:
-        """Remove a partition, from its topic too."""
+        """Remove a partition from the session and from its topic's entries."""
         assert isinstance(entry, _Entry)
         super().remove(entry)
         del entry.topic.entries[entry.wanted[1]]
 
     def close(self) -> None:
-        """Also break the reference cycles between topics and their partitions."""
+        """Close the session, and break the reference cycles between topics and partitions."""
         super().close()
         for topic in self._topics.values():
             topic.entries.clear()
 
     def _take_block(self, topic: _Topic, block: bytes) -> None:
-        """Apply the partitions that a request names for a topic."""
+        """Update the session from the encoded partitions that a request lists for a topic."""
         raise NotImplementedError
 
     def _arrange(self, found: dict[Any, tuple[bytes, bytes]]) -> list[bytes]:
-        """Return the pieces of the response's topics."""
+        """Return the byte strings that make up the response's topics array."""
         raise NotImplementedError
 
     def _name_of(self, key: bytes) -> str:
@@ -250,7 +256,7 @@ class KafkaSession(ConsumerSession):
             self.add(entry)
 
     def _take_rest(self, rest: bytes, entries_max: int) -> None:
-        """Apply the rack and the forgotten partitions."""
+        """Apply the request fields after the topics: the rack id and the forgotten topics."""
         wire = self._wire
         body = wire.without_topics(rest)
         request = kafka.decode_message(FetchRequest, body, wire.version, entries_max=entries_max)
@@ -269,7 +275,7 @@ class KafkaSession(ConsumerSession):
 
 
 class IncrementalSession(KafkaSession):
-    """A session that the client has asked for."""
+    """An incremental fetch session (KIP-227) that the client explicitly requested."""
 
     def __init__(
         self, node: Node, connection: Connection, wire: FetchWire, committed: bool
@@ -292,7 +298,10 @@ class IncrementalSession(KafkaSession):
 
 
 class ImplicitSession(KafkaSession):
-    """The session of a client that sends full requests, with the partitions in any order."""
+    """A broker-side fetch session for a client that lists all partitions in every request.
+
+    The order of the partitions may differ between requests.
+    """
 
     def __init__(
         self, node: Node, connection: Connection, wire: FetchWire, committed: bool
@@ -304,7 +313,7 @@ class ImplicitSession(KafkaSession):
     def apply(
         self, topics: dict[bytes, bytes], rest: bytes, entries_max: int
     ) -> list[FetchPartition]:
-        """Also remove the topics that the request does not name."""
+        """Apply a full request to the session, and remove the topics that the request omits."""
         added = super().apply(topics, rest, entries_max)
         if len(self._topics) > len(topics):
             for key in self._topics.keys() - topics:
@@ -334,7 +343,7 @@ class ImplicitSession(KafkaSession):
         return pieces
 
     def _lay_out(self) -> None:
-        """Give each partition its place in the response, after some were added or removed."""
+        """Recompute each partition's index in the response after additions or removals."""
         wire = self._wire
         pieces = [wire.length(len(self._topics))]
         for topic in self._topics.values():

@@ -1,4 +1,4 @@
-"""Kafka's fetch messages in pieces, so that a session touches only those that changed. Pure.
+"""A partial codec for Kafka's Fetch, with which sessions process only changed partitions. Pure.
 
 A request's partitions have a fixed size, so they can be compared without being decoded. A response
 is joined from pieces, which a session keeps for its idle partitions. Tests compare both with the
@@ -39,11 +39,11 @@ _CURRENT_LEADER_TAG = b"\1\1\x09"  # one tagged field: number 1, of nine bytes
 
 
 class UnusualRequestError(Exception):
-    """A session cannot serve the request; the general path does, or refuses it."""
+    """A fetch session cannot serve this request; the sessionless handler serves or rejects it."""
 
 
 class FetchWire:
-    """The layout of one version.
+    """The wire layout of one version of Kafka's Fetch request and response.
 
     Attributes:
         has_ids: Whether topics are named by their ids.
@@ -78,7 +78,7 @@ class FetchWire:
     def split(
         self, frame: bytes, at: int, entries_max: int
     ) -> tuple[tuple[int, ...], dict[bytes, bytes], bytes]:
-        """Split a request whose body begins at ``at``.
+        """Split a Fetch request into its sections; the body starts at byte index ``at``.
 
         Returns:
             The wait, minimum and maximum bytes, isolation level, session id and session epoch;
@@ -119,7 +119,7 @@ class FetchWire:
         """Decode a topic's partitions.
 
         Raises:
-            UnusualRequestError: One has tagged fields, which only Kafka's own brokers send.
+            UnusualRequestError: A partition has tagged fields, which only Kafka's own brokers send.
         """
         size = self.position_bytes
         if self._is_flexible and block[size - 1 :: size].strip(b"\0"):
@@ -147,7 +147,10 @@ class FetchWire:
         return filterfalse(known.__contains__, positions), set(map(_number, known)) - numbers
 
     def _moved_in_place(self, old: bytes, new: bytes) -> list[Position] | None:
-        """Decode only the runs whose bytes differ; None if the partitions' order has changed."""
+        """Decode only the partition ranges whose bytes differ between two full requests.
+
+        Returns None if the order of the partitions has changed.
+        """
         size, moved = self.position_bytes, []
         if old[:_NUMBER_BYTES] != new[:_NUMBER_BYTES]:  # librdkafka rotates by one in each request
             old = old[size:] + old[:size]
@@ -199,7 +202,7 @@ class FetchWire:
         committed: bool,
         replica: int,
     ) -> bytes:
-        """Encode a partition up to its records."""
+        """Encode the fields of a partition's response that precede its records."""
         aborted = committed if self._is_flexible else committed - 1  # empty, or else null
         if self.version >= _RACK:
             return self._partition.pack(number, code, end, stable, start, aborted, replica)
@@ -209,11 +212,11 @@ class FetchWire:
 
     @staticmethod
     def leader_tags(leader: tuple[int, int]) -> bytes:
-        """Encode the end of a partition that names its new leader and epoch."""
+        """Encode the tagged fields that report a partition's new leader and leader epoch."""
         return _CURRENT_LEADER.pack(_CURRENT_LEADER_TAG, *leader)
 
     def endpoint_tags(self, endpoints: Iterable[Endpoint]) -> bytes:
-        """Encode the end of a response that names new leaders."""
+        """Encode the response's tagged fields that list the addresses of new leaders."""
         response = FetchResponse(node_endpoints=tuple(map(NodeEndpoint._make, endpoints)))
         before = kafka.encode_message(FetchResponse(), self.version).removesuffix(self.tags)
         return kafka.encode_message(response, self.version).removeprefix(before)
@@ -227,4 +230,4 @@ class FetchWire:
 
 
 fetch_wire = cache(FetchWire)
-"""Return the layout of a version."""
+"""Return the cached `FetchWire` for a version of the Fetch API."""

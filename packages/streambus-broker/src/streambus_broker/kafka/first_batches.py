@@ -24,7 +24,7 @@ class Stream(NamedTuple):
 
 
 class FirstBatches:
-    """The streams whose first batch has arrived at this broker, and was not acknowledged."""
+    """Tracks, per producer epoch and partition, first batches received but not acknowledged."""
 
     def __init__(self) -> None:
         self._streams: dict[Stream, None] = {}
@@ -33,7 +33,7 @@ class FirstBatches:
         return stream in self._streams
 
     def arrived(self, stream: Stream) -> None:
-        """Record a batch with sequence number 0; at the limit, evict the oldest stream."""
+        """Record the arrival of a batch with sequence number 0; if full, evict the oldest entry."""
         self._streams[stream] = None
         if len(self._streams) > _REMEMBERED_MAX:
             del self._streams[next(iter(self._streams))]

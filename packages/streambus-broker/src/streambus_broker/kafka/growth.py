@@ -19,7 +19,10 @@ _CHECK_S = 1.0
 
 
 async def announce_growth(node: Node) -> None:
-    """Disconnect the Kafka clients each time that the cluster stops being small."""
+    """Disconnect Kafka clients whenever the cluster grows to three brokers.
+
+    This makes the clients refresh their metadata and discover the other brokers.
+    """
     was_small = False
     while True:
         brokers = node.state.brokers.values()

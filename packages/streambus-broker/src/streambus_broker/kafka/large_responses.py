@@ -15,19 +15,19 @@ _ENTRIES_MAX = 1_000
 
 
 class SlicedTranslation(Translation):
-    """A translation that can pause while it builds its response."""
+    """A request translation that yields to the event loop while building its response."""
 
     def steps(self, found: Any, throttle_ms: int) -> Steps[Any]:
         """Convert the native response into Kafka's response."""
         raise NotImplementedError
 
     def to_response(self, found: Any, throttle_ms: int) -> Any:
-        """Run `steps` without a pause."""
+        """Build Kafka's response by running `steps` without yielding to the event loop."""
         return at_once(self.steps(found, throttle_ms))
 
 
 def is_large(message: Any) -> bool:
-    """Whether the arrays of a message have more than `_ENTRIES_MAX` structures together."""
+    """Whether a message's arrays contain more than `_ENTRIES_MAX` entries in total."""
     parts = [message] if isinstance(message, tuple) else []
     for part in parts:
         for field in part:

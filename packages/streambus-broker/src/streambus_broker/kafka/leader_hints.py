@@ -37,9 +37,9 @@ class LeaderHints:
         self._node = node
 
     def of(self, topic: str, partition: int, code: int) -> tuple[int, int] | None:
-        """Leader and epoch of a partition that was refused with this code.
+        """Return the current leader and leader epoch of a partition that failed with ``code``.
 
-        None if the code means something else, or if this broker knows no other leader.
+        Returns None if the error is unrelated to leadership, or if no other leader is known.
         """
         if code not in _ELSEWHERE:
             return None

@@ -117,7 +117,7 @@ class MetadataTranslation(SlicedTranslation):
         )
 
     def refused(self, code: ErrorCode, detail: str) -> Any:
-        """Refuse the topics; without a lease, report only that their leaders are unknown.
+        """Return an error for each topic, or unknown leaders if this broker's lease expired.
 
         After a topic error, clients drop the topic's partitions and may not refresh for minutes. A
         missing leader makes them refresh.
@@ -141,7 +141,7 @@ class MetadataTranslation(SlicedTranslation):
     def failed(self, code: ErrorCode) -> MetadataResponse:
         """Return the error for every topic; the broker addresses remain valid.
 
-        A caller that may not see a topic does not learn its name by its id, nor whether it exists.
+        The response reveals neither a topic's name nor its existence to an unauthorized caller.
         """
         if code is ErrorCode.NOT_ALLOWED:
             self._names = [(one.name or None, one.topic_id) for one in self.request.topics or ()]
@@ -173,7 +173,7 @@ class DescribeClusterTranslation(Translation):
         self.native = MetadataRequest(())
 
     def to_response(self, found: Any, throttle_ms: int) -> describe_cluster.DescribeClusterResponse:
-        """Name the cluster and its brokers."""
+        """Build the response with the cluster id and the list of brokers."""
         brokers = tuple(
             describe_cluster.DescribeClusterBroker(
                 one.broker_id, one.kafka_host, one.kafka_port, one.rack

@@ -126,10 +126,12 @@ class EpochEndsTranslation(SlicedTranslation):
         return offset_for_leader_epoch.OffsetForLeaderEpochResponse(throttle_ms, tuple(topics))
 
     def _start(self, topic: str, partition: int) -> int:
-        """Where the first epoch with records begins, and so where all earlier epochs end.
+        """Return the start offset of the first leader epoch that has records.
 
-        ListOffsets names epochs that may never write. A client that gets no end offset for its
-        epoch applies ``auto.offset.reset``, and may skip records.
+        This is also the end offset of every earlier epoch.
+
+        ListOffsets may return an epoch in which no record is ever written. A client that gets no
+        end offset for its epoch applies ``auto.offset.reset``, and may skip records.
         """
         log = self.node.logs[topic, partition]
         starts = self.node.replicas[log.partition_id].stored.epochs.starts

@@ -58,12 +58,12 @@ def other_name(topic: str) -> str:
 
 
 def may_name_it(frame: bytes) -> bool:
-    """Whether the message in a frame may need `renamed`."""
+    """Whether a frame may contain the offsets topic's name, and so needs `renamed`."""
     return _EITHER_NAME.search(frame) is not None
 
 
 def renamed(value: Any, field: str = "") -> Any:
-    """Exchange the two names in a message, or in the value of one of its fields."""
+    """Swap ``__consumer_offsets`` and `COORDINATION_TOPIC` in a message or a field value."""
     if isinstance(value, str):
         return other_name(value) if field in _NAME_FIELDS else value
     if hasattr(value, "_fields"):
@@ -74,13 +74,13 @@ def renamed(value: Any, field: str = "") -> Any:
 
 
 def _may_be_topic(part: Any) -> bool:
-    """Whether a part of a message can name a topic: a group or a user keeps its name."""
+    """Whether a message element may contain a topic name, as opposed to a group or user name."""
     kind = getattr(part, "resource_type", getattr(part, "resource_type_filter", _ANY_RESOURCE))
     return kind in (_ANY_RESOURCE, _TOPIC_RESOURCE) and not isinstance(part, _NO_TOPICS)
 
 
 class OffsetRecords:
-    """Translates the batches of one fetch.
+    """Converts fetched coordination log batches to ``__consumer_offsets`` records.
 
     Args:
         state: The metadata. A deleted offset names its partition by id only.

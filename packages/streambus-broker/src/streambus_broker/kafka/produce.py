@@ -55,7 +55,7 @@ if TYPE_CHECKING:
 
 _PRODUCE = ApiKey.PRODUCE
 _REFUSED = (ErrorCode.INTERNAL, None, -1, -1, -1)
-"""Stands for the native result of a batch that the handler has not served."""
+"""The placeholder result for a batch that the native produce handler did not process."""
 _ERROR_OF, _PARTITION_OF = itemgetter(0), itemgetter(0, 1)
 _JOINED_MAX = 32  # requests and batches together
 _new_tuple = tuple.__new__  # bypasses the NamedTuple constructor's extra call
@@ -112,7 +112,7 @@ class ProduceCall(OrderedCall):
     # --- the request ---------------------------------------------------------------------------
 
     def join(self, frames: deque[bytes]) -> None:
-        """Take over the next requests, as long as they could have been a part of this one.
+        """Merge the following produce requests into this request while they are compatible.
 
         librdkafka sends a request for each partition, where other clients send one for all. Joined
         requests share the pipeline and the wait for their commit; each gets its own response.
@@ -153,7 +153,8 @@ class ProduceCall(OrderedCall):
         """Validate the batches, prepend StreamBus's header, and return the native request.
 
         Returns:
-            None if other requests have to get a turn first; call it again then.
+            The native request, or None if the time slice is used up. In that case, yield to other
+            requests and call this method again.
         """
         node, batches, checked = self._node, self._batches, self._checked
         stop_s = node.steady_s() + TURN_S
@@ -195,7 +196,7 @@ class ProduceCall(OrderedCall):
             RefusedError: It would overtake its producer's first batch.
         """
         if not records:
-            raise UnsupportedBatchError("a partition without a batch")
+            raise UnsupportedBatchError("the request has no record batch for this partition")
         node = self._node
         log = node.logs.get((topic, partition))
         if log is None:  # the partition is not here, and nothing limits the decompression
@@ -259,7 +260,10 @@ class ProduceCall(OrderedCall):
         return self.answered([(code, detail, -1, -1, -1)] * self._count)
 
     def _with_errors(self, frame: bytes, results: list[Any], start: int) -> bytes:
-        """Add the errors to a response that has the offsets; ``start`` is its first place."""
+        """Add the per-partition errors to an encoded response that contains only offsets.
+
+        ``start`` is the index of the response's first batch among all merged requests.
+        """
         correlation_id, response = decode_response(
             ProduceResponse, frame[4:], self.version, entries_max=len(frame)
         )

@@ -34,7 +34,7 @@ class SaslAuthenticate(Translation):
         self.use_mechanism("")
 
     def use_mechanism(self, name: str) -> None:
-        """Take the mechanism that SaslHandshake has chosen."""
+        """Set the SASL mechanism that the client selected in SaslHandshake."""
         self.native = AuthenticateRequest(name, self.request.auth_bytes)
 
     def to_response(self, found: Any, throttle_ms: int) -> tuple[Any, ...]:

@@ -20,13 +20,13 @@ if TYPE_CHECKING:
 
 
 class ConfigType:
-    """How Kafka clients read a value (KIP-569)."""
+    """The data type of a setting, as reported to Kafka clients (KIP-569)."""
 
     INT, STRING, LONG, LIST = 3, 2, 5, 7
 
 
 class _Setting(NamedTuple):
-    """A shared setting: its native name, its Kafka type, and the values that are renamed."""
+    """A setting that both systems support: its StreamBus name, Kafka type and value mapping."""
 
     name: str
     type: int
@@ -131,7 +131,10 @@ def _native_value(setting: _Setting, value: str) -> str:
 
 
 def _problem(name: str, value: str | None) -> str | None:
-    """Why a setting that is not shared cannot be set or deleted; None if it can."""
+    """Explain why a Kafka setting without a StreamBus equivalent cannot be set or deleted.
+
+    Returns None if the change is accepted.
+    """
     # Accept the deletion of any name: MirrorMaker deletes every setting that is unset in its
     # source. Native StreamBus names are the exception, because such a setting would silently stay
     # in effect.

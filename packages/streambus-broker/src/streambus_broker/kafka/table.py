@@ -80,7 +80,7 @@ _API_VERSIONS_MAX = 4
 
 
 class Served(NamedTuple):
-    """One API.
+    """A Kafka API that this broker supports, with its version range and handler.
 
     Attributes:
         key: The API key.
@@ -178,7 +178,10 @@ _OFFERED = (
     ApiVersion(SASL_HANDSHAKE, 0, 1),
 )
 _FEATURES = {"transaction.version": 2, "group.version": 1}
-"""Clients switch to transactions v2 by this feature, not by the versions of APIs (KIP-890)."""
+"""The advertised feature levels.
+
+Clients enable transactions v2 based on ``transaction.version``, not on API versions (KIP-890).
+"""
 _VERSIONS = ApiVersionsResponse(
     api_keys=_OFFERED,
     supported_features=tuple(SupportedFeatureKey(name, n, n) for name, n in _FEATURES.items()),

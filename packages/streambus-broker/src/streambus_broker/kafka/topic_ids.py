@@ -22,7 +22,7 @@ UNKNOWN = ""
 
 
 class _Topics(NamedTuple):
-    """A request's topics field, their name field, and the first version that uses ids."""
+    """Where a request lists its topics and their names, and the first version with topic ids."""
 
     topics: str
     name: str
@@ -35,7 +35,7 @@ _BY_ID = {
     8: _Topics("topics", "name", 10),
     _OFFSET_FETCH: _Topics("topics", "name", 10),
 }
-"""Keyed by Kafka API key."""
+"""The topic fields of the requests that can use topic ids, by Kafka API key."""
 _KNOWN: WeakKeyDictionary[Node, tuple[int, dict[bytes, str]]] = WeakKeyDictionary()
 
 

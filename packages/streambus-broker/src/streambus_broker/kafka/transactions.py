@@ -71,7 +71,7 @@ class TransactionRequest(GroupRequest):
         return name
 
     def coordinator(self, call: Any) -> Coordinator:
-        """The coordinator.
+        """Return the coordinator of this request's ``transactional.id``.
 
         Raises:
             RefusedError: The caller may not use the name, or another broker coordinates it.
@@ -80,7 +80,7 @@ class TransactionRequest(GroupRequest):
         return self.groups.coordinators.of(self.name)
 
     async def spare_id(self) -> int:
-        """Take an unused id that belongs to the coordinator of this name."""
+        """Allocate an unused producer id that maps to this transactional id's coordinator."""
         identity = await self.groups.producer_ids.take()
         return transaction_id(identity.producer_id, 0, coordination_partition(self.name))
 
@@ -195,7 +195,7 @@ class AddOffsetsToTxn(TransactionRequest):
     """A producer names the group whose offsets it is about to commit."""
 
     async def serve(self, call: Any) -> Any:
-        """Add the partition of the group's coordinator to its transaction."""
+        """Add the log partition that stores the group's offsets to the producer's transaction."""
         request, transactor = self.request, self.coordinator(call).transactor
         found = self.participant(COORDINATION_TOPIC, coordination_partition(request.group_id))
         assert found is not None, "this broker coordinates, so the topic exists"
@@ -212,7 +212,10 @@ class EndTxn(TransactionRequest):
     """A producer commits its transaction, or aborts it."""
 
     async def serve(self, call: Any) -> Any:
-        """End the transaction; wait for its markers, since the next one reuses the id."""
+        """Commit or abort the transaction, and wait until its markers are written.
+
+        The wait is needed because the producer's next transaction reuses the same id.
+        """
         request = self.request
         claimed = (request.producer_id, request.producer_epoch)
         # Allocating an id may need the controller, so an ordinary commit skips it.

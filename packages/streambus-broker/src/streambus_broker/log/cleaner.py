@@ -1,4 +1,4 @@
-"""Compact a log up to its mark, in slices that leave the event loop free in between.
+"""Runs the log compaction that the leader scheduled, yielding to the event loop between steps.
 
 A batch is one entry of the tree, so cleaning is ``put`` of a smaller batch, or ``delete``. Readers
 use snapshots, and are unaffected. An interrupted run is repeated, with the same result.
@@ -50,12 +50,15 @@ if TYPE_CHECKING:
     from streambus_storage import LSMTree
 
 SLICE_COST = 600
-"""The work limit of one slice, in records of 100 bytes: well under a millisecond on a free core."""
+"""The limit on compaction work between two yields, measured in 100-byte records.
+
+This much work takes well under a millisecond on an idle core.
+"""
 _PART_SLICES = 20
 _BATCH_COST = 20  # for a batch's header, its lookup and its write
 _BYTES_PER_RECORD = 500  # this many bytes cost as much as one record
 _ASIDE_COST = 2_000
-"""A more expensive batch is processed in a thread: a slice cannot split a batch."""
+"""A batch that costs more than this is compacted in a thread, as it cannot be split into steps."""
 _RANGE_BATCHES = 128
 """Above this many adjacent batches, a range delete is cheaper than single deletes."""
 
@@ -124,7 +127,7 @@ class _Found(NamedTuple):
 
 
 def _part(tree: LSMTree, log: PartitionLog, start: int, stop: int) -> Iterator[_Found]:
-    """Read batches between two offsets, up to the cost of `_PART_SLICES` slices.
+    """Read batches between two offsets, enough for at most `_PART_SLICES` compaction steps.
 
     Starting a scan is costly, but a scan that stays open keeps obsolete files on the disk.
     """
@@ -142,7 +145,7 @@ def _part(tree: LSMTree, log: PartitionLog, start: int, stop: int) -> Iterator[_
 
 
 def _position(tree: LSMTree, log: PartitionLog, offset: int) -> int:
-    """The position of the first batch from ``offset`` on."""
+    """Return the byte position in the log of the first batch at or after ``offset``."""
     found = tree.scan(batch_key(log.partition_id, offset), partition_prefix(log.partition_id + 1))
     try:
         return next((TOTALS.unpack_from(value)[0] for _, value in found), log.end_position)
@@ -158,7 +161,10 @@ def _do(batch: _Found, work: Work) -> Run[Any]:
 
 
 def _note(tree: LSMTree, log: PartitionLog, last: LastOffsets, stop: int) -> Run[int]:
-    """Map each dirty key to its last offset; return the offset reached within the memory limit."""
+    """Map each key in the uncompacted part of the log to its last offset.
+
+    Returns the offset that was reached within the memory limit.
+    """
     position, cost = log.compaction.cleaned_to, 0
     while position < stop:
         before = position
@@ -207,7 +213,9 @@ def _save(tree: LSMTree, log: PartitionLog) -> Run[None]:
 
 
 class _Sweep:
-    """Removes the records that ``evaluate`` rejects, and old marks, from a part of a log.
+    """One compaction pass over a range of a log.
+
+    It removes the records that ``evaluate`` rejects, and the control batches of old compactions.
 
     With ``forgets``, transaction markers are removed. Otherwise they stay, and count as tombstones.
 
@@ -262,7 +270,7 @@ class _Sweep:
             self._writes.put(found.key, bytes(found.value[:TOTALS_BYTES]) + left)
 
     def _flush(self) -> Run[None]:
-        """End a slice: write, and yield to the event loop."""
+        """Apply the queued writes, and yield to the event loop."""
         writes, self._writes, self._cost = self._writes, WriteBatch(), 0
         yield from _write(self._tree, writes)
         yield None
@@ -291,7 +299,7 @@ class _Sweep:
         return left
 
     def _settled(self, found: _Found, columns: Columns, kept: list[bool] | None) -> bytes | None:
-        """Encode the kept records of a batch; a committed transactional batch becomes plain."""
+        """Encode a batch's retained records; a committed batch becomes non-transactional."""
         header = found.header
         if kept is None:
             if header.magic != KAFKA_MAGIC:

@@ -34,8 +34,9 @@ _CONTROL = int(BatchFlags.CONTROL)
 _KEY = b"compact"
 _VERSION = 1
 _HISTORY_PARTS = 16
-"""The mark history divides `delete_retention_ms` into this many steps. That keeps marks small, and
-retains tombstones for at most one extra step.
+"""The number of intervals into which the compaction history divides `delete_retention_ms`.
+
+This keeps the stored history small, and retains tombstones for at most one extra interval.
 """
 
 DIRTY_BYTES_MIN = 16 * 1024
@@ -66,7 +67,7 @@ class Compaction(NamedTuple):
     """The state of one log's compaction on this broker.
 
     Attributes:
-        marks: The newest committed mark, and those after it, in the order of the log.
+        marks: The newest committed compaction instruction and all later ones, in log order.
         cleaned_to: The offset up to which each key has one record only.
         forgetting_to: Below this offset, deletions may have been removed.
         forgotten_to: Below this offset, all deletions have been removed.
@@ -90,7 +91,7 @@ class Compaction(NamedTuple):
         return max(self.cleaned_to, self.marks[-1].clean_to if self.marks else 0)
 
     def mark(self, high_watermark: int) -> Mark:
-        """The mark to apply: the newest committed mark, or NO_MARK."""
+        """Return the newest committed compaction instruction, or NO_MARK if there is none."""
         return next(
             (each for each in reversed(self.marks) if each.offset < high_watermark), NO_MARK
         )
@@ -101,7 +102,7 @@ class Compaction(NamedTuple):
         return mark.clean_to > self.cleaned_to or mark.forget_to > self.forgotten_to
 
     def found(self, mark: Mark, high_watermark: int) -> Compaction:
-        """Return this state with a compaction mark added, dropping superseded marks."""
+        """Return this state with a compaction instruction added, and superseded ones dropped."""
         if self.marks and mark.offset <= self.marks[-1].offset:
             return self
         in_force = self.mark(high_watermark).offset
@@ -144,7 +145,7 @@ def is_control(header: BatchHeader) -> bool:
 
 
 def encode_mark(mark: Mark, producers: bytes, timestamp_ms: int) -> bytes:
-    """Make the control batch of a mark; a leader gives it its offset when it is appended.
+    """Encode a compaction instruction as a control batch; its offset is assigned on append.
 
     Args:
         mark: The mark to encode.
@@ -157,7 +158,9 @@ def encode_mark(mark: Mark, producers: bytes, timestamp_ms: int) -> bytes:
 
 
 def read_mark(batch: bytes | memoryview) -> tuple[Mark, bytes] | None:
-    """Read a mark and its producer state; None for a control batch of another kind.
+    """Decode the compaction instruction and the producer state in a control batch.
+
+    Returns None for any other kind of control batch.
 
     Raises:
         BatchError: Its columns are corrupt.
@@ -173,7 +176,9 @@ def read_mark(batch: bytes | memoryview) -> tuple[Mark, bytes] | None:
 
 
 def check_mark(batch: bytes | memoryview) -> None:
-    """Validate an imported control batch: a log with an invalid mark cannot be recovered.
+    """Validate the compaction instruction (mark) in an imported control batch.
+
+    A log with an invalid instruction cannot be recovered.
 
     Raises:
         ValueError: The mark is invalid.
@@ -239,7 +244,9 @@ class Aged:
         self._ends: dict[int, tuple[float, int, int]] = {}
 
     def end(self, partition_id: int, end: int, now_s: float) -> int:
-        """Record a log's end offset; return the end from ``lag_s`` or more ago, 0 for none.
+        """Record a log's end offset, and return its end offset of at least ``lag_s`` ago.
+
+        Returns 0 if no recorded offset is that old.
 
         Args:
             partition_id: The log's partition id.
@@ -313,7 +320,7 @@ def next_mark(
 def remember(
     history: tuple[tuple[int, int], ...], now_ms: int, clean_to: int, settings: TopicSettings
 ) -> tuple[tuple[int, int], ...]:
-    """Add a mark to the history. Of the marks past their retention, keep only the newest."""
+    """Add a compaction to the history; of the entries past retention, keep only the newest."""
     retention_ms = settings.delete_retention_ms
     old = [each for each in history if each[0] <= now_ms - retention_ms]
     kept = [*old[-1:], *history[len(old) :]]

@@ -76,7 +76,7 @@ class WaitSet:
                     del self.by_partition[partition_id]
 
     def grown(self, partition_id: int, size_bytes: int) -> list[Wait]:
-        """Count readable bytes that were added; return the waits that are now due, removed.
+        """Count a partition's newly readable bytes; remove and return the fetches now satisfied.
 
         Call it even if no fetch waits: sessions remember the change for their next fetch.
         """
@@ -89,7 +89,7 @@ class WaitSet:
         return due
 
     def all_of(self, partition_id: int) -> list[Wait]:
-        """Remove and return the waits on a partition that was deleted or lost its leader."""
+        """Remove and return the fetches waiting on a deleted or leaderless partition."""
         due = self._mark(partition_id)
         for wait in due:
             self.remove(wait)
@@ -105,7 +105,7 @@ class WaitSet:
         return waiting
 
     def everything(self) -> list[Wait]:
-        """Remove and return all waits."""
+        """Remove and return all waiting fetches."""
         due = list(self._all)
         for wait in due:
             self.remove(wait)

@@ -79,7 +79,7 @@ class DurabilityQueue:
             self._loop.call_soon(self.advance)
 
     def poll(self) -> None:
-        """Call the waiters of a sync that has ended, if there is one."""
+        """If a disk sync has finished, run the callbacks that were waiting for it."""
         if self._outcomes:
             self._synced(self._outcomes.pop())
 

@@ -37,14 +37,17 @@ KEY = struct.Struct(">QQ")
 TOTALS = struct.Struct(">Qq")
 TOTALS_BYTES = TOTALS.size
 STAMPED_TOTALS = struct.Struct(">Qqqi")
-"""The totals, followed by the first 12 bytes of the batch: base offset and leader epoch."""
+"""A stored batch's prefix: byte position, running max timestamp, base offset and leader epoch.
+
+The last two fields are the first 12 bytes of the batch itself.
+"""
 STAMP_BYTES = 12
 
 _START_MARK = struct.Struct(">qqQq")
 
 
 class StartMark(NamedTuple):
-    """A log's start, and the log's state when the mark was written.
+    """The persisted log start offset, with the state of the log when that offset was stored.
 
     Attributes:
         log_start_offset: The first offset that is kept.
@@ -85,7 +88,7 @@ def partition_of(key: bytes) -> bytes:
 
 
 def start_mark_key(partition_id: int) -> bytes:
-    """Build the key of a partition's start mark."""
+    """Build the key under which a partition's log start offset (`StartMark`) is stored."""
     return KEY.pack(0, partition_id)
 
 
@@ -105,7 +108,7 @@ def compaction_key(partition_id: int) -> bytes:
 
 
 def deleted_key(partition_id: int) -> bytes:
-    """Build the key of the offset to which a partition's records were deleted on request."""
+    """Build the key that stores the offset before which DeleteRecords deleted the records."""
     return KEY.pack(0, partition_id | 4 << 61)
 
 
@@ -115,12 +118,12 @@ def repaired_key(partition_id: int) -> bytes:
 
 
 def encode_start_mark(mark: StartMark) -> bytes:
-    """Encode a start mark's value."""
+    """Encode a log start offset and its accompanying log state for storage."""
     return _START_MARK.pack(*mark)
 
 
 def decode_start_mark(value: bytes | memoryview) -> StartMark:
-    """Decode a start mark's value.
+    """Decode a stored log start offset and its accompanying log state.
 
     Raises:
         struct.error: The value has the wrong length.
@@ -129,5 +132,5 @@ def decode_start_mark(value: bytes | memoryview) -> StartMark:
 
 
 def marked_partition(key: bytes) -> int:
-    """The partition id encoded in a key with the prefix 0."""
+    """Return the partition id from a per-partition state key (a key with the prefix 0)."""
     return int(KEY.unpack(key)[1]) & ((1 << 61) - 1)

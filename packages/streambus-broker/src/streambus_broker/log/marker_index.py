@@ -19,7 +19,7 @@ _UNMERGED = SPANS_MAX // 4
 
 
 class MarkerIndex:
-    """The markers of one log.
+    """Counts one log's control batches (markers) by offset range, for computing consumer lag.
 
     Args:
         known_from: Every marker from this offset on will be passed to `add`.
@@ -49,7 +49,7 @@ class MarkerIndex:
             del self._bounds[index + 1 :], self._counts[index:]
 
     def count(self, start: int, stop: int) -> int:
-        """The known markers in a range; all of them once `first_unknown` returns None."""
+        """Count the indexed markers in an offset range; exact if `first_unknown` returns None."""
         first, last = bisect_left(self._bounds, start), bisect_right(self._bounds, stop) - 1
         return sum(filter(None, self._counts[first:last]))
 
@@ -72,7 +72,7 @@ class MarkerIndex:
         self._counts[first:last] = [count]
 
     def _split(self, offset: int) -> int:
-        """Make an offset a bound, and return its index."""
+        """Split the indexed ranges at ``offset``, and return the index of that boundary."""
         index = bisect_left(self._bounds, offset)
         if self._bounds[index] != offset:
             self._bounds.insert(index, offset)
@@ -80,7 +80,7 @@ class MarkerIndex:
         return index
 
     def _merge(self) -> None:
-        """Halve the number of spans at least, once there are too many; keep the newest."""
+        """If there are too many indexed ranges, merge older ones to at least halve the count."""
         if len(self._counts) <= SPANS_MAX:
             return
         length_max = 2 * (self._bounds[-1] - self._bounds[1]) // _UNMERGED

@@ -203,7 +203,7 @@ class PartitionLog:
         self.compaction = NO_COMPACTION
 
     def appended(self, header: BatchHeader, base_offset: int | None = None) -> int:
-        """Record that the batch last placed is written; return its base offset.
+        """Record that the batch last prepared by `place` was written; return its base offset.
 
         Args:
             header: The batch's header.
@@ -228,7 +228,7 @@ class PartitionLog:
         return True
 
     def delete_before(self, offset: int, position: int) -> None:
-        """Record that everything before ``offset``, at ``position``, is deleted."""
+        """Advance the log start to ``offset``, at byte ``position``, after a deletion."""
         self.log_start_offset = max(self.log_start_offset, min(offset, self.high_watermark))
         self.start_position = max(self.start_position, min(position, self.end_position))
         if self.transactions.matters:

@@ -89,7 +89,10 @@ class IdleProducers:
         self._next_s = now_s + self._interval_s
 
     def due(self, now_s: float) -> int:
-        """Return the argument for `ProducerStates.expire` now; 0 while the round is not over."""
+        """Return how many idle checks expire a producer, or 0 if no check is due yet.
+
+        The result is the argument for `ProducerStates.expire`.
+        """
         if now_s < self._next_s:
             return 0
         self._next_s = now_s + self._interval_s
@@ -224,7 +227,7 @@ class ProducerStates:
         self._limits.count -= 1
 
     def expire(self, rounds_max: int) -> int:
-        """Expire producers that were idle for ``rounds_max`` calls; return how many.
+        """Expire producers with no write in the last ``rounds_max`` calls; return their count.
 
         Call this at regular intervals. Expiry then depends on neither a clock nor the producers'
         timestamps.

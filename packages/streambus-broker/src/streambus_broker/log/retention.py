@@ -20,7 +20,9 @@ CLOCK_STEP_MS_MAX = 10 * 60 * 1000
 
 
 class Expiry(NamedTuple):
-    """Delete the leading batches while either bound covers them; None if there is no bound.
+    """The time and size bounds for deleting a log's oldest batches.
+
+    A batch is deleted if either bound covers it. A bound of None does not apply.
 
     Attributes:
         before_timestamp_ms: Delete batches whose running maximum timestamp is lower.
@@ -75,7 +77,11 @@ class RetentionClock:
         self._is_confirmed = False
 
     def now_ms(self, wall_ms: int, steady_ms: int, agreed_ms: int | None = None) -> int:
-        """The time to use, given both clocks' readings, and the majority's time if it is known."""
+        """Return the current time for retention decisions.
+
+        It is derived from the wall clock, the monotonic clock and, if known, the time that a
+        majority of brokers agrees on.
+        """
         counted_ms = self._wall_ms + (steady_ms - self._steady_ms)
         if not self._is_confirmed and agreed_ms is not None:
             if abs(counted_ms - agreed_ms) <= CLOCK_STEP_MS_MAX:

@@ -15,7 +15,7 @@ _KeyT = TypeVar("_KeyT")
 
 
 class Subscriber(Generic[_KeyT]):
-    """The changed partitions of one session, under keys of its choice.
+    """The changed partitions of one fetch session, identified by keys that the session chooses.
 
     Attributes:
         due: The partitions to read, in the order in which they became ready.
@@ -65,7 +65,7 @@ class Subscriptions(Generic[_SessionT]):
         return self.by_partition.get(partition_id, ())
 
     def mark(self, partition_id: int) -> list[_SessionT]:
-        """Record a change of a partition; return the sessions in which it is now due."""
+        """Record that a partition changed; return the fetch sessions that now have to read it."""
         marked = []
         if sessions := self.by_partition.get(partition_id):
             for session, key in sessions.items():

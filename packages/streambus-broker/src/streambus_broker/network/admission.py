@@ -83,7 +83,10 @@ class Admission:
         return ""
 
     def reserve(self, address: str) -> bool:
-        """Give a refused connection a reserved slot, if there is one; `leave` must follow."""
+        """Try to admit an over-limit connection into a slot reserved for brokers.
+
+        If it is admitted, call `leave` when the connection closes.
+        """
         broker_count = list(self.peers.values()).count(address)
         if self._reserved[address] >= PEER_CONNECTIONS * broker_count:
             return False

@@ -26,7 +26,7 @@ _SWITCH_S = 0.000_2
 """The longest wait of the event loop for the interpreter lock during `in_thread`."""
 _FREED_ITEMS = 500
 _REST_S = 0.001
-"""The sleep between two turns. A loop that never sleeps starves the thread that syncs the log."""
+"""The sleep between two time slices, so that the event loop cannot starve the log sync thread."""
 TURN_S = 0.005
 """A long-running handler yields to other requests after this time."""
 PAUSE_MS_MAX = 1_000
@@ -34,7 +34,7 @@ PAUSE_MS_MAX = 1_000
 
 
 class HasTurnQueue(Protocol):
-    """The owner of the lock at which long requests wait for their next time slices."""
+    """An object with the lock on which long-running requests queue for their next time slice."""
 
     turn_queue: asyncio.Lock
 
@@ -58,7 +58,7 @@ class Turn:
 
     @property
     def is_over(self) -> bool:
-        """Whether other requests have to be served before the next entry."""
+        """Whether the time slice is used up, so that the request has to yield to others."""
         return self._steady_s() >= self._ends_s
 
     async def wait_if_over(self) -> None:
@@ -84,7 +84,10 @@ class Turn:
             return result
 
     def start(self, steps: Steps[_ResultT]) -> _ResultT | Coroutine[Any, Any, _ResultT]:
-        """Like `run`, for handlers: a result that takes only one time slice needs no task."""
+        """Like `run`, but return the result directly if it is ready within one time slice.
+
+        The calling handler then needs no task.
+        """
         try:
             next(steps)
             while not self.is_over:
@@ -96,7 +99,7 @@ class Turn:
 
 
 def free_gradually(items: list[Any]) -> None:
-    """Keep a long list alive, and empty it in later turns: freeing it at once would take long."""
+    """Free a long list over several time slices, so that the event loop is not blocked."""
     del items[-_FREED_ITEMS:]
     if items:
         asyncio.get_running_loop().call_later(_REST_S, free_gradually, items)
@@ -105,8 +108,9 @@ def free_gradually(items: list[Any]) -> None:
 async def in_thread(work: Callable[..., _ResultT], *arguments: Any) -> _ResultT:
     """Run a computation that cannot yield, such as a codec, on data that does not change.
 
-    One runs at a time. The event loop releases the interpreter lock for each system call, and by
-    default would wait 5 ms to get it back; so the switch interval is shortened meanwhile.
+    Computations run one at a time in a worker thread. The event loop releases the interpreter lock
+    for each system call, and by default would wait 5 ms to get it back; so the switch interval is
+    shortened meanwhile.
     """
 
     def run() -> _ResultT:
@@ -190,7 +194,7 @@ class Call:
 
     @property
     def operation(self) -> Any:
-        """The `requests.authorizer.Operation` to authorize; None for that of the API."""
+        """The `requests.authorizer.Operation` to authorize; None for the API's default."""
         return None
 
     @property
@@ -226,7 +230,7 @@ class Call:
         return bool(self.throttle_ms)
 
     def defer(self, message: Any) -> bool:
-        """Take over a response that `finish` would take long to build; return whether it did."""
+        """Let a subclass build a large response later; return whether the response was deferred."""
         del message
         return False
 
@@ -235,7 +239,7 @@ class Call:
         self.connection.respond_later(frame)
 
     def note_refusal(self, resource: str) -> None:
-        """Write to the audit log that the handler itself has refused the caller a resource."""
+        """Record in the audit log that a handler denied the caller access to a resource."""
         connection, what = self.connection, f"{self.api.name.lower()} {resource}"
         if connection.server.audit is not None:
             connection.server.audit.note("refusal", connection.principal, connection.address, what)

@@ -27,7 +27,7 @@ DELAY_S = 0.01
 
 
 class Coalescing:
-    """The connections with requests that wait, and their common timer.
+    """Tracks connections whose non-urgent requests are delayed, to serve them on one timer.
 
     Args:
         loop: The event loop.

@@ -69,7 +69,8 @@ class ApiStats:
     Attributes:
         errors: Requests answered with an error as a whole.
         ns_total: Time spent in the handler, in nanoseconds.
-        buckets: Requests by the bit length of their nanoseconds: bucket n holds those below 2**n.
+        buckets: A latency histogram. Bucket n counts requests whose duration in nanoseconds has bit
+            length n, and so is below 2**n.
     """
 
     __slots__ = ("buckets", "errors", "ns_total")
@@ -277,7 +278,7 @@ class Connection(asyncio.Protocol):
         server.after_read()
 
     def take_coalesced(self) -> None:
-        """Serve the requests that wait for their batch, unless the connection has ended."""
+        """Serve the requests that were delayed for batching, unless the connection has closed."""
         if self._coalesced and not self.transport.is_closing():
             api = _unpack_head(self._coalesced)[1]
             try:
@@ -347,7 +348,7 @@ class Connection(asyncio.Protocol):
         self.transport.pause_reading()
 
     def release_requests(self) -> None:
-        """Serve the backlog behind the held request, then resume reading."""
+        """Undo `hold_requests`: serve the queued requests, then resume reading."""
         self._held -= 1
         if not self.transport.is_closing():
             self._go_on()
@@ -418,7 +419,7 @@ class Connection(asyncio.Protocol):
             self.accept_large_frames()
 
     def accept_large_frames(self) -> None:
-        """Accept frames of full size: the client has logged in, or need not."""
+        """Allow full-size frames, once the client has logged in or if no login is required."""
         self.ready = True
         self._decoder.frame_bytes_max = self.server.frame_bytes_max
 
@@ -491,7 +492,7 @@ class Connection(asyncio.Protocol):
             self.server.response_due()
 
     def _end_turn(self) -> None:
-        """Continue a burst, now that the other connections have had their turn."""
+        """Resume serving this connection's requests after yielding to other connections."""
         self.server.response_due()
         if self._held > 1 or self._write_paused:  # the backlog is not served now
             self.flush()
@@ -507,7 +508,7 @@ class Connection(asyncio.Protocol):
         try:
             if flags:
                 if flags & _RESPONSE:
-                    raise ProtocolError("a client sent a response")
+                    raise ProtocolError("a client sent a response instead of a request")
                 if flags & _TRACED:
                     context, body = split_trace(body)
                     if server.tracer is not None:

@@ -28,7 +28,7 @@ class Tracer(Protocol):
     """The tracing interface that the server needs."""
 
     def request(self, context: TraceContext, api: int) -> AbstractContextManager[Any]:
-        """Open a span around a request that carries a context."""
+        """Open a span around a request that carries a trace context."""
 
     def handling(self, api: int) -> AbstractContextManager[Any]:
         """Open a span around a handler, unless one is open."""

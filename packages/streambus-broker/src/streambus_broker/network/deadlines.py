@@ -9,7 +9,7 @@ if TYPE_CHECKING:
     import asyncio
 
 _LATE_S_MAX = 0.02
-"""The least time between two searches for expired requests, and so the most that one is late."""
+"""The minimum interval between scans for expired requests; a timeout is at most this late."""
 
 
 class Expiring(Protocol):
@@ -20,7 +20,10 @@ class Expiring(Protocol):
 
 
 class Deadlines:
-    """The deadlines of waiting requests. A timer for each would cost more than its append."""
+    """Tracks the deadlines of waiting requests with one shared timer.
+
+    A timer per request would cost more than appending the request's records.
+    """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop

@@ -34,7 +34,7 @@ def end_after_requests(connection: Connection) -> None:
 
 
 class DrainTransport(asyncio.Transport):
-    """Replaces a closed transport, and delivers its last bytes. It begins paused.
+    """Stands in for a closed TLS transport, to deliver its remaining bytes; initially paused.
 
     Args:
         connection: The connection, still with its closed transport.
@@ -67,7 +67,10 @@ class DrainTransport(asyncio.Transport):
         self._connection.server.loop.call_soon(self._deliver)
 
     def write(self, data: bytes | bytearray | memoryview) -> None:  # noqa: ARG002 - an override
-        """End the connection, as a reset would: a client that expected responses has given up."""
+        """Close the connection instead of writing, as a TCP reset would.
+
+        A client that closed its side while expecting responses has abandoned its requests.
+        """
         self.close()
 
     def abort(self) -> None:

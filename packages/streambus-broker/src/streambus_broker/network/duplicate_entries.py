@@ -14,7 +14,7 @@ REPEATS_MAX = 16
 
 
 def refuse_repeated_partitions(wanted: Sequence[Any], here: Container[tuple[str, int]]) -> None:
-    """Refuse a fetch that keeps naming the same partitions of this broker: each is a read.
+    """Reject a fetch with too many duplicates of local partitions, since each costs a read.
 
     Raises:
         RefusedError: As `refuse_repeats`.
@@ -25,7 +25,7 @@ def refuse_repeated_partitions(wanted: Sequence[Any], here: Container[tuple[str,
 
 
 def refuse_repeats(names: Sequence[Hashable]) -> None:
-    """Refuse a request that keeps naming the same topics, partitions or groups.
+    """Reject a request with too many duplicate topics, partitions or groups.
 
     Raises:
         RefusedError: More than `REPEATS_MAX` of the names repeat an earlier one.

@@ -16,7 +16,10 @@ if TYPE_CHECKING:
 UNDER_WAY_MAX = 20
 IN_A_TURN_MAX = 3
 _PLACE_S = 0.2
-"""A slot is freed after this time: the costly part is over, and a stalled client blocks nobody."""
+"""The longest time for which a TLS handshake counts against the concurrency limit.
+
+The expensive part is over by then, and a stalled client must not block others.
+"""
 
 
 class Handshakes:
@@ -33,7 +36,10 @@ class Handshakes:
 
     @asynccontextmanager
     async def place(self) -> AsyncIterator[None]:
-        """Wait for a slot, and for a loop iteration with few other new handshakes."""
+        """Wait until a TLS handshake may start.
+
+        Both concurrent handshakes and new handshakes per event loop iteration are limited.
+        """
         loop = asyncio.get_running_loop()
         await self._places.acquire()
         self.under_way += 1

@@ -13,7 +13,7 @@ _RECOVERED = r"(.+)\.r([0-9]{1,9})-[0-9a-f]+"
 
 
 def successor_of(name: str, digest: str) -> str:
-    """The name after a recovery; the hexadecimal digest tells different recoveries apart."""
+    """Return a cluster's name after a recovery; the hex ``digest`` distinguishes recoveries."""
     original, generation = _parse(name)
     return f"{original}.r{generation + 1}-{digest}"
 
@@ -24,7 +24,7 @@ def is_recovered(name: str) -> bool:
 
 
 def succeeds(name: str, former: str) -> bool:
-    """Whether ``name`` is a later generation of ``former``."""
+    """Whether cluster ``name`` results from one or more recoveries of cluster ``former``."""
     (original, generation), (other, other_generation) = _parse(name), _parse(former)
     return original == other and generation > other_generation
 

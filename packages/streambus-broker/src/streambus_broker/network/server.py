@@ -50,7 +50,7 @@ class DataServer:
     Attributes:
         routes: The handlers, keyed by ``api << 8 | version``.
         connections: Every admitted connection.
-        tick: Seconds since the start, coarse; timeouts are counted in it.
+        tick: A coarse clock for timeouts, in seconds since the start.
         due: Delayed fetches that became ready while requests were served.
         dirty: Connections with buffered responses to flush.
         logins: The number of completed logins, by outcome.
@@ -231,7 +231,7 @@ class DataServer:
         self.logins[outcome] = self.logins.get(outcome, 0) + 1
 
     def _count_refusal(self, reason: str, address: str) -> None:
-        """Count a refusal; log the first, and log again only after a quiet period."""
+        """Count a refused connection; log the first, and log again only after a quiet period."""
         self.refused[reason] = self.refused.get(reason, 0) + 1
         if self.tick >= self._refused_again.get(reason, 0):
             self._logger.warning(
@@ -288,7 +288,7 @@ class DataServer:
             self.audit.note("no_login", None, address, problem)
 
     def closed(self, connection: Connection) -> None:
-        """Forget a connection; a client's slot is free once its tasks have ended, too.
+        """Remove a closed connection; it counts against the limits until its tasks have ended.
 
         Otherwise a client could leave tasks behind, and begin more on each new connection.
         """
@@ -359,9 +359,10 @@ class DataServer:
         self._resume()
 
     def _postpone(self, connection: Connection) -> None:
-        """Restart the timeouts of a held connection: its next bytes may be waiting unread.
+        """Restart the timeouts of a connection that the broker has paused.
 
-        Its unfinished frame becomes the youngest, so that no other frame waits for it.
+        The client's next bytes may be waiting unread. Its incomplete frame moves to the end of the
+        memory budget's queue, so that no other frame waits for it.
         """
         connection.last_active_tick = self.tick
         if connection.frame_began_tick >= 0:
@@ -371,7 +372,10 @@ class DataServer:
             self._resume()
 
     def _resume(self) -> None:
-        """Resume all paused connections if the budget has room, else that of the oldest frame."""
+        """Resume all paused connections if the memory budget allows.
+
+        Otherwise resume only the connection with the oldest incomplete frame.
+        """
         if self._full:
             has_room = self.held_bytes <= self._config.queued_bytes_max
             for paused in list(self._full if has_room else islice(self._held, 1)):
@@ -383,7 +387,10 @@ class DataServer:
         return connection in self._full
 
     def response_due(self) -> None:
-        """Complete the delayed fetches that are ready, after the triggering responses."""
+        """Complete the delayed fetches that are ready.
+
+        Their responses follow the responses to the requests that made them ready.
+        """
         due, self.due = self.due, []
         requested, self._flush_requested = (
             self._flush_requested,
@@ -420,7 +427,11 @@ class DataServer:
             await self._sweep(self.tick)
 
     async def _sweep(self, tick: int) -> None:
-        """Check the timeouts; separate from `watch`, whose locals would pin a connection."""
+        """Close the connections that have timed out.
+
+        This is separate from `watch`, whose local variables would keep a closed connection in
+        memory.
+        """
         config = self._config
         idle = max(1, config.idle_timeout_ms // 1000)
         handshake = max(1, config.handshake_timeout_ms // 1000)

@@ -20,11 +20,11 @@ Steps: TypeAlias = Generator[None, None, _ResultT]
 
 _STEP_ITEMS = 50
 _BULK_ITEMS = 1_000
-"""The items of a step that runs in C."""
+"""The number of items that a fast built-in operation processes between two yields."""
 
 
 def collected(items: Iterable[_ItemT]) -> Steps[list[_ItemT]]:
-    """Like ``list(items)``, for a lazy iterable; a short one has no pause."""
+    """Like ``list(items)``, but yield periodically while consuming a long lazy iterable."""
     found = []
     for count, item in enumerate(items, 1):
         found.append(item)
@@ -45,7 +45,7 @@ def ordered(items: list[_ItemT], key: Callable[[_ItemT], Any]) -> Steps[list[_It
 
 
 def at_once(steps: Steps[_ResultT]) -> _ResultT:
-    """Compute a result without any pause."""
+    """Run an interruptible computation to completion without yielding; return its result."""
     try:
         while True:
             next(steps)

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 
 class Announced:
-    """The transactions that a leader has announced to their coordinators."""
+    """The transactions to which a leader has asked their coordinators to add its partition."""
 
     __slots__ = ("_count", "_known", "_under_way")
 
@@ -54,6 +54,9 @@ class Announced:
         return self._known.get(transaction_id) == epoch
 
     def ended(self, transaction_id: int) -> None:
-        """Record a marker, which invalidates the transaction's earlier announcements."""
+        """Record a commit or abort marker.
+
+        The marker invalidates earlier requests to add this partition to the transaction.
+        """
         self._known.pop(transaction_id, None)
         self._under_way.pop(transaction_id, None)

@@ -44,7 +44,8 @@ class Appended(NamedTuple):
     Attributes:
         base_offset: The offset of its first record.
         end_offset: The offset after the batch; it is committed when the high watermark gets there.
-        append_time_ms: The time that the topic gave its records; -1 if they keep their own.
+        append_time_ms: The log append time given to the records; -1 if they keep the producer's
+            timestamps.
         record_count: Records appended; 0 if the log had the batch already.
         size_bytes: Bytes appended.
     """
@@ -159,14 +160,14 @@ def _check_transaction(
 def is_unannounced(
     leading: LeaderReplication, log: PartitionLog, transaction_id: int, epoch: int
 ) -> bool:
-    """Whether a transaction has to be announced before this partition takes records of it."""
+    """Whether the coordinator must add this partition to a transaction before an append."""
     if transaction_id in log.transactions.open and log.producers.epoch_of(transaction_id) == epoch:
         return False
     return not leading.announced.admits(transaction_id, epoch)
 
 
 def append_own(node: Node, replica: Replica, batch: bytes) -> int:
-    """Append an internal batch, such as a compaction mark; return its base offset.
+    """Append a broker-generated batch, such as a compaction instruction; return its base offset.
 
     Raises:
         RefusedError: This broker does not lead the partition now.

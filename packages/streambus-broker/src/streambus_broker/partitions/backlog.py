@@ -14,7 +14,7 @@ _REST_S = 0.001
 
 
 class Backlog:
-    """A queue of slices of work.
+    """A queue of small units of work, spread over several event loop iterations.
 
     Attributes:
         done: Set while the queue is empty.
@@ -26,14 +26,14 @@ class Backlog:
         self._slices: deque[Callable[[], object]] = deque()
 
     def add(self, work: Callable[[], object]) -> None:
-        """Run a slice in a later turn."""
+        """Queue ``work`` to run in a later event loop iteration."""
         self._slices.append(work)
         if self.done.is_set():
             self.done.clear()
             asyncio.get_running_loop().call_later(_REST_S, self._run_one)
 
     def finish(self) -> None:
-        """Run all remaining slices now."""
+        """Run all queued work now."""
         while self._slices:
             self._slices.popleft()()
         self.done.set()

@@ -22,7 +22,9 @@ def is_copied(replica: Replica) -> bool:
 
 
 def progress_of(node: Node, replica: Replica) -> PartitionReplicas:
-    """The replicas of a partition that this broker leads. Cost: a search in the log for each.
+    """Report the progress of each replica of a partition that this broker leads.
+
+    Cost: one log search per replica.
 
     Raises:
         StorageError: The log cannot be read.
@@ -63,7 +65,7 @@ def progress_of(node: Node, replica: Replica) -> PartitionReplicas:
 
 
 def copies(node: Node) -> Iterator[tuple[PartitionReplicas, ReplicaProgress]]:
-    """Every replica that is copied from this broker now, with its partition.
+    """List the replicas that are catching up from this broker, each with its partition.
 
     Raises:
         StorageError: A log cannot be read.

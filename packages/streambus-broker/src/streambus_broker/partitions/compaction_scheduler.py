@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 _BUSY_S, _PAUSE_S = 0.000_1, 0.002
 _RECLAIM_SHARE = 0.1
-"""Compact the tree, to free disk space, each time this share of a log has been removed."""
+"""The fraction of a log that log compaction removes before an LSM compaction frees the space."""
 
 
 class Compactor:
@@ -71,7 +71,10 @@ class Compactor:
             raise CompactionError(problems)
 
     def _order(self, replica: Replica, now_ms: int) -> None:
-        """Append a compaction mark if the log is dirty enough and the last mark is cleaned here."""
+        """Schedule a compaction by appending a control batch (a mark), if one is needed.
+
+        The log must be dirty enough, and this replica must have finished the previous compaction.
+        """
         stored, leading = replica.stored, replica.leading
         assert leading is not None
         log = stored.log
@@ -105,7 +108,7 @@ class Compactor:
                 return  # another broker leads, or will
 
     async def _clean(self, replica: Replica) -> None:
-        """Clean one log up to its mark; stop if the log is truncated or leaves this broker."""
+        """Run a log's scheduled compaction; stop if the log is truncated or leaves this broker."""
         node, stored = self._node, replica.stored
         log, cuts = stored.log, stored.written().cuts
         before_bytes = log.size_bytes
@@ -145,7 +148,7 @@ class Compactor:
             await asyncio.sleep(_PAUSE_S)
 
     async def _reclaim(self, replica: Replica, removed_bytes: int) -> None:
-        """Merge a log's tables after compaction has removed much of it."""
+        """Merge a log's SSTables to free disk space after log compaction removed many records."""
         partition_id, log = replica.partition_id, replica.stored.log
         removed_bytes += self._unreclaimed.get(partition_id, 0)
         if removed_bytes < _RECLAIM_SHARE * log.size_bytes:

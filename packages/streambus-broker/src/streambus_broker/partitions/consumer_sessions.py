@@ -24,7 +24,10 @@ FetchResult = tuple[int, str | None, int, int, bytes, int, int]
 Wanted = tuple[str, int, int, int, int]
 """The fields of a `FetchPartition`."""
 RACK_CHARACTERS_MAX = 255
-"""A consumer with a longer rack gets no session: no memory budget counts the name."""
+"""The longest rack name allowed in a fetch session, since no memory budget covers the name.
+
+A consumer with a longer rack name fetches without a session.
+"""
 EVICTABLE_AFTER_S = 120.0
 """An unused session may be evicted after this time, as in Kafka."""
 _EPOCH_MAX = 2**31 - 1
@@ -53,7 +56,9 @@ class Entry:
 
 
 class ConsumerSession(WaitingSubscriber):
-    """A connection's session; it replaces the previous one. Subclasses speak the protocols.
+    """A connection's fetch session, with subclasses for the native and Kafka protocols.
+
+    A new session replaces the connection's previous session.
 
     Attributes:
         access: The permissions under which its topics were authorized.
@@ -116,7 +121,7 @@ class ConsumerSession(WaitingSubscriber):
         self.cache.partition_count += 1
 
     def move(self, entry: Entry, wanted: Wanted) -> None:
-        """Take a new position. A consumer that has caught up makes the partition idle."""
+        """Update a partition's fetch position; mark it idle if the consumer has caught up."""
         offsets = entry.offsets
         if (
             self.sent.pop(entry, True)
@@ -130,7 +135,10 @@ class ConsumerSession(WaitingSubscriber):
         entry.wanted = wanted
 
     def subscribe(self, entry: Entry, log: PartitionLog | None) -> None:
-        """Follow the changes of another log: a topic may be deleted and created again."""
+        """Subscribe a session entry to ``log``, replacing any previous subscription.
+
+        An entry's log changes when its topic is deleted and recreated.
+        """
         if entry.log is not None:
             self.cache.subscriptions.remove(entry.log.partition_id, self)
         entry.log = log
@@ -146,7 +154,9 @@ class ConsumerSession(WaitingSubscriber):
         self.cache.partition_count -= 1
 
     def recheck(self, now_s: float, *, everything: bool) -> None:
-        """Make idle partitions due, a bounded number in rotation; call it again at `recheck_s`.
+        """Queue a limited number of idle partitions to be read again, in round-robin order.
+
+        Call this method again at `recheck_s`.
 
         Some changes are not announced: a follower loses contact with its leader, a closer replica
         catches up, or retention moves the log start.
@@ -176,7 +186,7 @@ class ConsumerSession(WaitingSubscriber):
 
 
 class SessionCache:
-    """All sessions of consumers, within one limit on their partitions.
+    """All consumer fetch sessions, with a limit on their total number of partitions.
 
     Attributes:
         partitions_max: The limit.

@@ -22,7 +22,8 @@ def shorten(node: Node, log: PartitionLog, offset: int) -> None:
     """Delete the batches before an offset, and hide the earlier records of the batch that holds it.
 
     Raises:
-        StorageError: Whole batches may be deleted, and the rest not hidden.
+        StorageError: A write failed. The earlier batches may already be deleted while the records
+            in the batch containing ``offset`` are still visible.
     """
     node.waits.sessions.mark(log.partition_id)
     node.store.cut_head(log, offset)

@@ -25,9 +25,12 @@ if TYPE_CHECKING:
 SLICE_BYTES = 64 * 1024
 """Bytes read between yields to the event loop, at most: a fifth of a millisecond."""
 PIECE_BYTES = 1 << 20
-"""Bytes that the scrubber asks for in one request. Larger requests are read in large slices."""
+"""The bytes that one digest request of the scrubber covers.
+
+Larger requests yield to the event loop less often.
+"""
 _PACED_BYTES_PER_S_MAX = 8 << 20
-"""Above this rate, the scrubber cannot afford to sleep after each small slice."""
+"""The scrub rate above which sleeping after each small read would be too slow."""
 
 
 async def digest_of(
@@ -53,7 +56,10 @@ async def digest_of(
         )
     start, stop = request.start_offset, min(request.stop_offset, log.next_offset)
     if start < stop and start < log.log_start_offset:
-        return _problem(ErrorCode.OFFSET_OUT_OF_RANGE, f"the log starts at {log.log_start_offset}")
+        return _problem(
+            ErrorCode.OFFSET_OUT_OF_RANGE,
+            f"offset {start} is out of range: the log starts at {log.log_start_offset}",
+        )
     digest, batches, size_bytes, position = xxhash.xxh3_64(), 0, 0, start
     before = log.compaction
     pace = Pace(is_urgent=is_urgent or node.config.scrub_bytes_per_s > _PACED_BYTES_PER_S_MAX)
@@ -117,9 +123,10 @@ def comparable_from(log: PartitionLog) -> int:
 
 
 def cleaned_alike(log: PartitionLog, found: ReplicaDigestResponse, start: int) -> bool:
-    """Whether a peer's digest from an offset on reflects the same compaction as the local log.
+    """Whether a peer's digest and the local log are equally compacted from ``start`` on.
 
-    A replica applies a compaction mark once its own high watermark has passed it.
+    A replica runs a compaction only once its own high watermark has passed the control batch that
+    schedules it.
     """
     if found.error or found.log_start_offset > start:
         return False
@@ -130,7 +137,7 @@ def cleaned_alike(log: PartitionLog, found: ReplicaDigestResponse, start: int) -
 
 
 def _comparable_epochs(stored: ReplicaLog) -> tuple[EpochStart, ...]:
-    """The leader epochs as every replica knows them.
+    """Return the part of the leader epoch history that is identical on all replicas.
 
     If compaction has removed batches, a replica that copied the log later has not seen each epoch's
     beginning. So the first epoch named is the epoch at the end of the compacted part.

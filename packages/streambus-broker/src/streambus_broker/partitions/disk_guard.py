@@ -34,7 +34,7 @@ def floor_bytes(setting: int, total_bytes: int) -> int:
 
 
 class DiskGuard:
-    """Decides whether the data directory may take more records; see the module.
+    """Rejects records while free disk space is low or data files have disappeared.
 
     Args:
         path: The data directory.
@@ -66,7 +66,7 @@ class DiskGuard:
             is_copy: Whether a follower copies them from its leader.
 
         Raises:
-            StorageError: They must not be written.
+            StorageError: Free space is too low, or data files have disappeared.
         """
         self._allowance_bytes -= size_bytes
         if self._allowance_bytes < 0:
@@ -100,7 +100,10 @@ class DiskGuard:
 
     @property
     def _resume_bytes(self) -> int:
-        """A quarter above the floor, so that leaderships do not move back and forth."""
+        """The free space at which writes resume: 25% above the minimum.
+
+        The margin keeps leadership from moving back and forth between brokers.
+        """
         return self._floor_bytes + self._floor_bytes // 4
 
     def _measure_space(self, pending_bytes: int) -> None:

@@ -110,7 +110,10 @@ class LeaderEpochs:
             self.epochs.pop()
 
     def with_gap(self, start: int, stop: int) -> LeaderEpochs:
-        """The epochs of this log without a range's batches, as a new follower would learn them."""
+        """Return the epochs without the batches from ``start`` to ``stop``.
+
+        A new follower would derive this epoch history from the remaining batches.
+        """
         made = LeaderEpochs()
         for epoch, offset in zip(self.epochs, self.starts, strict=True):
             made.begin(epoch, start if start < offset <= stop else offset)

@@ -81,8 +81,8 @@ class FetchSessions:
 
     Attributes:
         sent_bytes: Bytes of batches sent to followers.
-        throttle: For replicas that are not in sync.
-        rates: How fast these are copied, by partition id and follower.
+        throttle: The replication throttle for out-of-sync replicas.
+        rates: The catch-up rates of out-of-sync replicas, by partition id and follower.
     """
 
     def __init__(self, node: Node, throttle: Throttle) -> None:
@@ -239,7 +239,7 @@ class FetchSessions:
             self._notify_soon(session.connection, session)
 
     def shortened(self, partition_id: int) -> None:
-        """Announce a log's new start to the followers; a request waits until they have it."""
+        """Send the new log start offset to the followers; a DeleteRecords request is waiting."""
         for session in self._followers.of(partition_id):
             session.stale[partition_id] = None
             if session.waiting is not None and not session.notifying:
@@ -299,7 +299,7 @@ class FetchSessions:
             self._end(connection)
 
     def _end_all_of(self, broker_id: int) -> None:
-        """End a follower's older sessions now, so their cleanup cannot undo the new one's state.
+        """End a follower's old fetch sessions now, so their cleanup cannot affect its new one.
 
         Their connections close too, so a follower that still uses one starts a full new session.
         """
@@ -381,7 +381,7 @@ class FetchSessions:
         later.respond(ReplicaFetchResponse(0, None, tuple(found)))
 
     def _gather(self, session: _Session) -> list[ReplicaData]:
-        """Read the due partitions, up to the follower's size limit."""
+        """Read the partitions that have data to send, up to the follower's size limit."""
         node = self._node
         responses: list[ReplicaData] = []
         room_bytes = session.bytes_max

@@ -67,7 +67,7 @@ class Fetcher:
         self._problem = ""
 
     def follow(self, replica: Replica) -> None:
-        """Follow a partition, from where its log ends; a repaired log counts as empty."""
+        """Start replicating a partition from its log end; a repaired log is treated as empty."""
         if replica.partition_id in self._node.repaired.ids:
             self.session.follow(replica.partition_id, replica.record.leader_epoch, 0, NO_EPOCH, 0)
             self._wanted.set()
@@ -105,7 +105,7 @@ class Fetcher:
             self._wake()
 
     def disconnect(self) -> None:
-        """Begin a new fetch session: one of the two brokers has registered again."""
+        """Restart the fetch session, because this broker or the leader has registered again."""
         if self._link is not None:
             self._link.close()
 
@@ -257,7 +257,7 @@ class Fetcher:
                         node.stamps.hold(action.partition_id)
                 case StartOver(_, offset):
                     node.cluster_logger.info(
-                        "follow", "a replica starts over", topic=log.topic,
+                        "follow", "replica discards its log to resync", topic=log.topic,
                         partition=log.partition, offset=offset,
                     )  # fmt: skip
                     stored.start_over(offset)
@@ -393,7 +393,7 @@ class Fetchers:
         )
 
     def lag(self) -> dict[int, int]:
-        """Leader → how many partitions are followed from it."""
+        """Return the number of partitions replicated from each leader, by broker id."""
         return {leader: len(each.session.partitions) for leader, each in self._fetchers.items()}
 
     def follow(self, replica: Replica) -> None:
@@ -417,7 +417,10 @@ class Fetchers:
         fetcher.follow(replica)
 
     def brokers_changed(self, brokers: tuple[BrokerRecord, ...]) -> None:
-        """Reconnect to each leader that has registered again; to all, if this broker has."""
+        """Reconnect to each leader that has registered again with the controller.
+
+        If this broker has registered again, reconnect to all leaders.
+        """
         for broker in brokers:
             address = (broker.host, broker.port, broker.epoch)
             if self._addresses.get(broker.broker_id) == address:

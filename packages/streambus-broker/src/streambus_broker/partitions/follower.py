@@ -69,7 +69,7 @@ class Truncate(NamedTuple):
 
 
 class StartOver(NamedTuple):
-    """The leader's log cannot continue this one: discard it and restart at the leader's start."""
+    """Discard the local log, which cannot be continued, and fetch from the leader's log start."""
 
     partition_id: int
     log_start_offset: int
@@ -119,7 +119,7 @@ class FollowerFetchSession:
             self._changed[partition_id] = None
 
     def lost(self) -> None:
-        """Record a lost connection: no partition is in step until the leader responds again."""
+        """Record a lost connection: consumers may not read here until the leader responds."""
         self._last_contact_s = -math.inf
 
     def in_step(self, partition_id: int, now_s: float, silence_s_max: float) -> bool:
@@ -161,7 +161,7 @@ class FollowerFetchSession:
         return True
 
     def request(self, now_s: float) -> tuple[tuple[ReplicaPosition, ...], tuple[int, ...]]:
-        """Return the partitions that the next request names and forgets; count them as sent."""
+        """Return the partitions to update and to remove in the next fetch; mark them as sent."""
         self._requests += 1
         later: dict[int, None] = {}
         named = []

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 CHECKPOINT_S = 5.0
 _PAUSES_MAX = 1_000
-"""The pauses in one pass of checkpoints; together they last at most `CHECKPOINT_S`."""
+"""The maximum number of sleeps in one checkpoint pass; they total at most `CHECKPOINT_S`."""
 _STALL_RETRY_S = 0.01
 
 

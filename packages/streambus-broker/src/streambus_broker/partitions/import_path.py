@@ -75,8 +75,8 @@ def read_import(request: ImportRequest) -> list[ImportedBatch]:
         check_batch(batch)
         if not position <= header.base_offset < header.next_offset <= request.end_offset:
             problem = (
-                f"a batch from {header.base_offset} to {header.last_offset} where offsets from"
-                f" {position} to {request.end_offset - 1} are expected"
+                f"a batch from {header.base_offset} to {header.last_offset} is out of range:"
+                f" offsets from {position} to {request.end_offset - 1} are expected"
             )
             raise RefusedError(ErrorCode.INVALID_REQUEST, problem)
         if not request.verbatim and (header.producer_id >= 0 or header.flags & _FORBIDDEN):
@@ -232,9 +232,9 @@ async def _append(
     *,
     verbatim: bool = False,
 ) -> None:
-    """Append one batch; wait while flush and compaction of the tree are behind.
+    """Append one batch, waiting while the storage engine stalls writes.
 
-    A batch of a backup keeps its epoch, as a follower's does.
+    A batch restored from a backup keeps its original leader epoch, as a replicated batch does.
     """
     while True:
         leading, stored = leading_of(node, replica)

@@ -69,7 +69,10 @@ class RecordRescue(Protocol):
     """Saves records before they are truncated; implemented by `Rescues`."""
 
     def begin(self, replica: Replica, action: Action) -> bool:
-        """Start to save the lost records that an action would delete; False if there are none."""
+        """Start saving the records lost in an unclean election before ``action`` deletes them.
+
+        Returns False if there are no such records.
+        """
 
 
 class FollowerSide(Protocol):
@@ -97,7 +100,7 @@ class FollowerSide(Protocol):
 
 
 class StampHost(Protocol):
-    """The members of `Node` that `Stamps` uses."""
+    """The members of `Node` that `Stamps` uses to detect an outdated data directory."""
 
     config: BrokerConfig
     state: ClusterState
@@ -111,4 +114,4 @@ class StampHost(Protocol):
 
     @property
     def me(self) -> BrokerRecord | None:
-        """This broker's record while it is registered."""
+        """This broker's registration in the cluster metadata; None while it is not registered."""

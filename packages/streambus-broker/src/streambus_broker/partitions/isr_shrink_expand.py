@@ -27,11 +27,11 @@ _CHECK_BATCH_MAX = 2_000
 _REQUEST_BATCH_MAX = 1_000
 """In-sync sets in one command: some tens of kilobytes."""
 _NOT_CAUGHT_UP = -1
-"""Stands for the broker epoch of a member that stays unproven."""
+"""The placeholder broker epoch of an ISR member that has not caught up since an unclean stop."""
 
 
 class _Requested(NamedTuple):
-    """A request for an in-sync set that is in flight."""
+    """An ISR change request that the controller has not answered yet."""
 
     replica: Replica
     leading: LeaderReplication
@@ -167,7 +167,7 @@ class InSyncRequests:
 
 
 def _unproven(leading: LeaderReplication, alive: set[int]) -> frozenset[int]:
-    """The members that a request leaves unproven."""
+    """Return the ISR members that a request still lists as not caught up after an unclean stop."""
     return leading.still_unproven() | (leading.unproven - alive)
 
 

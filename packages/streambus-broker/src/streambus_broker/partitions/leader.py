@@ -13,7 +13,8 @@ Rules:
 
 A follower is in sync by position and by time. By position: it holds everything committed, and
 everything that the leader had when it was elected. By time: it has caught up with the leader's log
-end within the lag limit. An unproven member becomes proven when it meets the position condition.
+end within the lag limit. A member that restarted after an unclean stop is *unproven*. It becomes
+proven when it meets the position condition.
 """
 
 from __future__ import annotations
@@ -51,7 +52,10 @@ class FollowerProgress:
         self._goal_s = now_s
 
     def note(self, log_end: int, now_s: float) -> None:
-        """Advance `caught_up_s` if `durable` has reached the current or the last noted log end."""
+        """Update `caught_up_s` if the follower has synced up to the leader's log end.
+
+        Both the current log end and the previously recorded log end count.
+        """
         if self.durable >= log_end:
             self.caught_up_s = now_s
         elif self.durable >= self._goal:
@@ -166,8 +170,8 @@ class LeaderReplication:
     def progressed(self, follower: int, durable: int, now_s: float) -> int:
         """A follower has synced up to ``durable``; return the high watermark.
 
-        Nothing counts above `log_end`, nor before the follower has fetched in this epoch: its log
-        may still have to be truncated.
+        Progress beyond `log_end` is ignored. So is any progress before the follower's first fetch
+        in this epoch, because its log may still have to be truncated.
         """
         known = self.followers.get(follower)
         if known is None or known.fetched == UNKNOWN:
@@ -189,7 +193,7 @@ class LeaderReplication:
         return all(each is not None and each.log_start >= log_start for each in self._electable())
 
     def all_have_truncated(self) -> bool:
-        """Whether no electable follower still holds records that this log lacks."""
+        """Whether every electable follower has truncated the records that the leader lacks."""
         if self.high_watermark > self.epoch_start:
             return True
         return all(each is not None and each.fetched != UNKNOWN for each in self._electable())
@@ -250,7 +254,7 @@ class LeaderReplication:
         return None if is_right else tuple(sorted(wanted))
 
     def still_unproven(self) -> frozenset[int]:
-        """The unproven members that have not caught up yet."""
+        """The ISR members that restarted after an unclean stop and have not caught up yet."""
         if not self.unproven:
             return self.unproven
         needed = max(self.high_watermark, self.epoch_start)
@@ -259,10 +263,10 @@ class LeaderReplication:
         }
 
     def asked(self, in_sync: Iterable[int]) -> None:
-        """Record an ISR change request; both sets count until the controller responds."""
+        """Record a pending ISR change; until it is answered, commits need the old and new ISR."""
         self._requested = frozenset(in_sync)
 
     def refused(self) -> None:
-        """Forget a request that the controller has refused: only the current set counts again."""
+        """Drop an ISR change that the controller rejected; commits need only the current ISR."""
         self._requested = None
         self._advance()

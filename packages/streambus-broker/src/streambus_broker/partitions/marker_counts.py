@@ -1,4 +1,4 @@
-"""COUNT_MARKERS: counts the offsets in a consumer's lag that hold markers, not records."""
+"""COUNT_MARKERS: counts the offsets in a consumer's lag that are control batches (markers)."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ _BATCH_BYTES_MIN = 1 << 10
 
 
 def known_markers(log: PartitionLog, query: MarkerQuery) -> int:
-    """Count from the index alone; markers in parts that were never read are missing."""
+    """Count control batches using only the index; ranges not yet indexed are not counted."""
     return sum(log.markers.count(*each) for each in _ranges(log, query))
 
 
 async def count_markers(node: Node, request: CountMarkersRequest) -> CountMarkersResponse:
-    """Count in this broker's replicas, and read the batch headers that the index lacks."""
+    """Count control batches in local replicas, reading batch headers for unindexed ranges."""
     turn, left_bytes = Turn(node.server, node.steady_s), _REQUEST_BYTES
     counts = [0] * len(request.partitions)
     # Short ranges come first, so that one long backlog does not use up the limit for all.
@@ -56,7 +56,7 @@ def _ranges(log: PartitionLog, query: MarkerQuery) -> list[tuple[int, int]]:
 
 
 def _read_slice(node: Node, log: PartitionLog, start: int, stop: int) -> int:
-    """Index the beginning of a range; return the cost in bytes."""
+    """Index the control batches in the first part of a range; return the read cost in bytes."""
     count, size_bytes = 0, _BATCH_BYTES_MIN
     for header in node.store.headers(log, start, stop):
         count += is_control(header)

@@ -27,7 +27,7 @@ BACKOFF_MARKERS = 30
 
 
 class Lingering:
-    """The waiting markers of one partition."""
+    """One partition's transaction markers, delayed to be replicated with the next batch."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -40,11 +40,12 @@ class Lingering:
         self._timer: asyncio.TimerHandle | None = None
 
     def marker_came(self, write: Callable[[], None], *, announcing: bool) -> None:
-        """Call ``write`` once: now, or after a wait.
+        """Write a transaction marker by calling ``write`` once, now or after a short delay.
 
         Args:
             write: Appends the marker.
-            announcing: Whether a batch of this partition is being announced.
+            announcing: Whether a batch is waiting for this partition to be added to its
+                transaction.
         """
         followed, self._followed = self._followed, announcing
         self._came_s = now_s = self._loop.time()
@@ -59,13 +60,13 @@ class Lingering:
             write()
 
     def batch_came(self) -> None:
-        """Record that a transaction's first batch has arrived, and is being announced."""
+        """Record that a transaction's first batch has arrived and awaits its coordinator."""
         self._followed = self._loop.time() - self._came_s <= LINGER_S
         if self._waiting:
             self._wait_until(self._ends_s)
 
     def write(self) -> None:
-        """Write the waiting markers: an announced batch is about to be appended."""
+        """Write the delayed markers, just before the next transaction's batch is appended."""
         if self._timer is not None:
             self._timer.cancel()
             self._last_missed = False

@@ -69,7 +69,7 @@ def _write(
 
     def on_done(problem: str | None) -> None:
         if problem is None and not (replica.leading and replica.leading.all_have_truncated()):
-            problem = "an in-sync replica has not followed this leader yet"
+            problem = "an in-sync replica has not fetched from the new leader yet"
         give(0 if problem is None else ErrorCode.NOT_LEADER, problem)
 
     try:

@@ -33,7 +33,7 @@ class Pace:
         self.read_bytes = min(self._slice_bytes, _READ_BYTES_MAX)
 
     async def after_read(self, size_bytes: int) -> None:
-        """Let requests run; at the end of a slice, let other threads run as well."""
+        """Yield to the event loop; after enough bytes, also sleep so that other threads can run."""
         self._spent_bytes += size_bytes + _READ_COST_BYTES
         if self._spent_bytes < self._slice_bytes:
             await asyncio.sleep(0)

@@ -1,8 +1,9 @@
 """The logs that `streambus storage repair` has touched, until they are copied again.
 
-A repair can leave a gap anywhere in a log, and can lose the marks beside it. So each repaired log
-leaves its in-sync set, and its follower fetches as if the log were empty. The old records are
-dropped only when a leader has responded: until then an unclean election can still use them.
+A repair can leave a gap anywhere in a log, and can lose the state stored with the log. So each
+repaired log leaves its in-sync set, and its follower fetches as if the log were empty. The old
+records are dropped only when a leader has responded: until then an unclean election can still use
+them.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ class RepairedLogs:
             self.ids = {marked_partition(bytes(key)) for key, _ in marks}
 
     def expand(self, held: Iterable[int]) -> None:
-        """Replace the mark of a new repair by one for each partition that the broker holds."""
+        """Replace the `ALL_PARTITIONS` flag left by a repair with a flag per local partition."""
         if ALL_PARTITIONS not in self.ids:
             return
         self.ids = (self.ids | set(held)) - {ALL_PARTITIONS}
@@ -51,7 +52,7 @@ class RepairedLogs:
             self._tree.write(batch)
 
     def clear(self, partition_id: int) -> None:
-        """Trust a log again: it was emptied, or it was elected and is now the reference."""
+        """Clear a log's repaired flag, because it was emptied or its replica became the leader."""
         if partition_id in self.ids:
             self.ids.remove(partition_id)
             with contextlib.suppress(StorageError):  # the next start distrusts it again

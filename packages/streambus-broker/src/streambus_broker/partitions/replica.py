@@ -44,7 +44,8 @@ class Replica:
         changed_at: The index of the metadata at which this broker last saw that record change.
         leading: The leader's replication state; None while it does not lead.
         follows: The broker that it follows, NOBODY for none.
-        lingering: Its markers that wait for records; None until a marker has come.
+        lingering: The transaction markers delayed until the next batch; None before the first
+            marker.
     """
 
     __slots__ = (
@@ -82,7 +83,7 @@ class Replica:
     def lead(
         self, broker_id: int, *, min_in_sync: int, lag_s_max: float, now_s: float
     ) -> LeaderReplication:
-        """Begin to lead in the epoch of the record."""
+        """Become the leader, in the leader epoch given by the partition's metadata."""
         log, record = self.stored.log, self.record
         log.leader_epoch = record.leader_epoch
         log.leads = True

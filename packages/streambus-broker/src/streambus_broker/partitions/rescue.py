@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class Rescues:
-    """Saves the lost records of this broker's replicas.
+    """Saves records lost in an unclean election to files before local replicas truncate them.
 
     Args:
         node: This broker.
@@ -36,7 +36,10 @@ class Rescues:
         self._saved: dict[int, tuple[int, int, int]] = {}  # last epoch, start and stop offset
 
     def begin(self, replica: Replica, action: Action) -> bool:
-        """Begin to save the lost records that an action would delete; False if there are none."""
+        """Start saving the records lost in an unclean election before ``action`` deletes them.
+
+        Returns False if there are no such records.
+        """
         node, partition_id = self._node, replica.partition_id
         if partition_id not in node.state.truncations or replica.topic == COORDINATION_TOPIC:
             return False

@@ -28,14 +28,17 @@ _IDLE_INTERVAL_S = 10.0
 
 
 class Stamps:
-    """Stamps this broker's data directory, and compares it with the metadata.
+    """Detects whether the data directory was replaced by an older copy.
+
+    An increasing number, the stamp, is written to both the directory and the cluster metadata, and
+    the two values are compared.
 
     Args:
         node: This broker.
 
     Attributes:
         stored: The last stamp that was written.
-        held: The ids of the partitions that do not fetch until a stamp is noted.
+        held: The ids of the partitions that do not fetch until a stamp is recorded in the metadata.
 
     Raises:
         StorageError: The stored stamp cannot be read.
@@ -49,7 +52,10 @@ class Stamps:
 
     @property
     def is_older_copy(self) -> bool:
-        """Whether the metadata, which must be up to date, has a later stamp than the directory."""
+        """Whether the directory's version stamp is lower than the stamp in the cluster metadata.
+
+        The local metadata must be up to date.
+        """
         return self.stored < self._noted
 
     @property
@@ -57,7 +63,9 @@ class Stamps:
         return self._node.state.stamps.get(self._node.config.node_id, 0)
 
     async def write(self) -> int:
-        """Write and sync a new stamp: the time in ms, unless the clock went back.
+        """Write and sync a higher version stamp for the data directory.
+
+        The stamp is the current time in milliseconds, unless the clock has moved backwards.
 
         Raises:
             StorageError: The stamp could not be written or synced.
@@ -70,7 +78,7 @@ class Stamps:
         return stamp
 
     async def note(self) -> bool:
-        """Write a new stamp, and record it in the metadata; return whether that succeeded."""
+        """Write a new version stamp to the directory and the metadata; return True on success."""
         me = self._node.me
         if me is not None:
             with contextlib.suppress(StorageError, RefusedError, UncertainError):
@@ -79,13 +87,16 @@ class Stamps:
         return False
 
     def hold(self, *partition_ids: int) -> None:
-        """Delay the partitions' fetching until a new stamp is recorded in the metadata."""
+        """Pause replicating partitions until the metadata has a new directory version stamp."""
         self.held.update(partition_ids)
         self._truncations += 1
         self._node.wake_all()
 
     async def check(self) -> float | None:
-        """Record a stamp if partitions wait for one; return the seconds to wait, if any."""
+        """Record a new directory version stamp if any partition is paused waiting for it.
+
+        Returns the seconds to wait before the next check, if any.
+        """
         node, truncations = self._node, self._truncations
         if self.held and await self.note() and truncations == self._truncations:
             released, self.held = self.held, set()

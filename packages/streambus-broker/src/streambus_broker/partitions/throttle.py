@@ -11,7 +11,7 @@ UNLIMITED = -1
 
 
 class Throttle:
-    """Bytes per second with a burst of one second.
+    """A token bucket that limits bytes per second, and allows a burst of one second's worth.
 
     Attributes:
         bytes_per_s: The limit; UNLIMITED for none.

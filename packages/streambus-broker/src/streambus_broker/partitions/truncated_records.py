@@ -27,7 +27,7 @@ FOLDER = "cut-records"
 
 
 class CutRecords:
-    """Reads and saves parts of one log.
+    """Reads the records that are about to be truncated from a log, and saves them to a file.
 
     Args:
         node: This broker.

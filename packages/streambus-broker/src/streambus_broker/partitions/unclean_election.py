@@ -33,7 +33,9 @@ async def fullest_replicas(
     link_to: LinkTo,
     partitions: Iterable[tuple[str, int]] | None,
 ) -> dict[tuple[str, int, int], int]:
-    """Find the best live replica of each leaderless partition that has a live one.
+    """Find the live replica with the most up-to-date log for each leaderless partition.
+
+    Partitions without a live replica are omitted.
 
     Args:
         node: This broker.
@@ -41,7 +43,7 @@ async def fullest_replicas(
         partitions: (topic, partition); None for all.
 
     Returns:
-        The end offset of each one, by (topic, partition, broker id).
+        The log end offset of each chosen replica, by (topic, partition, broker id).
 
     Raises:
         RefusedError: A live replica has not responded, and may have the best log. The error is not
@@ -85,7 +87,7 @@ async def _ask(
 
 
 def _end_of(log: ReplicaDigestResponse) -> tuple[int, int]:
-    """The epoch of a log's last record, and its end offset; the lowest pair for a missing log."""
+    """Return a log's last leader epoch and end offset; a missing log ranks below all others."""
     end = log.log_end_offset
     written = (each.leader_epoch for each in log.epochs if each.start_offset < end)
     return max(written, default=NO_EPOCH), end

@@ -21,7 +21,8 @@ _BYTES_MAX = 4 * 1024 * 1024
 async def note_head(audit: AuditLog, node: Node, quorum: MetadataQuorum) -> None:
     """Record the audit log's newest entry in the metadata, if it has changed.
 
-    The previously recorded entry is verified first, because this call overwrites its only record.
+    The previously recorded entry is verified first, because this call overwrites the only
+    checkpoint of that entry.
 
     Raises:
         OSError: The log cannot be read.

@@ -29,7 +29,7 @@ def _topics_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
 
 
 def _factor_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
-    """The one topic that a request names."""
+    """Describe the topic whose replication factor the request changes, for the audit log."""
     return _topics((request.topic,), state)
 
 
@@ -61,7 +61,7 @@ def _member_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
 
 
 def _replacement_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
-    """Both brokers of a replacement."""
+    """Describe the replaced broker and its replacement, for the audit log."""
     if request.action == "plan":
         return None
     both = _broker(request.old_id, state) | _broker(request.new_id, state)
@@ -107,12 +107,12 @@ def _abort_changed(request: Any, _: ClusterState) -> dict[str, Any] | None:
 
 
 def _tokens_changed(request: Any, _: ClusterState) -> dict[str, Any] | None:
-    """The brokers that may join."""
+    """Describe which brokers a new join token admits, for the audit log."""
     return {"may_join": list(request.brokers)}
 
 
 def _group_changed(request: Any, _: ClusterState) -> dict[str, Any] | None:
-    """The offsets that a group is set to; the metadata does not have its former ones."""
+    """Describe a group's new offsets; the previous offsets are not in the cluster metadata."""
     if request.validate_only:
         return None
     if request.delete:
@@ -123,7 +123,7 @@ def _group_changed(request: Any, _: ClusterState) -> dict[str, Any] | None:
 
 
 def _import_changed(request: Any, _: ClusterState) -> dict[str, Any] | None:
-    """The partition whose import begins; its later requests are not audited."""
+    """Describe the partition being imported; only an import's first request is audited."""
     if request.start_offset != 0:
         return None
     return {"topic": request.topic, "partition": request.partition}
@@ -137,12 +137,12 @@ def _backup_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
 
 
 def _restore_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
-    """How many topics there are while a restore begins or ends."""
+    """Report the number of topics when a restore begins or ends, for the audit log."""
     return {"action": request.action, "topics": len(state.topics)}
 
 
 def _link_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
-    """A link's settings; they hold no secret."""
+    """Describe a cluster link's settings for the audit log; they contain no secrets."""
     link = state.links.get(request.name)
     settings = link and {**link._asdict(), "atomic": request.name in state.checkpoints}
     return {"action": request.action, f"link {request.name:.100}": settings}

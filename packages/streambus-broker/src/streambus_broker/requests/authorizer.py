@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 class Callers(IntEnum):
-    """The kinds of caller that an API admits; each kind may do what the lower ones may."""
+    """The trust level that an API requires of its callers; higher levels include lower levels."""
 
     ANYBODY = 0
     """Includes unauthenticated clients: for handshake, login and health."""
@@ -153,7 +153,8 @@ class GrantRules:
     ) -> None:
         """Cache a permission for all of the caller's connections, until any grant changes.
 
-        Connections refer to the sets. So a set is emptied before it is forgotten here.
+        Connections keep references to the cached permission sets, so a set is emptied before it is
+        evicted.
         """
         grants = self._state.grants
         if self._allowed_by is not grants or self._allowed_count >= _ALLOWED_MAX:
@@ -165,7 +166,7 @@ class GrantRules:
         self._allowed_count += 1
 
     def _authorize(self, connection: Connection, operation: Operation, resource: Resource) -> None:
-        """Raise `RefusedError`, unless the caller may do this."""
+        """Raise `RefusedError` unless the caller may perform the operation on the resource."""
         if self._optional and connection.principal is None:
             return
         caller = self._caller(connection)

@@ -48,7 +48,7 @@ class BackupApi:
         self._backup_coordinator = backup_coordinator
 
     async def backup(self, call: Call, request: BackupRequest) -> BackupResponse:
-        """BACKUP."""
+        """Handle BACKUP: manage the cluster's continuous backup."""
         del call
         try:
             if not self._quorum.is_controller:
@@ -112,7 +112,7 @@ class BackupApi:
     # --- restore -------------------------------------------------------------------------------
 
     async def restore(self, call: Call, request: RestoreRequest) -> RestoreResponse:
-        """RESTORE."""
+        """Handle RESTORE: begin or finish restoring a backup into this cluster."""
         del call
         try:
             if request.action == "begin":
@@ -130,7 +130,9 @@ class BackupApi:
 
 
 def _dry_run(state: ClusterState, command: Restore) -> None:
-    """Try a restore on a copy of the metadata: a failure in the log would crash every broker.
+    """Test a restore command on a copy of the metadata before proposing it.
+
+    A command that fails when applied from the metadata log would crash every broker.
 
     Raises:
         RefusedError: The restore is refused, or its metadata cannot be applied.
@@ -149,7 +151,7 @@ def _dry_run(state: ClusterState, command: Restore) -> None:
 
 
 def _check_numbers(state: ClusterState) -> None:
-    """Validate the numeric fields that only later commands use.
+    """Validate the numbers in restored metadata that only later metadata commands would read.
 
     Raises:
         ValueError: A field is not an integer, or partitions would share an id.
@@ -176,7 +178,9 @@ def _opened(metadata: bytes) -> tuple[str, ...]:
     try:
         saved.load(metadata)
     except ValueError as exc:
-        raise RefusedError(ErrorCode.INVALID_REQUEST, f"the saved metadata: {exc}") from exc
+        raise RefusedError(
+            ErrorCode.INVALID_REQUEST, f"the saved metadata cannot be decoded: {exc}"
+        ) from exc
     return tuple(
         topic.name for topic in saved.topics.values() if not topic.overrides.get("importing")
     )

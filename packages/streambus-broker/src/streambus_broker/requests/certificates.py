@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from streambus_broker.telemetry.logs import Logger
 
 RENEW_S = 590.0
-"""The renewal check interval: ten minutes, less ten seconds between `Renewal.maintain` calls."""
+"""The renewal check interval: ten minutes, minus the 10 s between `Renewal.maintain` calls."""
 _SIGN_S = 10.0
 
 
@@ -48,7 +48,7 @@ class CertificatesApi:
         self._quorum = quorum
 
     async def renew(self, call: Call, request: RenewCertificateRequest) -> RenewCertificateResponse:
-        """RENEW_CERTIFICATE.
+        """Handle RENEW_CERTIFICATE: issue a new certificate to the caller.
 
         Raises:
             RefusedError: This broker may have missed a revocation.
@@ -73,7 +73,7 @@ class CertificatesApi:
     async def revoke(
         self, call: Call, request: RevokeCertificatesRequest
     ) -> RevokeCertificatesResponse:
-        """REVOKE_CERTIFICATES."""
+        """Handle REVOKE_CERTIFICATES: revoke the certificates issued to an owner so far."""
         del call
         owner = parse_uri(Principal("x", request.kind, request.name).uri)
         if owner is None:
@@ -131,7 +131,7 @@ class Renewal:
         credentials.check(self._node.clock_ms(), self._logger)
 
     async def _ask(self, request: bytes) -> RenewCertificateResponse | None:
-        """Get a signature from any broker; None if no broker has the CA private key."""
+        """Get the certificate request signed by a broker; None if none has the CA private key."""
         credentials, problem = self._credentials, "no running broker has the CA private key"
         if credentials.has_authority:
             own, hosts = credentials.own, credentials.hosts

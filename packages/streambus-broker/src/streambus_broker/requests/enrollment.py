@@ -51,7 +51,7 @@ class JoiningApi:
         self._logins = logins
 
     async def new_token(self, call: Call, request: NewTokenRequest) -> NewTokenResponse:
-        """NEW_TOKEN."""
+        """Handle NEW_TOKEN: create a token with which a new broker can join the cluster."""
         del call
         node = self._node
         try:
@@ -73,7 +73,7 @@ class JoiningApi:
         return NewTokenResponse(0, None, str(text))
 
     async def enrol(self, call: Call, request: EnrolRequest) -> EnrolResponse:
-        """ENROL."""
+        """Handle ENROL: issue a certificate to a new broker that presents a join token."""
         try:
             credentials = self._credentials()
             if not request.token_id:

@@ -41,7 +41,7 @@ _INT_64 = 1 << 63
 
 
 class ProduceFastPath:
-    """The prefix of a connection's last produce request for one partition.
+    """The cached prefix of a connection's last single-partition produce request.
 
     Attributes:
         prefix: The request's bytes before the batch: topic, partition, acks, timeout.
@@ -91,7 +91,7 @@ def remember_produce(call: Call, request: ProduceRequest, replica: Replica) -> N
 
 
 def batch_behind(body: bytes, start: int) -> bytes | memoryview | None:
-    """Read one msgpack bin that reaches exactly to the end of the body; None if it does not.
+    """Read the msgpack binary value at ``start``; return None unless it ends the body.
 
     A short value is copied, which is cheaper than creating a view.
     """
@@ -112,7 +112,7 @@ def batch_behind(body: bytes, start: int) -> bytes | memoryview | None:
 
 
 class FetchFastPath:
-    """A connection's last fetch of one partition, apart from the offset.
+    """A connection's last single-partition fetch, cached to serve repeats at other offsets.
 
     Used only if the response would contain records, and the consumer would not be redirected to
     another replica.

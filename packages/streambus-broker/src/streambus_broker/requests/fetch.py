@@ -55,7 +55,7 @@ if TYPE_CHECKING:
 
 _ROOM_BYTES = 256 * 1024  # reserved in a frame for everything but records
 _FIELD_COUNTS = {0: 5, 1: 6, 2: 7}
-"""The fields of a `FetchedPartition` in each version without sessions."""
+"""The number of `FetchedPartition` fields in each API version that predates fetch sessions."""
 
 
 class FetchApi:
@@ -72,7 +72,7 @@ class FetchApi:
         sent_on: How often a consumer was sent from a leader here to a closer replica.
         follower_reads: Non-empty responses served by follower replicas on this broker.
         follower_read_bytes: Bytes of batches in those responses.
-        follower_refusals: Fetches of consumers with a rack that a follower here refused.
+        follower_refusals: Rack-aware fetches rejected by follower replicas on this broker.
     """
 
     def __init__(self, node: Node) -> None:
@@ -87,7 +87,7 @@ class FetchApi:
         """Serve one request; without a session, the response is the list of its results.
 
         Raises:
-            RefusedError: It repeats its partitions.
+            RefusedError: The request lists too many duplicate partitions.
         """
         if isinstance(request, SessionFetch):
             return Poll(self._node, self, request.session, call, request).start()
@@ -229,7 +229,10 @@ class FetchApi:
     def _read(
         self, request: FetchRequest, *, withheld: bool
     ) -> tuple[list[FetchResult], int, bool]:
-        """Read available records; return results, their bytes, and whether waiting is pointless."""
+        """Read the available records of all requested partitions.
+
+        Returns the results, their size in bytes, and whether to respond without waiting for more.
+        """
         results: list[FetchResult] = []
         size_bytes = 0
         final = not request.partitions or self._node.closing
@@ -246,7 +249,7 @@ class FetchApi:
     def read_one(
         self, wanted: Wanted, room_bytes: int, request: FetchRequest | ConsumerSession, first: bool
     ) -> FetchResult:
-        """Read one partition; the ``first`` records of a response may exceed the limits."""
+        """Read one partition; with ``first``, the response's first batch may exceed the limits."""
         topic, partition, offset, leader_epoch, bytes_max = wanted
         node, rack = self._node, request.rack
         log = node.logs.get((topic, partition))
@@ -301,7 +304,7 @@ def _wrong_epoch(log: PartitionLog, leader_epoch: int, lost_offset: int) -> Fetc
 
 
 def encode_fetched(results: Any, call: Call) -> bytes:
-    """Build the response's frame; one struct packs the case of a single good partition."""
+    """Encode the fetch response frame, with a fast path for one partition without an error."""
     version, correlation_id = call.version, call.correlation_id
     if type(results) is FetchResponse:
         return encode_plainly(results, call)

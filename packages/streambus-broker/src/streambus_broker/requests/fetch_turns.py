@@ -27,8 +27,8 @@ class FetchTurns:
     """The queue of fetches that have partitions to read.
 
     Attributes:
-        left_s: The rest of the current slice. A fetch subtracts its time, and queues if none is
-            left.
+        left_s: The seconds left in the current time slice. Each fetch subtracts the time it used,
+            and is queued if no time is left.
     """
 
     def __init__(self, node: Node) -> None:
@@ -40,12 +40,12 @@ class FetchTurns:
         self._written_s = 0.0
 
     def add(self, resume: Callable[[], None]) -> None:
-        """Call ``resume`` in a later slice."""
+        """Queue a fetch: call ``resume`` in a later time slice."""
         self._queue.append(resume)
         self._schedule()
 
     def add_backlog(self, resume: Callable[[], None]) -> None:
-        """As `add`, for a fetch that reads from the tree: it pauses while there are writes."""
+        """Queue a fetch that reads older records from storage; it is delayed during writes."""
         node = self._node
         now_s, sequence = node.steady_s(), node.store.tree.last_sequence
         if sequence != self._sequence:

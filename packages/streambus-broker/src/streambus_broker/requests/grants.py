@@ -28,7 +28,7 @@ class GrantsApi:
         self._quorum = quorum
 
     async def alter(self, call: Call, request: AlterGrantsRequest) -> AlterGrantsResponse:
-        """ALTER_GRANTS."""
+        """Handle ALTER_GRANTS: list, add or remove access grants."""
         del call
         try:
             add, remove = (

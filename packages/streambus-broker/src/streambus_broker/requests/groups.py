@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from streambus_protocol import GroupOffset
 
 _UNCLAIMED = -1
-"""The epoch of a partition that only a classic member's assignment names."""
+"""The placeholder ownership epoch of a partition assigned only by Kafka's classic protocol."""
 
 
 class GroupsApi:
@@ -143,7 +143,7 @@ def without_hidden_topics(
 
     A member that is processing a hidden record reports no busy records, since the visible ones
     would wrongly appear to cause the delay. Hidden unclaimed partitions are not counted, or a
-    member could probe for topics by assignments.
+    member could probe for topics by including them in assignments.
     """
     if not group.members and all(is_shown(one.topic) for one in group.partitions):
         return group

@@ -1,4 +1,4 @@
-"""IMPORT: take over records of another cluster, with their offsets; for operators."""
+"""IMPORT: an operator API that appends another cluster's records at their original offsets."""
 
 from __future__ import annotations
 

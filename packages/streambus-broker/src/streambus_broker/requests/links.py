@@ -24,7 +24,7 @@ _FRESH_S = 0.5
 
 
 class LinksApi:
-    """The handlers, and the job that starts links.
+    """Handles the cluster link APIs, and runs the background job that starts links.
 
     Args:
         node: This broker.
@@ -34,7 +34,7 @@ class LinksApi:
         environment: The injected clock, disk and threads.
 
     Attributes:
-        service: Does the work; None until it is needed.
+        service: The service that runs the links; None until first used.
     """
 
     def __init__(

@@ -32,15 +32,21 @@ if TYPE_CHECKING:
     from streambus_broker.telemetry.logs import Logger
 
 _PASSWORDS_AT_ONCE, _TOKENS_AT_ONCE = 2, 4
-"""Concurrent login checks in threads. Tokens that wait for an issuer's keys block no passwords."""
+"""The limits on concurrent password checks and token checks, which run in threads.
+
+They are separate so that tokens waiting for an issuer's keys cannot block password logins.
+"""
 _WAITING_MAX = 100
 """The limit on logins that wait for a thread; further logins get TOO_BUSY."""
 _HELD_MAX = 200
-"""The most refusals that are delayed. Further ones are sent at once, to leave room for requests."""
+"""The limit on failed logins whose responses are being delayed.
+
+Further failures are answered immediately, to leave capacity for other requests.
+"""
 
 
 class _UnderWay(NamedTuple):
-    """A login in progress, the users as of its start, and its validated mechanism."""
+    """A login in progress, with its validated mechanism and the users known when it started."""
 
     login: Login
     users: Users
@@ -52,7 +58,8 @@ class LoginResponse(NamedTuple):
 
     Attributes:
         data: The mechanism's message.
-        session_ms: -1 while the login continues; then the time until the next one, 0 for never.
+        session_ms: The time until the client must reauthenticate; 0 for never, and -1 while the
+            login is incomplete.
     """
 
     data: bytes

@@ -1,7 +1,8 @@
 """The callers' use of this broker, counted against their quotas. Pure.
 
-For each limit a meter keeps the time at which the use so far is paid for. Use beyond the rate is a
-debt, and the client waits until it is paid. A short burst costs no wait.
+For each limit, a meter stores the time by which the allowed rate covers the usage so far. Usage
+beyond the rate is a debt, and the client is throttled until that time. A short burst is not
+throttled.
 
 A consumer that ignores the throttle time cannot be paused for long, or its group session would
 expire. It gets responses without records instead, once its debt is large.
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
 BYTES_IN, BYTES_OUT = "bytes_in_per_s", "bytes_out_per_s"
 HANDLER, CHANGES = "handler_percent", "changes_per_min"
 _PER_S = {BYTES_IN: 1.0, BYTES_OUT: 1.0, HANDLER: 0.01, CHANGES: 1 / 60}
-"""The amount per second that a limit of 1 allows: bytes, seconds of a core, changes."""
+"""The usage per second that one unit of each quota allows, in bytes, CPU seconds or changes."""
 _AT_ONCE_S = {BYTES_IN: 1.0, BYTES_OUT: 1.0, HANDLER: 1.0, CHANGES: 60.0}
 _CREDIT_S = 10.0
 """How far a user may exceed its fetch quota, in seconds, and still receive records."""
@@ -84,7 +85,7 @@ class Meters:
         self._made_with = (state.quotas, state.grants)
 
     def of(self, caller: Principal | None) -> Meter | None:
-        """The meter of a caller; None if it has no limit. Brokers have none."""
+        """Return a caller's quota meter; None if the caller has no quota or is a broker."""
         state = self._state
         if not state.quotas or caller is None or caller.kind == BROKER:
             return None

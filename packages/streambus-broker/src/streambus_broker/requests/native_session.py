@@ -39,9 +39,14 @@ def fetch_in_session(node: Node, reader: Reader, call: Call, request: FetchReque
     """
     count = len(request.partitions)
     if not count == len(request.slots) == len(set(request.slots)):
-        raise RefusedError(ErrorCode.INVALID_REQUEST, "each partition needs a slot of its own")
+        raise RefusedError(
+            ErrorCode.INVALID_REQUEST,
+            "each partition of a fetch session needs a unique slot number",
+        )
     if len(request.moved) != len(request.offsets):
-        raise RefusedError(ErrorCode.INVALID_REQUEST, "each moved slot needs one offset")
+        raise RefusedError(
+            ErrorCode.INVALID_REQUEST, "the fetch's `moved` and `offsets` differ in length"
+        )
     connection = call.connection
     if connection.fetch_session is not None and connection.fetch_session.poll is not None:
         connection.fetch_session.poll.interrupt()
@@ -58,7 +63,7 @@ def fetch_in_session(node: Node, reader: Reader, call: Call, request: FetchReque
 
 
 class NativeSession(ConsumerSession):
-    """A session whose partitions the client knows by slots.
+    """A native-protocol fetch session; the client identifies each partition by a slot number.
 
     Attributes:
         duplicates: The errors for slots whose partition is already in another slot.
@@ -75,7 +80,10 @@ class NativeSession(ConsumerSession):
         self._is_kept = len(request.rack or "") <= RACK_CHARACTERS_MAX
 
     def apply(self, request: FetchRequest) -> Steps[bool]:
-        """Remove, add and move partitions; return whether an error has to be sent at once."""
+        """Apply a request's removed partitions, added partitions and new fetch offsets.
+
+        Returns whether an error has to be sent immediately.
+        """
         slots = self._slots
         for count, slot in enumerate(request.forgotten + request.slots, 1):
             if slot in slots:
@@ -94,7 +102,7 @@ class NativeSession(ConsumerSession):
         return bool(self.duplicates)
 
     def add(self, entry: Entry) -> None:
-        """Add a partition to its slot, unless another slot has it."""
+        """Add a partition under its slot number, unless the session already has the partition."""
         place = entry.wanted[:2]
         if place in self._places:
             self.duplicates[entry] = _DUPLICATE
@@ -110,7 +118,7 @@ class NativeSession(ConsumerSession):
         del self._slots[entry.slot]
 
     def convert(self, entry: Entry, result: FetchResult) -> FetchResult:  # noqa: ARG002 - an override
-        """Results are already in the native form."""
+        """Return the result unchanged: the native protocol needs no conversion."""
         return result
 
     def response(self, found: dict[Entry, Any]) -> FetchResponse:

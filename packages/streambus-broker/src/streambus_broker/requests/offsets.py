@@ -116,7 +116,10 @@ class OffsetsApi:
                 return FoundOffset(code, code.advice, -1, -1, -1)
             return FoundOffset(0, None, end, -1, log.leader_epoch)
         if timestamp_ms < 0 and timestamp_ms != MAX_TIMESTAMP:
-            detail = f"timestamp {timestamp_ms}: use 0 or more, or earliest, latest, max timestamp"
+            detail = (
+                f"invalid timestamp {timestamp_ms}: use 0 or more,"
+                " or the special value for earliest, latest or max timestamp"
+            )
             return FoundOffset(ErrorCode.INVALID_REQUEST, detail, -1, -1, -1)
         try:
             if timestamp_ms == MAX_TIMESTAMP:

@@ -102,7 +102,7 @@ class OperationsApi:
     # --- members -------------------------------------------------------------------------------
 
     async def alter_member(self, call: Call, request: AlterMemberRequest) -> AlterMemberResponse:
-        """ALTER_MEMBER."""
+        """Handle ALTER_MEMBER: apply an administrative action to one broker of the cluster."""
         del call
         try:
             await self._alter_member(request)
@@ -154,7 +154,7 @@ class OperationsApi:
             raise RefusedError(ErrorCode(response.error), f"broker {broker_id}: {response.detail}")
 
     async def replace(self, call: Call, request: ReplaceBrokerRequest) -> ReplaceBrokerResponse:
-        """REPLACE_BROKER."""
+        """Handle REPLACE_BROKER: manage the replacement of one broker by another."""
         del call
         try:
             moves = await self._replace(request)
@@ -184,7 +184,7 @@ class OperationsApi:
     # --- replicas and leaders ------------------------------------------------------------------
 
     async def reassign(self, call: Call, request: ReassignRequest) -> ReassignResponse:
-        """REASSIGN."""
+        """Handle REASSIGN: change which brokers host the replicas of partitions."""
         del call
         command = c.Reassign(tuple((*move,) for move in request.moves))
         return ReassignResponse(*await self._proposed(command))
@@ -192,7 +192,7 @@ class OperationsApi:
     async def set_factor(
         self, call: Call, request: SetReplicationFactorRequest
     ) -> SetReplicationFactorResponse:
-        """SET_REPLICATION_FACTOR."""
+        """Handle SET_REPLICATION_FACTOR: change a topic's number of replicas."""
         del call
         node, quorum, wanted = self._node, self._quorum, request.replication_factor
         if request.topic == COORDINATION_TOPIC:
@@ -208,7 +208,7 @@ class OperationsApi:
         return SetReplicationFactorResponse(*await self._proposed(command))
 
     async def _proposed(self, command: c.Command) -> tuple[int, str | None]:
-        """Propose a move of replicas; return the error code, 0 for none, and the detail."""
+        """Propose a replica reassignment; return the error code (0 on success) and message."""
         try:
             remaining_isr = sorted(self._remaining_isr(command))
             responses = await asyncio.gather(*map(self._is_responsive, remaining_isr))
@@ -251,7 +251,7 @@ class OperationsApi:
         return True
 
     async def elect(self, call: Call, request: ElectLeadersRequest) -> ElectLeadersResponse:
-        """ELECT_LEADERS."""
+        """Handle ELECT_LEADERS: run preferred or unclean leader elections."""
         del call
         chosen = request.partitions
         partitions = (
@@ -274,7 +274,7 @@ class OperationsApi:
         return ElectLeadersResponse(0, None, elected, tuple(warnings))
 
     async def rebalance(self, call: Call, request: RebalanceRequest) -> RebalanceResponse:
-        """REBALANCE."""
+        """Handle REBALANCE: spread the replicas evenly over the brokers."""
         del call
         state, elected = self._node.state, 0
         settled = _settled(state)
@@ -297,7 +297,7 @@ class OperationsApi:
         return RebalanceResponse(0, None, moves, elected)
 
     def replicas(self, call: Call, request: DescribeReplicasRequest) -> DescribeReplicasResponse:
-        """DESCRIBE_REPLICAS."""
+        """Handle DESCRIBE_REPLICAS: report the replication progress of partitions."""
         del call
         node = self._node
         throttle = node.fetch_sessions.throttle.bytes_per_s
@@ -321,7 +321,7 @@ class OperationsApi:
         return DescribeReplicasResponse(0, None, throttle, found)
 
     async def digest(self, call: Call, request: ReplicaDigestRequest) -> ReplicaDigestResponse:
-        """REPLICA_DIGEST."""
+        """Handle REPLICA_DIGEST: hash a range of a local log, to compare it between replicas."""
         del call
         try:
             is_urgent = request.bytes_max > PIECE_BYTES
@@ -333,7 +333,7 @@ class OperationsApi:
     # --- settings ------------------------------------------------------------------------------
 
     async def settings(self, call: Call, request: AlterClusterRequest) -> AlterClusterResponse:
-        """ALTER_CLUSTER."""
+        """Handle ALTER_CLUSTER: change cluster-wide settings."""
         del call
         node, wanted = self._node, dict(request.settings)
         try:

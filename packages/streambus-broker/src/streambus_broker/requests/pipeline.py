@@ -53,11 +53,14 @@ WRITER_PAUSE_MS_MAX = 10_000
 _TASKS_MAX = 1_000
 """The limit on concurrent handler tasks; further requests get TOO_BUSY."""
 _PENDING_GUARANTEED = 16
-"""A connection with fewer pending requests is never refused: other clients cannot lock it out."""
+"""A connection with fewer pending requests than this is exempt from the limit on tasks.
+
+This keeps other clients from locking it out.
+"""
 
 
 class Row(NamedTuple):
-    """How one API is served.
+    """An entry of the API table: one API's handler, access rules and response encoder.
 
     Attributes:
         api: The API key.
@@ -147,7 +150,7 @@ class Pipeline:
         self._verdicts_changed()
 
     def _verdicts_changed(self) -> None:
-        """Make every connection pass all stages again before it may use a fast path."""
+        """Invalidate all fast paths, so that each connection's next request is checked in full."""
         self._generation += 1
         traced = self._server.tracer is not None
         self._server.fast_path_generation = -1 if traced else self._generation
@@ -173,7 +176,7 @@ class Pipeline:
         return serve
 
     def pass_on(self, call: Call, message: Any, named: Any = None) -> bytes | None:
-        """Take a decoded request through all further stages.
+        """Run a decoded request through the remaining stages, from authentication to encoding.
 
         Args:
             call: The request in flight.
@@ -299,7 +302,7 @@ class Pipeline:
     ) -> RefusedError | None:
         """Authorize an API on one resource; return the error, or None if allowed.
 
-        An ``operation`` replaces that of the API.
+        If ``operation`` is given, it is checked instead of the API's default operation.
         """
         row, rules = self._row_of[api], self._rules
         assert rules is not None, "called only if authorization is enabled"

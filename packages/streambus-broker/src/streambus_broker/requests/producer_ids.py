@@ -116,7 +116,7 @@ class ProducersApi:
         self._ids = ProducerIds(take_block, lambda: node.state.next_producer_id, node.random)
 
     async def init(self, call: Call, request: InitProducerIdRequest) -> InitProducerIdResponse:
-        """INIT_PRODUCER_ID."""
+        """Handle INIT_PRODUCER_ID: allocate a producer id, or bump a producer's epoch."""
         del call
         before = ProducerIdentity(request.producer_id, request.producer_epoch)
         try:

@@ -28,7 +28,7 @@ class QuotasApi:
         self._quorum = quorum
 
     async def alter(self, call: Call, request: AlterQuotaRequest) -> AlterQuotaResponse:
-        """ALTER_QUOTA."""
+        """Handle ALTER_QUOTA: list or change client quotas."""
         del call
         try:
             if request.limits:

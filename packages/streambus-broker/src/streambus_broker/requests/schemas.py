@@ -29,7 +29,7 @@ class SchemasApi:
         self._registry = registry
 
     async def ask(self, call: Call, request: SchemasRequest) -> SchemasResponse:
-        """SCHEMAS; the registry performs the authorization.
+        """Handle a SCHEMAS request; the schema registry authorizes the caller itself.
 
         Raises:
             RefusedError: The caller is not authorized, or has to ask a broker that has caught up.

@@ -38,7 +38,9 @@ def set_rules(node: Node, quorum: MetadataQuorum, pipeline: Pipeline, logins: Lo
 
 
 def _check_change(node: Node, quorum: MetadataQuorum, call: Call, message: Any) -> None:
-    """Apply `check_current`, except to a restart that the controller has authorised and forwarded.
+    """Reject a change while this broker's access rules may be stale (`check_current`).
+
+    A restart that the controller has authorised and forwarded is exempt.
 
     A broker whose disk has failed has no lease, and gets one only by a restart.
     """

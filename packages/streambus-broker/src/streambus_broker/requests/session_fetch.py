@@ -1,4 +1,4 @@
-"""Serves a fetch in a consumer's session: reads the due partitions, and waits for more.
+"""Serves a fetch in a consumer's session: reads changed (due) partitions, and waits for more.
 
 Rules:
 
@@ -41,7 +41,7 @@ _SHARE_BYTES_MIN = 128 * 1024
 
 
 class SessionFetch(NamedTuple):
-    """A fetch whose changes a listener has already applied to the session.
+    """A fetch request whose partition changes have already been applied to its fetch session.
 
     Attributes:
         partitions: A partition of each topic that is new in the session, to be authorized.
@@ -69,7 +69,10 @@ class Reader(Protocol):
 
 
 def access_of(node: Node, connection: Connection) -> object:
-    """A value that changes whenever a connection's permissions may have; that ends its session."""
+    """Return a value that changes whenever the connection's permissions may have changed.
+
+    A change of this value ends the connection's fetch session.
+    """
     return node.server.fast_path_generation, node.state.grants, connection.principal
 
 
@@ -131,7 +134,10 @@ class Poll:
         self._continue(self._cut_short)
 
     def _begin(self) -> list[Entry]:
-        """Take the due partitions, the first one last. Later changes make them due again."""
+        """Start a read pass: dequeue the partitions to read, and return them in reverse order.
+
+        A partition that changes afterwards is queued again.
+        """
         node, session = self._node, self._session
         has_lapsed, now_s = node.lapsed(), node.loop.time()
         if has_lapsed or now_s >= session.recheck_s:
@@ -150,7 +156,10 @@ class Poll:
         return self._unread
 
     def _proceed(self) -> Any:
-        """Read for the rest of the slice; then queue, wait, or return the response's message."""
+        """Read partitions until the time slice ends.
+
+        Then queue for another time slice, wait for more records, or return the response message.
+        """
         node, turns = self._node, self._reader.turns
         if not self._apply_changes() or (turns.left_s <= 0 and self._session.due):
             turns.add(self._resume)
@@ -167,7 +176,7 @@ class Poll:
         return self._finish()
 
     def _apply_changes(self) -> bool:
-        """Take one step of the request's changes; return whether all are applied."""
+        """Apply some of the request's changes to the session; return whether all are applied."""
         if self._changes is not None:
             began_s = self._node.steady_s()
             try:
@@ -211,7 +220,7 @@ class Poll:
         return session.response(found)
 
     def _read(self, entry: Entry) -> None:
-        """Read a partition, and file it as found, left out or idle."""
+        """Read a partition, and classify it: in the response, omitted for lack of room, or idle."""
         session, wanted, room_bytes = self._session, entry.wanted, self._room_bytes
         read_bytes = room_bytes if room_bytes < self._share_bytes else self._share_bytes
         result = self._reader.read_one(wanted, read_bytes, session, room_bytes >= 0)

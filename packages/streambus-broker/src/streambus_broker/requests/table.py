@@ -62,7 +62,7 @@ _lazy = partial(Row, is_urgent=False)
 
 
 class Handlers(NamedTuple):
-    """The handlers whose counters others read.
+    """The produce and fetch handlers, which expose counters to other components.
 
     Attributes:
         produce: Serves PRODUCE.
@@ -74,7 +74,7 @@ class Handlers(NamedTuple):
 
 
 def make_handlers(node: Node) -> Handlers:
-    """Make the handlers with counters."""
+    """Create the produce and fetch handlers."""
     return Handlers(ProduceApi(node), FetchApi(node))
 
 
@@ -90,7 +90,7 @@ def make_table(
     backup_coordinator: BackupCoordinator,
     status: StatusReporter,
 ) -> Iterable[Row]:
-    """Return the row of each API.
+    """Build the API table: one `Row` with the handler and access rules of each API.
 
     Args:
         handlers: The produce and fetch handlers.
@@ -197,7 +197,7 @@ def make_table(
 
 
 def _cluster_rows(node: Node, quorum: MetadataQuorum, control: Control) -> Iterable[Row]:
-    """Return the rows by which brokers replicate records and metadata."""
+    """Return the table rows of the inter-broker APIs that replicate records and metadata."""
     broker, operate, key = Callers.BROKER, Operation.OPERATE, ApiKey
     ends = _as_handler(partial(report_log_ends, node, quorum))
     return (
@@ -210,7 +210,10 @@ def _cluster_rows(node: Node, quorum: MetadataQuorum, control: Control) -> Itera
 
 
 def link_rows(links: LinksApi, node: Node) -> Iterable[Row]:
-    """Return the rows of the link APIs. The source lists only readable resources."""
+    """Return the table rows of the cluster link APIs.
+
+    A source cluster lists only the resources that the caller may read.
+    """
     client, broker, key = Callers.CLIENT, Callers.BROKER, ApiKey
     describe, read, operate = Operation.DESCRIBE, Operation.READ, Operation.OPERATE
     changes = change_describer(key.ALTER_LINK, node.state)
@@ -261,7 +264,7 @@ def _nothing(_: Any) -> Iterable[Resource]:
 
 
 def _writable(_: Any) -> Iterable[Resource]:
-    """Any caller that may write to some topic gets an idempotent producer's id (KIP-679)."""
+    """Require write access to at least one topic for allocating a producer id (KIP-679)."""
     return (WRITABLE,)
 
 
@@ -279,18 +282,25 @@ def _access(request: Any) -> Iterable[Resource]:
 
 
 def _backup_action(request: Any) -> Iterable[Resource]:
-    """Only administrators choose the backup repository: its owner can read everything."""
+    """Return the resources to authorize for a backup request.
+
+    Only administrators may choose the repository, because its owner can read all the data.
+    """
     return (CLUSTER,) if request.action in ("status", "stop") else (BACKUP_PLACE,)
 
 
 def _link_action(request: Any) -> Iterable[Resource]:
-    """Only administrators choose a source: it gets credentials, and fills topics and groups."""
+    """Return the resources to authorize for a cluster link request.
+
+    Only administrators may choose the source cluster, because it receives credentials and supplies
+    the contents of topics and groups.
+    """
     by_operators = request.action in ("promote", "promote_now", "cancel", "delete")
     return (CLUSTER,) if by_operators else (LINK_SOURCES,)
 
 
 def _user(request: Any) -> Iterable[Resource]:
-    """The user that is changed; a request for all of them names ``*``."""
+    """Return the user resource to authorize; its name is ``*`` in a request for all users."""
     return (Resource("user", "*" if request.action == "list" else request.user),)
 
 
@@ -337,12 +347,12 @@ def _broker(request: Any) -> Iterable[Resource]:
 
 
 def _sender(request: Any) -> Iterable[Resource]:
-    """As `_broker`, for messages of the metadata quorum."""
+    """Return the broker resource that a metadata quorum message names as its sender."""
     return (Resource("broker", str(request.sender)),)
 
 
 def _names(request: Any) -> Iterator[Resource]:
-    """Topics by name; a request for all of them names none."""
+    """Return the named topics to authorize; empty if the request is for all topics."""
     return (Resource("topic", name) for name in request.topics or ())
 
 
@@ -357,7 +367,7 @@ def _partitions(request: Any) -> Iterator[Resource]:
 
 
 def _group(request: Any) -> Iterable[Resource]:
-    """The group of a request; those of Kafka clients may name several."""
+    """Return the groups to authorize; a Kafka client's request may name several."""
     names = request.groups if hasattr(request, "groups") else (request.group,)
     return [Resource("group", name) for name in names]
 
@@ -372,7 +382,7 @@ def _read_group(request: Any) -> Iterable[Resource]:
 
 
 def _groups(request: Any) -> Iterator[Resource]:
-    """Groups by name; a request for all of them names none."""
+    """Return the named groups to authorize; empty if the request is for all groups."""
     return (Resource("group", name) for name in request.groups or ())
 
 

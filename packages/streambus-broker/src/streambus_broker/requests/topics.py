@@ -84,7 +84,9 @@ class TopicsApi:
         del call
         ids = request.topic_ids or (b"",) * len(request.topics)
         if len(ids) != len(request.topics):
-            problem = f"{len(ids)} ids for {len(request.topics)} topics"
+            problem = (
+                f"expected one id per topic, got {len(ids)} ids for {len(request.topics)} topics"
+            )
             raise RefusedError(ErrorCode.INVALID_REQUEST, problem)
         changes = (
             self._delete(name, topic_id, validate_only=request.validate_only)
@@ -252,7 +254,10 @@ class TopicsApi:
 
 def _parsed(config: Mapping[str, str]) -> dict[str, int | bool | str]:
     if len(config) > _SETTINGS_MAX:  # each unknown one is compared with all known ones
-        detail = f"{len(config)} settings; a topic has {len(settings_of(EffectiveSettings))}"
+        detail = (
+            f"too many settings: the request has {len(config)} settings;"
+            f" a topic has {len(settings_of(EffectiveSettings))}"
+        )
         raise RefusedError(ErrorCode.INVALID_CONFIG, detail)
     good, bad = parse_topic_settings(config)
     if bad:

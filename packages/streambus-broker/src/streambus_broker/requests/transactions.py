@@ -115,7 +115,7 @@ class TransactionsApi:
     async def check(
         self, call: Call, request: CheckTransactionsRequest
     ) -> CheckTransactionsResponse:
-        """Another broker asks about transactions that stay open in its partitions."""
+        """Answer another broker's query about transactions that remain open in its partitions."""
         del call
         return CheckTransactionsResponse(await decide(self._coordinators, request.transactions))
 

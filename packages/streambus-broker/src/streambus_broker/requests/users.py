@@ -40,12 +40,12 @@ class UsersApi:
         self._logins = logins
 
     async def authenticate(self, call: Call, request: AuthenticateRequest) -> AuthenticateResponse:
-        """AUTHENTICATE."""
+        """Handle AUTHENTICATE: process one message of a SASL login."""
         response = await self._logins.step(call.connection, request.mechanism, request.data)
         return AuthenticateResponse(0, None, response.data, response.session_ms)
 
     async def alter(self, call: Call, request: AlterUserRequest) -> AlterUserResponse:
-        """ALTER_USER."""
+        """Handle ALTER_USER: add, remove or list users, or change a password."""
         del call
         try:
             await self._alter(request)

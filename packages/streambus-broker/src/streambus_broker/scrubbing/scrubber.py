@@ -273,7 +273,10 @@ class Scrubber:
         """Advice for the operator when no other broker can help."""
         if os.path.dirname(finding.damage.path) == self._meta.path:
             return "empty this broker's directory and start it with --join: it is rebuilt"
-        names = ", ".join(filter(None, map(self._named, finding.parts))) or "marks beside the logs"
+        names = (
+            ", ".join(filter(None, map(self._named, finding.parts)))
+            or "partition state entries (such as leader epochs and checkpoints)"
+        )
         return (
             f"lost {names}: bring back a broker that has them, or restore them from a backup;"
             " to give them up, stop this broker and run `streambus storage repair"
@@ -400,10 +403,12 @@ class Scrubber:
         source, _ = await self._count_votes(replica, request)
         start, stop = request.start_offset, request.stop_offset
         if source == UNDECIDED:
-            damage = self._damage(replica, start, stop, "another broker holds other records")
+            damage = self._damage(
+                replica, start, stop, "the records differ from another broker's replica"
+            )
             self._note(damage, dispute=(replica, request))
         elif source is not None:
-            why = f"broker {source} holds other records"
+            why = f"the records differ from the replica on broker {source}"
             self._note(self._damage(replica, start, stop, why), source)
 
     async def _settle(self, replica: Replica, request: ReplicaDigestRequest) -> int | None:

@@ -44,7 +44,7 @@ _DISABLED = (
 
 
 class _AclRequest(GroupRequest):
-    """The base of the three ACL requests."""
+    """Base class of the DescribeAcls, CreateAcls and DeleteAcls handlers."""
 
     api = ApiKey.ALTER_GRANTS
 

@@ -39,7 +39,7 @@ _SET, _DELETE, _APPEND, _SUBTRACT = range(4)
 _LIST = "cleanup.policy"
 """The only stored setting that is a list."""
 _AS_NOW = -1
-_UNSUPPORTED = "only topics and brokers have settings here"
+_UNSUPPORTED = "unsupported resource type: only topics and brokers have settings"
 
 
 class DescribeConfigsTranslation(SlicedTranslation):
@@ -123,7 +123,7 @@ class DescribeConfigsTranslation(SlicedTranslation):
         yield KafkaSetting("message.max.bytes", largest, ConfigType.INT)
 
     def refused(self, code: ErrorCode, detail: str) -> Any:
-        """Refuse every topic, and the settings of brokers."""
+        """Build a response with the same error for every requested topic and broker."""
         self._refusal = code, detail
         return DescribeTopicsResponse((TopicSettings(code, detail, ()),) * len(self.native.topics))
 
@@ -202,7 +202,10 @@ class ChangeConfigsTranslation(Translation):
         return self._response(throttle_ms, tuple(responses))
 
     def refused(self, code: ErrorCode, detail: str) -> Any:
-        """Refuse every topic. An unauthorised caller learns nothing of other problems."""
+        """Return the same error for every topic.
+
+        Other problems with the request are not revealed to an unauthorised caller.
+        """
         everyone = range(len(self.request.resources))
         self._refused = dict.fromkeys(everyone, (kafka_code(code), detail))
         return AlterTopicsResponse(())

@@ -34,7 +34,7 @@ _TO_THE_END = -1
 
 
 class DeleteRecords(GroupRequest):
-    """Served by the leader of each partition."""
+    """Handles DeleteRecords for the partitions that this broker leads."""
 
     api = ApiKey.ALTER_TOPICS
     operation = Operation.DELETE

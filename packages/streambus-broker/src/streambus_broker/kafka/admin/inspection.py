@@ -1,4 +1,4 @@
-"""Requests with which Kafka's consoles inspect topics and disks.
+"""Handlers for the requests that Kafka admin UIs use to inspect topics and disks.
 
 DescribeTopicPartitions gives topics in pages, DescribeLogDirs the size of each replica, and
 ListConfigResources the names of the resources that have settings.
@@ -133,7 +133,10 @@ class DescribeLogDirs(GroupRequest):
 
 
 class AlterReplicaLogDirs(GroupRequest):
-    """Moves replicas between directories. A broker has one, so every other target is an error."""
+    """Handles AlterReplicaLogDirs.
+
+    A broker has only one data directory, so any other target directory is an error.
+    """
 
     api = ApiKey.DESCRIBE_REPLICAS
 
@@ -149,7 +152,10 @@ class AlterReplicaLogDirs(GroupRequest):
         return KafkaErrorCode.NONE if is_here else KafkaErrorCode.REPLICA_NOT_AVAILABLE
 
     def failed(self, code: KafkaErrorCode) -> Any:
-        """Build the response with ``code`` for every replica; if 0, with each replica's result."""
+        """Build a response with the error ``code`` for every replica.
+
+        If ``code`` is 0, each replica gets its own result instead.
+        """
         row = alter_replica_log_dirs.AlterReplicaLogDirPartitionResult
         results = tuple(
             alter_replica_log_dirs.AlterReplicaLogDirTopicResult(
@@ -162,7 +168,7 @@ class AlterReplicaLogDirs(GroupRequest):
 
 
 class ListConfigResources(Translation):
-    """The topics and brokers: nothing else has settings of its own."""
+    """Lists the topics and brokers, which are the only resources with settings."""
 
     api = ApiKey.METADATA
 

@@ -16,7 +16,11 @@ _TOPIC = "__cluster_metadata"
 
 
 class DescribeQuorum(Translation):
-    """Kafka calls the Raft log a partition, its term a leader epoch, and learners observers."""
+    """Describes the metadata quorum in Kafka's terms.
+
+    The Raft log is reported as a partition, the Raft term as a leader epoch, and learners as
+    observers.
+    """
 
     api = ApiKey.DESCRIBE_CLUSTER
 

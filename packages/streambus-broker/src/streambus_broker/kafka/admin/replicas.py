@@ -105,7 +105,7 @@ class AlterReassignments(Translation):
         )
 
     def refused(self, code: ErrorCode, detail: str) -> ReassignResponse:
-        """Refuse every move."""
+        """Build a response that rejects every requested reassignment."""
         self._refused.clear()
         return ReassignResponse(code, detail)
 
@@ -153,7 +153,7 @@ class ListReassignments(GroupRequest):
 
 
 class ElectLeaders(Translation):
-    """Elects the preferred leaders or, if unclean, any live replica."""
+    """Elects each partition's preferred leader, or any live replica in an unclean election."""
 
     api = ApiKey.ELECT_LEADERS
 

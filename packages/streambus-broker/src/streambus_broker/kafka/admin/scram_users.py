@@ -1,7 +1,7 @@
 """DescribeUserScramCredentials and AlterUserScramCredentials (KIP-554).
 
-Setting or deleting the credential of one mechanism leaves that of the other. Deleting a credential
-leaves the user's grants.
+Setting or deleting the credential of one mechanism does not affect the user's credential for the
+other mechanism. Deleting a credential does not remove the user's grants.
 """
 
 from __future__ import annotations
@@ -156,7 +156,7 @@ class AlterScramUsers(GroupRequest):
 
 
 def _code(code: int) -> KafkaErrorCode:
-    """Return Kafka's error code; Kafka authorizes user management on the cluster."""
+    """Convert an error code to Kafka's, where managing users needs a cluster permission."""
     if code == ErrorCode.NOT_ALLOWED:
         return KafkaErrorCode.CLUSTER_AUTHORIZATION_FAILED
     return kafka_code(code)

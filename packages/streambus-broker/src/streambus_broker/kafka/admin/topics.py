@@ -109,7 +109,10 @@ class CreateTopicsTranslation(Translation):
         )
 
     def refused(self, code: ErrorCode, detail: str) -> Any:
-        """Refuse every topic. An unauthorised caller learns nothing of other problems."""
+        """Return the same error for every topic.
+
+        Other problems with the request are not revealed to an unauthorised caller.
+        """
         everyone = range(len(self.request.topics))
         self._refused = dict.fromkeys(everyone, (kafka_code(code), detail))
         return CreateTopicsResponse(())
@@ -191,7 +194,10 @@ class DeleteTopicsTranslation(Translation):
         return delete_topics.DeleteTopicsResponse(throttle_ms, tuple(responses))
 
     def refused(self, code: ErrorCode, detail: str) -> Any:
-        """Refuse every topic. An unauthorised caller does not learn a name from an id."""
+        """Return the same error for every topic.
+
+        The name of a topic requested by id is not revealed to an unauthorised caller.
+        """
         if code is ErrorCode.NOT_ALLOWED:
             self._topics = [
                 (None if topic_id != NO_ID else name, topic_id) for name, topic_id in self._topics

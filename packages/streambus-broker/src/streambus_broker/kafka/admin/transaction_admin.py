@@ -105,7 +105,7 @@ class DescribeTransactions(_FilteredRequest):
     """State, producer and partitions of transactional ids."""
 
     async def serve(self, call: Any) -> Any:
-        """Describe each id, or give its error."""
+        """Return the transaction state, or an error, for each requested transactional id."""
         found, turn = [], Turn(self.node.server, self.node.steady_s)
         for name in self.request.transactional_ids:
             await turn.wait_if_over()
@@ -157,7 +157,7 @@ class DescribeProducers(GroupRequest):
         self.native = FetchRequest(0, 0, 0, named)
 
     def serve(self, call: Any) -> Any:
-        """Describe each partition, or give its error."""
+        """Return the producers, or an error, for each requested partition."""
         del call
         return Turn(self.node.server, self.node.steady_s).start(self._response(None))
 

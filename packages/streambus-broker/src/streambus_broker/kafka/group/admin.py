@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 _CONSUMER = "consumer"
 _CLASSIC, _OWN = "Classic", "Consumer"
-"""The group types: either the members or their coordinator assign the partitions."""
+"""Kafka's group types: Classic uses client-side assignment, Consumer server-side assignment."""
 _DEAD = "Dead"
 _NOT_FOUND_FROM = 6
 

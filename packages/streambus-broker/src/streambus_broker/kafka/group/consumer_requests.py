@@ -113,7 +113,7 @@ class ConsumerHeartbeat(GroupRequest):
         return None
 
     def _note(self, assignment: MemberAssignment) -> None:
-        """Store the request's fields; None means that a field has not changed."""
+        """Copy the heartbeat's fields to the member's state; a None field means unchanged."""
         request = self.request
         if request.rebalance_timeout_ms >= 0:
             assignment.rebalance_s = request.rebalance_timeout_ms / 1000
@@ -147,7 +147,7 @@ class ConsumerHeartbeat(GroupRequest):
         if not isinstance(found, GroupHeartbeatResponse):
             return super().to_response(found, throttle_ms)
         group, epoch = self._group, self.request.member_epoch
-        assert group is not None, "it was served"
+        assert group is not None, "serve() must run first"
         response = consumer_group_heartbeat.ConsumerGroupHeartbeatResponse(
             throttle_ms, member_id=self._member_id, member_epoch=epoch
         )

@@ -20,11 +20,11 @@ if TYPE_CHECKING:
     from streambus_protocol import GroupHeartbeatResponse
 
 Partition = tuple[str, int]
-"""Topic and number."""
+"""A topic name and a partition number."""
 
 
 class Epochs(NamedTuple):
-    """The claims that a heartbeat reports: see `GroupHeartbeatRequest`."""
+    """The partition ownership epochs that a heartbeat reports; see `GroupHeartbeatRequest`."""
 
     held: tuple[int, ...]
     returning: tuple[int, ...]
@@ -32,7 +32,7 @@ class Epochs(NamedTuple):
 
 
 class MemberAssignment:
-    """The subscription and the claims of one KIP-848 member.
+    """The subscription and the partition ownerships (claims) of one KIP-848 member.
 
     Attributes:
         topics: The subscribed topic names.
@@ -40,7 +40,8 @@ class MemberAssignment:
         name: A static member's instance id, or None.
         rack: The member's rack, or None.
         rebalance_s: How long the member may take to release a revoked partition.
-        is_partial: Whether it comes from the log, which lacks pattern, assignor and timeout.
+        is_partial: Whether this state was restored from the coordination log, which does not store
+            the pattern, assignor and timeout.
     """
 
     def __init__(self) -> None:
@@ -56,19 +57,24 @@ class MemberAssignment:
         self._may_read: set[Partition] = set()  # reported by the member, or sent to it
 
     def inherit(self, claims: Mapping[int, Partition]) -> None:
-        """Restore an earlier coordinator's claims, which the member may already have received."""
+        """Restore the partition ownerships that a previous coordinator gave this member.
+
+        The member may already have received them.
+        """
         self._claims, self._may_read = dict(claims), set(claims.values())
         self.is_partial = True
 
     def begin(self) -> None:
-        """Drop all claims: the member joins or rejoins."""
+        """Clear the member's partition ownerships when it joins or rejoins the group."""
         self._claims.clear()
         self._requested.clear()
         self._may_read.clear()
         self._reported = None
 
     def epochs(self, owned: Collection[Partition] | None) -> Epochs:
-        """Translate the member's partitions into claim epochs; None means unchanged.
+        """Map the partitions that the member owns to the epochs of its claims (ownerships).
+
+        ``owned`` is None if the member's partitions have not changed.
 
         A revoked claim is released once the member stops reporting its partition. A revoked claim
         that was never sent to the member is released immediately.

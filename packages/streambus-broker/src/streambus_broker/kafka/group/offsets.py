@@ -42,8 +42,11 @@ _GROUPS_FROM = 8
 _METADATA_CHARACTERS_MAX = 4096
 _NO_GENERATION = -1
 _EARLIEST = -2
-"""KafkaJS commits this offset for "earliest". As a claim's offset it would mean "expired", so the
-claim has no offset, and keeps this value as its leader epoch."""
+"""The offset that KafkaJS commits to mean "earliest".
+
+As a stored offset, this value would mean "expired". So the commit is stored without an offset, and
+with this value in its leader epoch field.
+"""
 
 
 class FindCoordinator(SlicedTranslation):
@@ -224,9 +227,10 @@ class OffsetFetch(GroupRequest):
         self._coordinators: dict[str, Coordinator] = {}
 
     def serve(self, call: Any) -> Any:
-        """Read the offsets now, and respond once they are committed.
+        """Read the group's offsets now, and respond once the log entries read are committed.
 
-        After the wait, the state may hold newer offsets, or the lease may have lapsed.
+        Reading after the wait would be unsafe: the state may then contain newer offsets, or the
+        broker's lease may have expired.
         """
         self._caller = call.connection.principal
         self._coordinators = {name: self.groups.of(name).coordinator for name in self.native.groups}
@@ -281,14 +285,19 @@ class OffsetFetch(GroupRequest):
         )
 
     def _reported_epoch(self, partition_id: int, epoch: int) -> int:
-        """Hide an epoch from before a truncation: a client may repeat it in all later commits."""
+        """Return the leader epoch to report, or -1 if it predates a log truncation.
+
+        A client might otherwise repeat the stale epoch in all its later commits.
+        """
         known = self.node.state.truncations
         return -1 if known and lost_from(known, partition_id, epoch) is not None else epoch
 
     def _offsets(
         self, name: str, topics: Any
     ) -> list[tuple[str, bytes, list[tuple[int, int, int, str, int]]]]:
-        """Name, id and partitions of each topic: offset, leader epoch, metadata and error.
+        """Return each topic's name, id and partitions for an OffsetFetch response.
+
+        Each partition has its committed offset, leader epoch, metadata and error code.
 
         A recreated topic does not inherit the offsets of the deleted topic.
         """

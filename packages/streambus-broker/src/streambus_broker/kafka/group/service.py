@@ -35,7 +35,10 @@ if TYPE_CHECKING:
 SESSION_S = 45.0
 """Kafka's default session timeout; Kafka applications pause for longer than native ones."""
 BROKEN_S = 6.0
-"""The time allowed to reconnect; clients do so at the next heartbeat, with backoff."""
+"""How long a disconnected member has to reconnect.
+
+Clients reconnect at their next heartbeat, with backoff.
+"""
 _PATTERNS_MAX = 1_000
 _CODES = {
     ErrorCode.OFFSET_NOT_AVAILABLE: KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
@@ -135,11 +138,14 @@ class KafkaGroups:
                 yield from list(groups.items())
 
     def respond_later(self, response: Callable[[str | None], None]) -> None:
-        """Call back once the next change is stored: with None, or with an error message."""
+        """Call ``response`` once the next group change is stored.
+
+        Its argument is None on success, or an error message.
+        """
         self._responses.append(response)
 
     def changed(self, group: KafkaGroup) -> None:
-        """Store a changed group, and keep it as long as it has members."""
+        """Persist a changed group, and keep the group in memory while it has members."""
         coordinator, name, classic = group
         known = self._known.setdefault(coordinator, {})
         responses, self._responses = self._responses, []
@@ -170,7 +176,7 @@ class KafkaGroups:
     # --- members of KIP-848 --------------------------------------------------------------------
 
     def assignment(self, group: KafkaGroup, member_id: str) -> MemberAssignment:
-        """Return a member's claims, restored from the log after a coordinator change."""
+        """Return a member's assignment, restoring it from the log after a coordinator change."""
         known = self._assignments.setdefault(group.coordinator, {})
         assignment = known.get((group.name, member_id))
         if assignment is None:
@@ -201,7 +207,7 @@ class KafkaGroups:
             session.timeouts = MemberTimeouts(SESSION_S, BROKEN_S, rebalance_s)
 
     def set_assignor(self, group: KafkaGroup, *, by_range: bool) -> None:
-        """Choose a group's assignor; the last member to ask decides."""
+        """Set a group's assignor; the most recent request of any member takes effect."""
         sessions = group.coordinator.sessions(group.name)
         if sessions.by_range is not by_range:
             sessions.by_range, sessions.settled = by_range, False
