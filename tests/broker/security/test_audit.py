@@ -134,6 +134,8 @@ def test_each_mutating_api_describes_its_change(audited: Audited) -> None:
     changing = {Operation.MANAGE, Operation.OPERATE}
     for row in audited.embedded.broker.pipeline.rows:
         wanted = row.callers is not Callers.BROKER and row.operation in changing
+        if row.api.name == "LINK_CHECKPOINT":  # a periodic read; needs OPERATE as it pauses commits
+            wanted = False
         assert (row.changes is not None) == wanted, row.api.name
 
 

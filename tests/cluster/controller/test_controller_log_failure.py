@@ -29,6 +29,10 @@ def test_lease_expires_before_the_session_end_is_visible(seed: int) -> None:
         assert node is not None
         me = node.me
         assert me is not None
+        await cluster.until(
+            lambda: all(host.node_id in each.node.state.brokers for each in cluster.hosts.all),
+            "its registration is replicated",
+        )
         await asyncio.sleep(0.13 * seed)  # at any moment of the session
         host.failing = True
         node.storage.failed("append", TreeFailedError(OSError("input/output error")))

@@ -51,12 +51,16 @@ def test_a_shorter_log_returns_during_the_election() -> None:
             state = await lose_all(cluster, admin)
             hosts.start(hosts.hosts[LONGER])
             await cluster.until(lambda: LONGER in state.live_brokers, "the return")
+            await asyncio.sleep(1)  # for the commands that follow a registration
             await admin.describe_cluster()
             controller = hosts.hosts[CONTROLLER]
             for voter in (2, 3):
                 cluster.simulation.network.slow(hosts.hosts[voter].name, controller.name, 0.2)
+            raft = controller.broker.quorum.server
+            last = raft.metrics().status.last
             hosts.start(hosts.hosts[SHORTER])
-            await asyncio.sleep(0.1)  # virtual time
+            await cluster.until(lambda: raft.metrics().status.last > last, "its registration")
+            assert SHORTER not in state.live_brokers
             await admin.elect_leaders([WHERE], unclean=True)
             assert SHORTER in state.live_brokers
             assert state.partition(*WHERE).leader == LONGER

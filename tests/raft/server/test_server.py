@@ -249,6 +249,7 @@ def test_a_follower_catches_up_by_snapshot() -> None:
             machine = cluster.machines[follower.node_id]
             await until(lambda: machine.count == 60)
             assert machine.values == cluster.machines[leader.node_id].values
+            await until(lambda: follower.metrics().snapshots_restored > 0)  # counted afterwards
             assert follower.metrics().snapshots_restored == 1
             assert await leader.propose(put("after", 1)) == [60, None]
             await until(lambda: machine.count == 61)
