@@ -271,3 +271,26 @@ def test_corrupt_old_messages_raise_typed_errors() -> None:
             list(kafka.iterate_records(bytes(broken), verify=False))
         except BatchError:
             continue
+
+
+@pytest.mark.parametrize("kinds", [1, 3, 100])
+def test_repeated_headers_are_parsed_once_into_separate_lists(kinds: int) -> None:
+    flat: list[Any] = [["type", b"%d" % (n % kinds)] for n in range(300)]
+    section = kafka.encode_records([b"v"] * 300, flat_headers=flat)
+    found = kafka.decode_records(section, 300, 299).flat_headers
+    assert found == flat
+    assert found[kinds][0] is found[0][0]
+    assert len(set(map(id, found))) == 300
+
+
+def test_timestamp_deltas_round_trip_at_each_varint_width() -> None:
+    deltas = [0, 63, 64, -64, -65, 8191, 8192, -8192, -8193, 2**63 - 1, -(2**63)]
+    section = kafka.encode_records([b"v"] * 11, timestamp_deltas=deltas)
+    assert kafka.decode_records(section, 11, 10).timestamp_deltas == deltas
+
+
+def test_truncated_last_record_with_repeated_headers_is_corrupt() -> None:
+    record = kafka.encode_records([b"v"], flat_headers=[["type", b"order"]])
+    longer = bytes([record[0] + 2, 0, 0, 2]) + record[4:]
+    with pytest.raises(CorruptBatchError, match="declared length"):
+        kafka.decode_records(record + longer, 2, 1)

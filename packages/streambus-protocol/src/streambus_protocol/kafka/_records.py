@@ -25,6 +25,7 @@ _NULL = b"\x01"
 _OFFSET_WIDTHS = ((64, 1), (8192, 2), (1 << 20, 3))
 """Pairs of an exclusive upper bound on the offset delta, and its varint width in bytes."""
 _KEPT_MAX = 1 << 16
+_PARSED_HEADERS_MAX = 64
 _VARINT_BYTES_MAX = 10
 
 
@@ -72,6 +73,9 @@ def read_zigzag(data: bytes, at: int) -> tuple[int, int]:
         IndexError: the data ends within the number.
         CorruptBatchError: the number is too long.
     """
+    rest = data[at]
+    if rest < 128:
+        return rest >> 1 ^ -(rest & 1), at + 1
     rest = 0
     for place in range(_VARINT_BYTES_MAX):
         byte = data[at + place]
@@ -110,13 +114,14 @@ def _decode(data: bytes, count: int) -> RecordColumns | None:
     """Decode records whose offsets have no gaps; None if the fast path does not apply.
 
     Without gaps the offset deltas are 0, 1, 2 ..., so only their encoded widths are needed.
+    Headers that repeat those of an earlier record are copied, not parsed again.
     """
     at = first = 0
     values: list[bytes | None] = []
     keys: list[bytes | None] = []
     deltas: list[int] = []
-    add_value, add_key, add_delta = values.append, keys.append, deltas.append
     headers: dict[int, FlatHeaders] = {}
+    parsed: dict[bytes, FlatHeaders] = {}
     for below, width in _OFFSET_WIDTHS:
         for index in range(first, min(below, count)):
             size = data[at]
@@ -131,22 +136,24 @@ def _decode(data: bytes, count: int) -> RecordColumns | None:
             at += 2
             if delta:
                 if delta > 127:
-                    delta, at = read_zigzag(data, at - 1)
-                else:
-                    delta = delta >> 1 ^ -(delta & 1)
-            add_delta(delta)
+                    delta += (data[at] << 7) - 128
+                    at += 1
+                    if delta > 16383:
+                        delta, at = read_length(data, at - 2)
+                delta = delta >> 1 ^ -(delta & 1)
+            deltas.append(delta)
             at += width
             size = data[at]
             at += 1
             if size == 1:
-                add_key(None)
+                keys.append(None)
             else:
                 if size > 127:
                     size, at = read_length(data, at - 1)
                 if size & 1:
                     return None
                 size >>= 1
-                add_key(data[at : at + size])
+                keys.append(data[at : at + size])
                 at += size
             size = data[at]
             at += 1
@@ -158,15 +165,19 @@ def _decode(data: bytes, count: int) -> RecordColumns | None:
             if size & 1:
                 if size != 1:
                     return None
-                add_value(None)
+                values.append(None)
             else:
                 size >>= 1
-                add_value(data[at : at + size])
+                values.append(data[at : at + size])
                 at += size
-            if data[at]:
-                headers[index], at = read_headers(data, at)
-            else:
+            if not data[at]:
                 at += 1
+            elif (encoded := data[at:stop]) in parsed:
+                headers[index], at = parsed[encoded].copy(), stop
+            else:
+                headers[index], at = read_headers(data, at)
+                if len(parsed) < _PARSED_HEADERS_MAX:
+                    parsed[encoded] = headers[index]
             if at != stop:
                 return None
         first = min(below, count)
@@ -220,7 +231,7 @@ def _columns(
         values,
         None if keys.count(None) == count else keys,
         None if deltas.count(0) == count else deltas,
-        [headers.get(index) for index in range(count)] if headers else None,
+        list(map(headers.get, range(count))) if headers else None,
         None if offsets is None or offsets == list(range(count)) else offsets,
     )
 
