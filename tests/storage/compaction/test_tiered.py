@@ -248,3 +248,41 @@ def test_unmerged_extents_throttle_writers_but_never_stop_them():
             for limit in (200, 100, 1)
         ]
         assert found == [Pressure.NONE, Pressure.SLOW, Pressure.SLOW]
+
+
+@pytest.mark.parametrize("style", ["tiered", "leveled"], ids=["with extents", "without"])
+@pytest.mark.parametrize("count", [1, 8])
+def test_unreadable_tables_block_no_other_purge_and_are_retried(style, count):
+    world = new_world()
+    with open_tree(world, compaction_style=style, automatic_compaction=False) as tree:
+        for offset in range(count + 1):
+            tree.put(key(1, offset), value(1, offset, 2000))
+            tree.put(key(2, offset), value(2, offset, 2000))
+            tree.flush()
+    for path in sorted(tables(world.disk))[:count]:
+        world.disk.fail("read", times=None, path=path)
+    with open_tree(world) as tree:
+        tree.delete_range(b"\2", b"\3")
+        wait(world, 10)
+        assert "read failed" in tree.stats().background_error
+        world.disk.heal()
+        assert not is_on_disk(world, value(2, count))
+        wait(world, 70)
+        assert not is_on_disk(world, b"<2/")
+        assert tree.stats().background_error is None
+        assert list(tree.keys()) == [key(1, offset) for offset in range(count + 1)]
+
+
+def test_full_disk_purges_first_the_table_that_needs_the_least_room():
+    world = new_world()
+    with open_tree(world) as tree:
+        for offset, (live, deleted) in enumerate([(50_000, 4000), (4000, 55_000)]):
+            tree.put(key(1, offset), value(1, offset, live))
+            tree.put(key(2, offset), value(2, offset, deleted))
+            tree.flush()
+        tree.delete_range(b"\2", b"\3")
+        tree.flush()
+        world.disk.capacity_bytes = world.disk.used_bytes + 20_000
+        wait(world, 10)
+        assert not is_on_disk(world, b"<2/")
+        assert len(list(tree.keys())) == 2

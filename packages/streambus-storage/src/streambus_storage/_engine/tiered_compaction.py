@@ -6,8 +6,9 @@ Rules:
   is planned, while no flush is running. Every later flush is therefore newer than that output.
 - A large merge takes many flushes' time. It runs small merges of other tables between its slices,
   so that updates do not pile up and stall writers.
-- A corrupt table is left out for a while, so that it does not block all other merges.
-- On a full disk, merges shrink to one table, and grow again as they succeed.
+- A corrupt or unreadable table is left out for a while, so that it does not block other merges.
+- On a full disk, merges shrink to one table, and grow again as they succeed. Until they have their
+  full size, the merge with the smallest output runs first.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from typing import TYPE_CHECKING
 from streambus_storage._compaction.jobs import apply_filter, single_table
 from streambus_storage._engine.new_tables import new_tables
 from streambus_storage._engine.store import Compacting
-from streambus_storage._env.filenames import table_path
+from streambus_storage._env.filenames import segment_path, table_path
 from streambus_storage._env.open_files import OpenFiles
 from streambus_storage._keys import END_OF_KEYS
 from streambus_storage._manifest.version import VersionEdit
@@ -28,7 +29,7 @@ from streambus_storage._tiered.builder import STREAMS, Layout, TieredBuilder
 from streambus_storage._tiered.garbage import PurgeSchedule
 from streambus_storage._tiered.inputs import live_entries, partition_sizes, survey
 from streambus_storage._tiered.picker import INPUTS_MAX, MERGE_TABLES, choose, whole_range
-from streambus_storage.errors import CorruptionError, DiskFullError
+from streambus_storage.errors import CorruptionError, DiskFullError, StorageIOError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -43,7 +44,7 @@ if TYPE_CHECKING:
     from streambus_storage._tiered.picker import TieredMerge
 
 DAMAGED_SECONDS = 60.0
-"""How long a corrupt table is left out of merges."""
+"""How long a corrupt or unreadable table is left out of merges."""
 
 WAKE_SECONDS_MIN = 0.01
 """Keeps a deadline that is a rounding error away from spinning the worker."""
@@ -53,7 +54,7 @@ class TieredCompactor:
     """The compaction steps of a tiered tree.
 
     Attributes:
-        damaged: When each corrupt table is tried again, by number.
+        damaged: When each corrupt or unreadable table is tried again, by number.
         is_purge_requested: Set by any thread to make all present garbage due.
     """
 
@@ -77,14 +78,14 @@ class TieredCompactor:
         """
         store = self._store
         self._drop_covered()
-        self._record_extents()
-        if requested is not None:
-            return self._run(lambda each: whole_range(each.indexed(), store.options, *requested))
         now = store.scheduler.now()
         present = self._version().indexed().tables
         self.damaged = {
             n: until for n, until in self.damaged.items() if until > now and n in present
         }
+        self._record_extents(reports=requested is None)
+        if requested is not None:
+            return self._run(lambda each: whole_range(each.indexed(), store.options, *requested))
         if self._run_next():
             return True
         times = [*self._schedule.deadlines.values(), *self.damaged.values()]
@@ -105,16 +106,25 @@ class TieredCompactor:
             self._store.install(edit)
             self._store.remove_unwanted()
 
-    def _record_extents(self) -> None:
-        """Find the extents of tables from leveled compaction, an ingest or a repair."""
+    def _record_extents(self, *, reports: bool) -> None:
+        """Find the extents of tables from leveled compaction, an ingest or a repair.
+
+        Raises:
+            StorageIOError: A table is unreadable, and ``reports`` is set. The others are recorded.
+        """
+        failure: StorageIOError | None = None
         tick = self._new_pacer().tick
         found: dict[int, TableMeta] = {}
         for _, meta in self._version().tables():
-            if meta.extents is None:
+            if meta.extents is None and meta.number not in self.damaged:
                 try:
                     extents = survey(self._open([meta])[0], self._partitioner, tick)
                 except CorruptionError:  # reads and scrubbing report it
                     extents = meta.occupied
+                except StorageIOError as error:  # may be transient, so nothing is recorded
+                    self._exclude([meta], error.path)
+                    failure = error
+                    continue
                 found[meta.number] = replace(meta, extents=extents)
                 tick(0)
 
@@ -124,6 +134,17 @@ class TieredCompactor:
 
         if found:
             self._store.install(edit)
+        if failure is not None and reports:
+            raise failure
+
+    def _exclude(self, tables: Iterable[TableMeta], path: str) -> None:
+        """Leave out the tables that need a failed file, and continue at once with the others."""
+        store = self._store
+        for table in tables:
+            log = None if table.log is None else segment_path(store.directory, table.log.segment)
+            if path in (table_path(store.directory, table.number), log):
+                self.damaged[table.number] = store.scheduler.now() + DAMAGED_SECONDS
+                self._worker.wake()
 
     def _open(self, tables: Iterable[TableMeta]) -> list[Table]:
         """Return private readers, which neither evict the tree's handles nor pin other tables."""
@@ -149,7 +170,13 @@ class TieredCompactor:
         now, running = store.scheduler.now(), store.compacting
         due = {number for number, time in self._schedule.deadlines.items() if time <= now}
         busy = self.damaged.keys() | (running.inputs if running else ())
-        for plan in choose(version.indexed(), store.options, due, busy, self._limit):
+        plans: Iterable[TieredMerge] = choose(
+            version.indexed(), store.options, due, busy, self._limit
+        )
+        if self._limit < self._limit_max:
+            live = self._schedule.live_bytes
+            plans = sorted(plans, key=lambda plan: sum(live(t, version) for t in plan.inputs))
+        for plan in plans:
             if running is None or plan.data_bytes <= store.options.table_bytes:
                 return plan
         return None
@@ -174,15 +201,13 @@ class TieredCompactor:
             )
         try:
             self._merge(plan, version, numbers)
-        except CorruptionError as error:
-            for number in inputs:
-                if table_path(store.directory, number) == error.path:
-                    self.damaged[number] = store.scheduler.now() + DAMAGED_SECONDS
-            raise
         except DiskFullError:
             if self._limit > 1 or (plan.is_purge and store.spend_reserve()):
                 self._worker.wake()
             self._limit = 1
+            raise
+        except (CorruptionError, StorageIOError) as error:
+            self._exclude(plan.inputs, error.path)
             raise
         finally:
             with store.manifest_lock:

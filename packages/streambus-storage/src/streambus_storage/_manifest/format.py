@@ -28,6 +28,9 @@ MANIFEST_VERSION = 2
 A tree without a value log still writes version 1, so that earlier releases can open it.
 """
 
+EXTENTS_VERSION = 1
+"""The layout of an edit's ``extents``. Other versions are ignored, and the extents are rebuilt."""
+
 _HEADER = struct.Struct("<8sIIQ")
 _CHECKSUM = struct.Struct("<Q")
 MANIFEST_HEADER_BYTES = _HEADER.size + _CHECKSUM.size
@@ -153,7 +156,8 @@ def edit_parts(edit: ManifestEdit, number: int) -> list[bytes]:
     )
     parts = [payload]
     if extents:  # they replace the empty array in the last byte
-        parts = [payload[:-1], packer.pack_array_header(len(extents)), *extents]
+        head = packer.pack_array_header(1 + len(extents)) + packer.pack(EXTENTS_VERSION)
+        parts = [payload[:-1], head, *extents]
     checksum = xxh3_64(seed=number)
     for part in parts:
         checksum.update(part)
@@ -269,7 +273,7 @@ class _Replay:
         self._state.version = replace(self._state.version, holes=self._holes).apply(edit)
 
 
-def _record_at(data: bytes, offset: int, number: int) -> bytes | None:
+def _record_at(data: bytes, offset: int, number: int) -> memoryview | None:
     """Return the payload of the record at ``offset`` if it is complete and intact."""
     if offset + _RECORD.size > len(data):
         return None
@@ -277,7 +281,7 @@ def _record_at(data: bytes, offset: int, number: int) -> bytes | None:
     begin = offset + _RECORD.size
     if begin + length > len(data):
         return None
-    payload = data[begin : begin + length]
+    payload = memoryview(data)[begin : begin + length]
     return payload if checksum == xxh3_64_intdigest(payload, number) else None
 
 
@@ -294,7 +298,7 @@ def _edit(fields: Any) -> ManifestEdit:
     """Validate decoded fields, and build an edit from them."""
     added: list[tuple[int, TableMeta]] = []
     rows = fields["add"]
-    extents = {number: Extents.decode(rest) for number, *rest in fields.get("extents", ())}
+    extents = _extents(fields.get("extents", []))
     for level, *rest in rows:
         log = LogPart(*_integers(*rest[7:])) if rest[7:] else None
         number, size, entries, tombstones, lower, upper, clean = rest[:7]
@@ -325,6 +329,13 @@ def _edit(fields: Any) -> ManifestEdit:
             for start, stop, sequence in fields["holes"]
         ),
     )
+
+
+def _extents(entry: Any) -> dict[int, Extents]:
+    """Decode an edit's extents, by table number; an unknown version gives none."""
+    if entry[:1] != [EXTENTS_VERSION]:
+        return {}
+    return {number: Extents.decode(rest) for number, *rest in entry[1:]}
 
 
 def _integers(values: Any) -> list[int]:

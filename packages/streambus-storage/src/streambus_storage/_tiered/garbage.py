@@ -135,6 +135,7 @@ class PurgeSchedule:
         self._opened = opened
         self._sequence = -1  # of the last version
         self._known: set[int] = set()
+        self._deleted_bytes: dict[int, float] = {}  # a cache, by table number
 
     def update(self, version: Version, now: float, tick: Callable[[int], None]) -> None:
         """Bring `deadlines` up to date; ``tick`` is called between small pieces of work."""
@@ -145,7 +146,9 @@ class PurgeSchedule:
         if self._sequence < self._opened:
             late = soon
         self.deadlines = {number: due for number, due in self.deadlines.items() if number in tables}
+        self._deleted_bytes = {n: size for n, size in self._deleted_bytes.items() if n in tables}
         for number, is_urgent in self._newly_deleted(version, tick).items():
+            self._deleted_bytes.pop(number, None)
             table = tables[number]
             deleted = None if is_urgent else deleted_in(table, version.holes)
             waits = deleted is not None and not deleted.is_worth_purging(table, options)
@@ -155,6 +158,13 @@ class PurgeSchedule:
             enough = max(tables[number].data_bytes / 2, options.table_bytes / OVERWRITTEN_RATIO)
             self._schedule(number, soon if size >= enough else late)
         self._sequence, self._known = version.sequence, set(tables)
+
+    def live_bytes(self, table: TableMeta, version: Version) -> float:
+        """Estimate the bytes of a table that a merge must copy."""
+        if table.number not in self._deleted_bytes:
+            deleted = deleted_in(table, version.holes)
+            self._deleted_bytes[table.number] = deleted.size if deleted else 0
+        return table.data_bytes - self._deleted_bytes[table.number]
 
     def make_due(self, now: float) -> None:
         """Move every deadline to ``now``."""

@@ -91,8 +91,9 @@ def choose(
 
     if sublevels.depth >= options.level0_trigger and (top := _top(sublevels, blocked)):
         yield plan(top)
-    if garbage := [table for table in free if table.number in due]:
-        some = _first(garbage, min(limit, PURGE_TABLES * options.table_bytes))
+    garbage = [table for table in free if table.number in due]
+    while some := _first(garbage, min(limit, PURGE_TABLES * options.table_bytes)):
+        garbage = garbage[len(some) :]
         yield plan(some)._replace(tier=min(table.occupied.tier for table in some), is_purge=True)
     lowest = [table for table in free if table.number not in sublevels.heights]
     for similar in _size_classes(lowest, options):
