@@ -85,3 +85,12 @@ def test_log_bounds_follow_its_mark_and_batches(
     store.recover(log)
     assert (log.log_start_offset, log.next_offset) == found
     assert log.end_position == written.end_position
+
+
+def test_preloaded_marks_are_not_used_after_a_write(store: LogStore) -> None:
+    key = start_mark_key(PARTITION)
+    store.tree.put(key, b"mark")
+    assert list(store.marks.preload()) == [key]
+    assert store.marks.get(key) == b"mark"
+    store.drop([PARTITION])
+    assert store.marks.get(key) is None

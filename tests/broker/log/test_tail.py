@@ -83,3 +83,11 @@ def test_zero_size_cache_stays_empty() -> None:
     tail.add(1, 0, 10, b"x")
     assert tail.read(1, 0, 10, 100) is None
     assert tail.held_bytes == 0
+
+
+def test_evicted_entries_do_not_pile_up_in_many_partitions() -> None:
+    tail = TailCache(10_000)
+    for offset in range(200):
+        for partition_id in range(50):
+            tail.add(partition_id, offset, offset + 1, b"batch")
+    assert max(len(each.next_offsets) for each in tail._tails.values()) < 16

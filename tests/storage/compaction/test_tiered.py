@@ -1,8 +1,12 @@
 """Tiered compaction on a tree with memtables of 64 KiB: its costs, deadlines and correctness."""
 
 import random
+import struct
+import tracemalloc
 
+import msgpack
 import pytest
+from xxhash import xxh3_64_intdigest
 
 from streambus_storage import CorruptionError, InvalidArgumentError, LSMTree, Options
 from streambus_storage._compaction.write_stall import Pressure, measure
@@ -286,3 +290,71 @@ def test_full_disk_purges_first_the_table_that_needs_the_least_room():
         wait(world, 10)
         assert not is_on_disk(world, b"<2/")
         assert len(list(tree.keys())) == 2
+
+
+@pytest.mark.parametrize("entry", [[2, {"another": "layout"}], [[1, b"no version"]]])
+def test_extents_of_an_unknown_version_are_rebuilt(tmp_path, entry):
+    world = new_world()
+    options = Options(**TIERED, scheduler=world.scheduler)
+    with LSMTree.open(tmp_path, options) as tree:
+        append(tree, [1, 2, 3], range(30))
+        expected = dict(tree.scan())
+    [path] = tmp_path.glob("MANIFEST-*")
+    data = path.read_bytes()
+    changed, rest, versions = data[:32], data[32:], set()
+    while rest:
+        end = 12 + struct.unpack_from("<QI", rest)[1]
+        edit, rest = msgpack.unpackb(rest[12:end]), rest[end:]
+        if "extents" in edit:
+            versions.add(edit["extents"][0])
+            edit["extents"] = entry
+        payload = msgpack.packb(edit)
+        changed += struct.pack("<QI", xxh3_64_intdigest(payload, 1), len(payload)) + payload
+    assert versions == {1}
+    path.write_bytes(changed)
+    with LSMTree.open(tmp_path, options) as tree:
+        assert dict(tree.scan()) == expected
+        wait(world, 5)
+        assert all(table.extents for _, table in tree._store.state.tables.version.tables())
+        assert dict(tree.scan()) == expected
+
+
+def test_many_extents_are_indexed_in_bounded_memory():
+    def table(number, rows):
+        return 0, TableMeta(number, 1, 1, 0, rows[0][0], rows[-1][1], 0, extents=Extents.of(rows))
+
+    logs = [table(n, [(key(p, n), key(p, n + 1), 1) for p in range(250)]) for n in range(1, 201)]
+    tracemalloc.start()
+    sublevels = Sublevels.of(logs)
+    peak = tracemalloc.get_traced_memory()[1]
+    tracemalloc.stop()
+    assert peak < 80 * sublevels.extent_count
+    found = [each.number for each, _ in sublevels.overlapping(b"", b"\xff")]
+    assert found == [*range(1, 201)] * 250
+    wide = table(0, [(b"", b"\xff", 1)])  # reaches across windows
+    far = table(1, [(key(1, at), key(1, at + 1), 1) for at in range(9000)])
+    assert Sublevels.of([wide, far, table(2, [(b"\2", b"\3", 1)])]).heights == {1: 1, 2: 1}
+
+
+def test_tables_keep_nothing_for_uncached_blocks():
+    with open_tree(new_world(), block_bytes=256, cache_bytes=8192, open_files_max=2) as tree:
+        append(tree, [1, 2], range(400), size=260)
+        tree.flush()
+        assert list(tree.keys(prefix=b"\1")) == [key(1, at) for at in range(400)]
+        assert tree.last(b"\2") == (key(2, 399), value(2, 399, 260))
+        opened = tree._store.state.tables.by_number.values()
+        assert sum(len(table.blocks) for table in opened) < 32
+        assert max(len(table.index().last_keys) for table in opened) > 128
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_first_and_last_match_the_scan(seed):
+    draw = random.Random(seed)
+    with open_tree(new_world(seed), block_bytes=256, raw_value_bytes=128) as tree:
+        for serial in range(300):
+            apply_to_tree(tree, random_part(draw, Shape(keys=200, prefixes=4), serial))
+            if draw.random() < 0.08:
+                tree.flush()
+                for prefix in {name[:size] for name, _ in tree.scan() for size in (0, 1, 3)}:
+                    found = list(tree.scan(prefix=prefix))
+                    assert (tree.first(prefix), tree.last(prefix)) == (found[0], found[-1])

@@ -29,6 +29,7 @@ from streambus_protocol import read_batch_header
 from streambus_storage import WriteBatch
 
 if TYPE_CHECKING:
+    from streambus_broker.log.mark_reader import MarkReader
     from streambus_broker.log.partition import PartitionLog
     from streambus_protocol import BatchHeader
     from streambus_storage import LSMTree
@@ -64,7 +65,7 @@ def store_earlier_mark(tree: LSMTree, log: PartitionLog, offset: int) -> None:
     log.marked_offset = offset
 
 
-def load_mark(tree: LSMTree, log: PartitionLog) -> tuple[int, int] | None:
+def load_mark(marks: MarkReader, log: PartitionLog) -> tuple[int, int] | None:
     """Load a log's producer snapshot.
 
     Returns:
@@ -76,7 +77,7 @@ def load_mark(tree: LSMTree, log: PartitionLog) -> tuple[int, int] | None:
         StorageError: The tree cannot be read.
     """
     _forget(log)
-    stored = tree.get(state_key(log.partition_id))
+    stored = marks.get(state_key(log.partition_id))
     if stored is None:
         return None
     try:

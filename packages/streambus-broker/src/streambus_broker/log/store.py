@@ -32,6 +32,7 @@ from streambus_broker.log.keys import (
     start_mark_key,
     state_key,
 )
+from streambus_broker.log.mark_reader import MarkReader
 from streambus_broker.log.partition import NO_TIMESTAMP
 from streambus_broker.log.producer_snapshots import learn, learn_producers, load_mark, store_mark
 from streambus_broker.log.tail import TailCache
@@ -90,6 +91,7 @@ class LogStore:
     def __init__(self, tree: LSMTree, path: str, tail_cache_bytes: int) -> None:
         self.tree = tree
         self.path = path
+        self.marks = MarkReader(tree)
         self.tail = TailCache(tail_cache_bytes)
         self.tail_reads = 0
         self.tree_reads = 0
@@ -103,12 +105,12 @@ class LogStore:
             StoredStateError: The last batch or the start mark is invalid.
             StorageError: The tree cannot be read.
         """
-        stored_mark = self.tree.get(start_mark_key(log.partition_id))
+        stored_mark = self.marks.get(start_mark_key(log.partition_id))
         try:
             mark = decode_start_mark(stored_mark) if stored_mark is not None else NO_START_MARK
-            known = self.tree.get(compaction_key(log.partition_id))
+            known = self.marks.get(compaction_key(log.partition_id))
             compaction = decode_compaction(known) if known is not None else NO_COMPACTION
-            last = self._floor(log.partition_id, 2**64 - 1)
+            last = self._last(log)
             first = last
             if last is not None and last.base_offset > mark.log_start_offset:
                 first = self._first_from(log.partition_id, mark.log_start_offset)
@@ -131,7 +133,7 @@ class LogStore:
             log.end_position = last.position + last.header.length
             log.max_timestamp_ms = last.max_timestamp_ms
         log.high_watermark = log.next_offset
-        log.deleted_to = int.from_bytes(self.tree.get(deleted_key(log.partition_id)) or b"")
+        log.deleted_to = int.from_bytes(self.marks.get(deleted_key(log.partition_id)) or b"")
         log.compaction = compaction.cut(log.next_offset)
 
     def partition_ids(self, known: Container[int] = ()) -> list[int]:
@@ -159,7 +161,7 @@ class LogStore:
             StorageError: The tree cannot be read.
         """
         try:
-            mark = load_mark(self.tree, log)
+            mark = load_mark(self.marks, log)
         except ValueError:
             mark = None  # the state can be rebuilt from the log
         known_to = log.log_start_offset if mark is None else mark[1]
@@ -438,7 +440,7 @@ class LogStore:
         Raises:
             StorageError: The tree cannot be read.
         """
-        last = self._floor(log.partition_id, 2**64 - 1)
+        last = self._last(log)
         return None if last is None else last.header
 
     def bytes_from(self, log: PartitionLog, offset: int) -> int:
@@ -485,6 +487,10 @@ class LogStore:
             low = batch.header.next_offset
         return found
 
+    def _last(self, log: PartitionLog) -> StoredBatch | None:
+        found = self.tree.last(log.prefix)
+        return None if found is None else _stored_batch(*found)
+
     def _floor(self, partition_id: int, offset: int) -> StoredBatch | None:
         """Find the last batch that begins at or before ``offset``."""
         stop = batch_key(partition_id, offset + 1) if offset < 2**64 - 1 else None
@@ -493,6 +499,8 @@ class LogStore:
 
     def _first_from(self, partition_id: int, offset: int) -> StoredBatch | None:
         start = batch_key(partition_id, offset)
+        if (value := self.tree.get(start)) is not None:
+            return _stored_batch(start, value)
         floor = self._floor(partition_id, offset)
         if floor is not None and floor.header.next_offset > offset:
             return floor

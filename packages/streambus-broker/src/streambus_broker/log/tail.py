@@ -11,7 +11,7 @@ from collections import deque
 
 _ENTRY_OVERHEAD_BYTES = 200  # two lists, a deque slot and the bytes object, on CPython 3.11
 _SHRINK_SHARE = 32  # this share of the limit is freed at once when the cache is full
-_COMPACT_AT = 512  # evicted entries at the head of a list before it is cut
+_COMPACT_AT = 8  # evicted entries at the head of a list before it is cut
 
 
 class _Tail:

@@ -469,6 +469,7 @@ class Node:
         stored = ReplicaLog(log, self.store)
         if self._stored is None:
             self._stored = stored_partitions(self.store)
+            self.loop.call_soon(self.store.marks.release)  # the partitions are open by then
         if record.partition_id in self._stored:  # recovery takes ten times as long as the rest
             stored.recover()
         replica = Replica(topic.name, number, stored, record)

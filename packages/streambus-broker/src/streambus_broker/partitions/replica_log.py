@@ -98,15 +98,15 @@ class ReplicaLog:
             StoredStateError: The stored state is invalid.
             StorageError: The tree cannot be read.
         """
-        log, tree = self.log, self.store.tree
+        log, tree, marks = self.log, self.store.tree, self.store.marks
         self.store.recover(log)
         self.durable = log.next_offset
         try:
-            stored = tree.get(epochs_key(log.partition_id))
+            stored = marks.get(epochs_key(log.partition_id))
             if stored is not None:
                 self.epochs = LeaderEpochs.decode(stored)
                 self.epochs.cut(log.next_offset)
-            watermark, known_to = load_mark(tree, log) or (log.log_start_offset,) * 2
+            watermark, known_to = load_mark(marks, log) or (log.log_start_offset,) * 2
         except ValueError as exc:
             raise StoredStateError(
                 self.store.path,
@@ -391,9 +391,5 @@ def stored_partitions(store: LogStore) -> set[int]:
     Raises:
         StorageError: The tree cannot be read.
     """
-    marks = store.tree.scan(partition_prefix(0), partition_prefix(1))
-    try:
-        found = {marked_partition(bytes(key)) for key, _ in marks}
-    finally:
-        marks.close()
+    found = set(map(marked_partition, store.marks.preload()))
     return found.union(store.partition_ids(found))

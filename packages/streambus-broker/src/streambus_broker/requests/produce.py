@@ -172,6 +172,7 @@ class ProduceApi:
             task.add_done_callback(self._tasks.discard)
             return None
         if not self._append_all(pending):
+            call.body = b""  # the request has its own copy of the batches
             pending.later = Later(call)
             call.connection.hold_requests()
             self._resume_later(pending)

@@ -64,6 +64,7 @@ _PAUSE_S_MIN = 0.001
 _OVERDUE_PAUSE_S = 0.02
 _REST_SHARE_MAX = 0.1
 """The maximum fraction of the delivery timeout that a sender may wait in the rate limiter."""
+_REQUEST_BYTES = 4 * 1024 * 1024  # a request is full here: the broker needs twice as much memory
 _PER_PARTITION_BYTES = 300
 """The most that one partition's name and framing add to a request."""
 
@@ -235,7 +236,7 @@ class Sender:
             call.batches.append(accumulator.take(batch.where))
             self._number(batch)
             room -= batch.size_bytes + _PER_PARTITION_BYTES
-            if room < size_bytes_max:
+            if room < size_bytes_max or self._request_bytes_max - room >= _REQUEST_BYTES:
                 break
         self._busy.add(node_id)
         return call

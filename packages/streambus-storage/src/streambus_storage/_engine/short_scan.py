@@ -4,7 +4,8 @@ Creating a view costs more than such a read, and none is needed: memtables are r
 lock, and tables are immutable. Each source supplies its nearest ``count`` entries, which together
 include the nearest ``count`` overall.
 
-Range tombstones, many deleted keys, large values and tiered trees fall back to the general scan.
+Range tombstones and many deleted keys fall back to the general scan, as do scans of large values
+and of tiered trees.
 tests/storage/engine/test_short_scan.py checks that both paths return the same result.
 """
 
@@ -14,6 +15,9 @@ from bisect import bisect_left, bisect_right
 from typing import TYPE_CHECKING, Any
 
 from streambus_storage._merge import PlainSlice
+from streambus_storage._read.view import resolve
+from streambus_storage._sstable.data_block import RawValue
+from streambus_storage._sstable.reader import Pending
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -30,7 +34,7 @@ SHORT_SCAN_ENTRIES_MAX = 128
 _PLAIN = frozenset([bytes])
 
 Found = tuple[bytes, Any]
-"""A key with its stored value: bytes, a value location, or None for a tombstone."""
+"""A key with its stored value: bytes, a `Pending` value, or None for a tombstone."""
 
 
 def short_scan(
@@ -191,11 +195,18 @@ def edges_of_tables(tables: Tables, low: bytes, high: bytes, *, last: bool) -> I
     """Yield the first (or last) entry in [low, high) of each sorted sequence, newest first.
 
     Raises:
-        NeedsFullScan: There are range deletes in a table that must be read, or the tree is tiered.
+        NeedsFullScan: There are range deletes in a table that must be read.
         CorruptionError, StorageIOError: A table cannot be read.
     """
     if tables.sublevels is not None:
-        raise NeedsFullScan
+        for walk in tables.sublevels.walks(low, high, reverse=last):
+            for meta, start, stop in walk:
+                if tables.version.holes.above(meta.clean, start, stop):
+                    raise NeedsFullScan
+                table = tables.by_number[meta.number]
+                if found := next(_edge_of_table(tables, table, start, stop, last=last), None):
+                    yield found
+                    break
     for table in tables.level0:
         if table.lower < high and low < table.upper:
             yield from _edge_of_table(tables, table, low, high, last=last)
@@ -219,19 +230,23 @@ def _edge_of_table(
         raise NeedsFullScan
     found = table.edge(low, high, last=last)
     if found is not None:
-        yield found
+        key, value = found
+        yield key, Pending(table, value) if type(value) is RawValue else value
 
 
 def nearest(found: list[Found], *, last: bool) -> tuple[bytes, bytes] | None:
     """Return the entry with the smallest (or largest) key; on a tie the first, newest entry wins.
 
     Raises:
-        NeedsFullScan: That entry is a tombstone or a large value.
+        NeedsFullScan: That entry is a tombstone.
+        CorruptionError, StorageIOError: Its value cannot be read.
     """
     best: Found | None = None
     for entry in found:
         if best is None or (entry[0] > best[0] if last else entry[0] < best[0]):
             best = entry
-    if best is not None and type(best[1]) is not bytes:
+    if best is None or type(best[1]) is bytes:
+        return best
+    if best[1] is None:
         raise NeedsFullScan
-    return best
+    return best[0], resolve(best[1])

@@ -44,7 +44,8 @@ from streambus_storage._options import TIERED
 from streambus_storage._read.scan import Release
 from streambus_storage._read.view import Tables, TreeState, View
 from streambus_storage._sstable.cache import BlockCache
-from streambus_storage._sstable.reader import LogTable, Table
+from streambus_storage._sstable.log_table import LogTable
+from streambus_storage._sstable.reader import Table
 from streambus_storage._value_log import ValueLogSegment
 from streambus_storage._wal.format import encode_mark
 from streambus_storage._wal.group_commit import GroupCommit

@@ -26,9 +26,9 @@ class DeferredFree:
     __slots__ = ("_left",)
 
     def __init__(self) -> None:
-        self._left: deque[dict[bytes, Any] | list[Any]] = deque()
+        self._left: deque[dict[Any, Any] | list[Any]] = deque()
 
-    def leave(self, container: dict[bytes, Any] | list[Any]) -> None:
+    def leave(self, container: dict[Any, Any] | list[Any]) -> None:
         """Queue a container. Called from its owner's destructor."""
         if container:
             self._left.append(container)
@@ -49,7 +49,7 @@ class DeferredFree:
                 self.leave(container)
 
     @staticmethod
-    def _take_apart(container: dict[bytes, Any] | list[Any], tick: Callable[[int], None]) -> None:
+    def _take_apart(container: dict[Any, Any] | list[Any], tick: Callable[[int], None]) -> None:
         while container:
             if isinstance(container, dict):
                 for _ in range(min(ENTRIES_AT_ONCE, len(container))):

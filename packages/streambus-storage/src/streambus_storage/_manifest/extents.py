@@ -62,10 +62,14 @@ class Extents:
         """Return the bytes of an extent."""
         return self.totals[index + 1] - self.totals[index]
 
+    def bounds(self, first: int, stop: int) -> list[bytes]:
+        """Return the lower and upper bound of each extent in [first, stop), alternating."""
+        keys = self.keys
+        return [keys[begin:end] for begin, end in pairwise(self.offsets[2 * first : 2 * stop + 1])]
+
     def ranges(self) -> list[Range]:
         """Return the bounds of all extents."""
-        keys = self.keys
-        bounds = [keys[begin:end] for begin, end in pairwise(self.offsets)]
+        bounds = self.bounds(0, len(self))
         return list(zip(bounds[::2], bounds[1::2], strict=True))
 
     def overlapping(self, start: bytes, stop: bytes) -> range:
@@ -81,14 +85,14 @@ class Extents:
             for index in self.overlapping(start, stop)
         ]
 
-    def encode(self) -> list[Any]:
-        """Return the fields that the manifest stores."""
-        columns = (_little_endian(column).tobytes() for column in (self.offsets, self.totals))
-        return [self.keys, *columns, self.tier]
+    def columns(self) -> list[memoryview]:
+        """Return the binary fields that the manifest stores, without copying them."""
+        columns = self.keys, _little_endian(self.offsets), _little_endian(self.totals)
+        return [memoryview(column).cast("B") for column in columns]
 
     @classmethod
     def decode(cls, fields: list[Any]) -> Extents:
-        """Reverse `encode`.
+        """Build extents from the three `columns` and the tier.
 
         Raises:
             ValueError: The fields are invalid.

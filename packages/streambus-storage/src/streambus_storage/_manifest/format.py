@@ -35,6 +35,7 @@ _HEADER = struct.Struct("<8sIIQ")
 _CHECKSUM = struct.Struct("<Q")
 MANIFEST_HEADER_BYTES = _HEADER.size + _CHECKSUM.size
 _RECORD = struct.Struct("<QI")
+_BIN_32 = b"\xc6"  # msgpack: binary data with a big-endian 32-bit length
 _EDIT_START = re.compile(b"[\x88\x89]\xa3add")
 """How the payload of an edit begins, without extents and with them."""
 
@@ -137,10 +138,10 @@ def encode_edit(edit: ManifestEdit, number: int) -> bytes:
     return b"".join(edit_parts(edit, number))
 
 
-def edit_parts(edit: ManifestEdit, number: int) -> list[bytes]:
+def edit_parts(edit: ManifestEdit, number: int) -> list[bytes | memoryview]:
     """Return the record of an edit in parts, which spares copies of megabytes of extents."""
     version, packer = edit.version, msgpack.Packer()
-    extents = [packer.pack([t.number, *t.extents.encode()]) for _, t in version.added if t.extents]
+    extents = {table.number: table.extents for _, table in version.added if table.extents}
     payload: bytes = packer.pack(
         {
             "add": [_table_row(level, table) for level, table in version.added],
@@ -154,10 +155,15 @@ def edit_parts(edit: ManifestEdit, number: int) -> list[bytes]:
         }
         | ({"extents": []} if extents else {})
     )
-    parts = [payload]
+    parts: list[bytes | memoryview] = [payload]
     if extents:  # they replace the empty array in the last byte
         head = packer.pack_array_header(1 + len(extents)) + packer.pack(EXTENTS_VERSION)
-        parts = [payload[:-1], head, *extents]
+        parts = [payload[:-1], head]
+        for table, each in extents.items():
+            parts.append(packer.pack_array_header(5) + packer.pack(table))
+            for column in each.columns():
+                parts += [_BIN_32 + len(column).to_bytes(4), column]
+            parts.append(packer.pack(each.tier))
     checksum = xxh3_64(seed=number)
     for part in parts:
         checksum.update(part)

@@ -11,7 +11,8 @@ Rules:
 from __future__ import annotations
 
 from array import array
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
+from operator import le
 from typing import TYPE_CHECKING
 
 from streambus_storage._keys import END_OF_KEYS
@@ -29,6 +30,9 @@ INDEX_MAX = (1 << _INDEX_BITS) - 1
 _INSERTS_MAX = 512
 """With more new tables than this, sorting all extents again is faster than inserting."""
 
+_SAMPLE_STEP = 127
+_WINDOW_SAMPLES = 64
+"""Extents are unpacked and sorted in windows of this many samples, or about 8,000 extents."""
 
 _FENCES_MAX = 2048
 _SEEKS_BEFORE_FENCES = 64
@@ -162,7 +166,9 @@ class Sublevels:
         return self._extents[reference >> _INDEX_BITS].lower(reference & INDEX_MAX)
 
     def _upper(self, reference: int) -> bytes:
-        return self._extents[reference >> _INDEX_BITS].upper(reference & INDEX_MAX)
+        """`Extents.upper`, inlined: a seek calls it for each step."""
+        extents, at = self._extents[reference >> _INDEX_BITS], 2 * (reference & INDEX_MAX)
+        return extents.keys[extents.offsets[at + 1] : extents.offsets[at + 2]]
 
     # -- building --------------------------------------------------------------------------
 
@@ -190,27 +196,26 @@ class Sublevels:
 
     def _build(self) -> None:
         """Sort all extents, then lift the tables that overlap older ones."""
-        references = array("Q")
-        lowers: list[bytes] = []
-        uppers: list[bytes] = []
-        for number, extents in self._extents.items():
-            first, keys, offsets = number << _INDEX_BITS, extents.keys, extents.offsets
-            references.extend(range(first, first + len(extents)))
-            lowers += [keys[a:b] for a, b in zip(offsets[::2], offsets[1::2], strict=False)]
-            uppers += [keys[a:b] for a, b in zip(offsets[1::2], offsets[2::2], strict=True)]
-        order = sorted(range(len(lowers)), key=lowers.__getitem__)
-        run = _Run("Q", map(references.__getitem__, order))
+        run = _Run("Q")
         lifted: set[int] = set()
         reach = b""  # no earlier extent ends after it
-        unfinished: list[int] = []
-        for at in order:
-            if reach <= lowers[at]:
-                reach, unfinished = uppers[at], [at]
-                continue
-            reach = max(reach, uppers[at])
-            unfinished = [at, *(one for one in unfinished if uppers[one] > lowers[at])]
-            numbers = [references[one] >> _INDEX_BITS for one in unfinished]
-            lifted.update(sorted(numbers, key=self.recency)[1:])
+        unfinished: list[tuple[bytes, int]] = []  # the ends and references of earlier extents
+        for references, lowers, uppers in _windows(self._extents):
+            order = sorted(range(len(lowers)), key=lowers.__getitem__)
+            run.fromlist([references[at] for at in order])
+            ends = [reach, *map(uppers.__getitem__, order)]
+            if all(map(le, ends, map(lowers.__getitem__, order))):
+                del order[:-1]  # nothing overlaps, so only the last extent matters
+            for at in order:
+                if reach <= lowers[at]:
+                    reach = uppers[at]
+                    unfinished = [(reach, references[at])]
+                    continue
+                reach = max(reach, uppers[at])
+                unfinished = [one for one in unfinished if one[0] > lowers[at]]
+                unfinished.append((uppers[at], references[at]))
+                numbers = [reference >> _INDEX_BITS for _, reference in unfinished]
+                lifted.update(sorted(numbers, key=self.recency)[1:])
         self._runs, self.heights = [_without(run, lifted)], {}
         for number in sorted(lifted, key=self.recency):
             self._insert(number)
@@ -246,6 +251,27 @@ class Sublevels:
                 return None
             places.append(at)
         return places
+
+
+def _windows(tables: dict[int, Extents]) -> Iterator[tuple[list[int], list[bytes], list[bytes]]]:
+    """Yield the references and bounds of the extents that begin in consecutive key ranges."""
+    samples: list[bytes] = []
+    skipped = 0
+    for extents in tables.values():
+        samples += map(extents.lower, range(skipped, len(extents), _SAMPLE_STEP))
+        skipped = (skipped - len(extents)) % _SAMPLE_STEP
+    done = dict.fromkeys(tables, 0)
+    for limit in [*sorted(samples)[_WINDOW_SAMPLES::_WINDOW_SAMPLES], END_OF_KEYS]:
+        references: list[int] = []
+        bounds: list[bytes] = []
+        for number, first in done.items():
+            extents, base = tables[number], number << _INDEX_BITS
+            if first < len(extents) and extents.lower(first) < limit:
+                stop = bisect_left(range(len(extents)), limit, first, key=extents.lower)
+                references += range(base + first, base + stop)
+                bounds += extents.bounds(first, stop)
+                done[number] = stop
+        yield references, bounds[::2], bounds[1::2]
 
 
 def _without(run: _Run, numbers: set[int]) -> _Run:

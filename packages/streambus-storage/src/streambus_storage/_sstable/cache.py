@@ -69,7 +69,7 @@ class ClockSlot:
 class Owner(Protocol):
     """A table, which holds its own cached blocks."""
 
-    blocks: list[Any]
+    blocks: list[Any] | dict[int, Any]
 
 
 class BlockCache:
@@ -128,7 +128,7 @@ class BlockCache:
             while self.bytes > self.bytes_max:
                 self._evict_one()
 
-    def leave(self, blocks: list[Any]) -> None:
+    def leave(self, blocks: list[Any] | dict[int, Any]) -> None:
         """Queue a table's cached blocks to be freed. Lock-free, because destructors call it."""
         if self._deferred_free is not None:
             self._deferred_free.leave(blocks)

@@ -38,13 +38,15 @@ from streambus_storage.errors import CorruptionError, StorageIOError
 
 if TYPE_CHECKING:
     from collections import deque
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Sequence
 
     from streambus_storage._env.filesystem import FileSystem, ReadFile
     from streambus_storage._env.open_files import OpenFiles
     from streambus_storage._manifest.version import TableMeta
     from streambus_storage._sstable.cache import BlockCache
     from streambus_storage._value_log import ValueLogSegment
+
+    Slots = list[Packed | Columns | None] | dict[int, Packed | Columns | None]
 
 
 SHORT_ROWS = 32
@@ -71,7 +73,7 @@ class ValueLocation(NamedTuple):
 class TableIndex(NamedTuple):
     """The rows of the index block as columns; numbers in arrays, because it stays in memory."""
 
-    last_keys: list[bytes]
+    last_keys: Sequence[bytes]
     offsets: array[int]
     lengths: array[int]
     counts: array[int]
@@ -103,7 +105,7 @@ class Table:
         self.number = meta.number
         self.lower = meta.lower
         self.upper = meta.upper
-        self.blocks: list[Packed | Columns | None] = []
+        self.blocks = self._new_slots(0)
         self._file_system = file_system
         self._cache = cache
         self.kept = kept
@@ -115,7 +117,7 @@ class Table:
         self._file: ReadFile | None = None
         self._footer: Footer | None = None
         self._index: TableIndex | None = None
-        self._last_keys: list[bytes] | None = None  # from the index: one step less for `get`
+        self._last_keys: Sequence[bytes] | None = None  # from the index: one step less for `get`
         self._history = new_history(0)
         self._filter: Filter | None = None
         self._filter_known = False
@@ -124,7 +126,7 @@ class Table:
         """Renew the locks in a forked child, where their holders do not exist."""
         self._cache, self._open_files = cache, open_files
         self._lock = threading.Lock()
-        self.blocks = [None] * len(self.blocks)
+        self.blocks = self._new_slots(len(self.blocks))
         if self.kept is not None:
             self.kept.renew_in_child(open_files)
 
@@ -239,12 +241,20 @@ class Table:
             reason = "the index has an invalid offset, length or count"
             raise CorruptionError(self.path, footer.index_offset, reason) from exc
         with self._lock:
-            if not self.blocks:
-                self.blocks = [None] * len(index.offsets)
-                self._history = new_history(len(index.offsets))
+            index = self._adopt(index)
             self._last_keys = index.last_keys
             self._index = index
         return index
+
+    def _adopt(self, index: TableIndex) -> TableIndex:
+        """Prepare for caching the blocks of an index; return the index in the form to keep."""
+        if not self.blocks:
+            self.blocks = self._new_slots(len(index.offsets))
+            self._history = new_history(len(index.offsets))
+        return index
+
+    def _new_slots(self, count: int) -> Slots:
+        return [None] * count
 
     def filter(self) -> Filter | None:
         """Return the bloom filter, loading it the first time; None if the table has none."""
@@ -376,6 +386,8 @@ class Table:
         last_keys = (self._index or self.index()).last_keys
         if last:
             number = min(bisect_left(last_keys, high), len(last_keys) - 1)
+            if number and successor(last_keys[number - 1]) >= high:  # as in `slices`
+                number -= 1
             block = self.block(number)
             at = block.row(high) - 1
             if at < 0:  # the whole block is past the range, so it cannot be the first block
@@ -525,15 +537,6 @@ class Table:
         return part.keys, [
             Pending(self, value) if type(value) is RawValue else value for value in part.values
         ]
-
-
-class LogTable(Table):
-    """A table of a tiered tree. Its index is evicted with its handle: old logs are rarely read."""
-
-    def evict_handle(self) -> None:
-        """See `Table.evict_handle`."""
-        super().evict_handle()
-        self._index = self._last_keys = None
 
 
 class Pending:

@@ -1,0 +1,42 @@
+"""Reads the marks: the state that is stored beside the logs, under the partition id 0.
+
+Recovery needs five marks of each partition, and one scan is far cheaper than that many lookups.
+The result of the scan is used only until the next write to the tree, so it is never stale.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streambus_broker.log.keys import partition_prefix
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from streambus_storage import LSMTree
+
+
+class MarkReader:
+    """Looks up marks, in memory after a `preload`. Reads raise `StorageError` as the tree does."""
+
+    def __init__(self, tree: LSMTree) -> None:
+        self._tree = tree
+        self._marks: dict[bytes, bytes] = {}
+        self._sequence = -1  # of the tree, when the marks were read
+
+    def preload(self) -> Iterable[bytes]:
+        """Read all marks, and return their keys."""
+        sequence = self._tree.last_sequence
+        with self._tree.scan(partition_prefix(0), partition_prefix(1)) as found:
+            self._marks, self._sequence = dict(found), sequence
+        return self._marks.keys()
+
+    def get(self, key: bytes) -> bytes | None:
+        """Return the value of a mark, or None."""
+        if self._sequence == self._tree.last_sequence:
+            return self._marks.get(key)
+        return self._tree.get(key)
+
+    def release(self) -> None:
+        """Free the preloaded marks."""
+        self._marks, self._sequence = {}, -1

@@ -1,0 +1,76 @@
+"""`LogTable`: a table of a tiered tree, which may have thousands that are rarely read.
+
+A closed table keeps nothing per block, and an open one keeps its index packed. So memory depends on
+`open_files_max` and `cache_bytes`, and not on how much has been read.
+"""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Sequence
+from itertools import accumulate
+from typing import TYPE_CHECKING, Any
+
+from streambus_storage._sstable.reader import Table
+
+if TYPE_CHECKING:
+    from streambus_storage._sstable.data_block import Columns, Packed
+    from streambus_storage._sstable.reader import Slots, TableIndex
+
+_UNPACKED_KEYS_MAX = 128
+"""A shorter index stays a list, which is faster to bisect."""
+
+
+class _PackedKeys(Sequence[bytes]):
+    """Concatenated keys, without the 50 bytes of overhead that each has in a list."""
+
+    def __init__(self, keys: Sequence[bytes]) -> None:
+        self._data = b"".join(keys)
+        self._offsets = array("I", [0, *accumulate(map(len, keys))])
+        self._indexes = range(len(keys))
+
+    def __len__(self) -> int:
+        return len(self._indexes)
+
+    def __getitem__(self, index: int | slice) -> Any:
+        at = self._indexes[index]
+        if isinstance(at, range):
+            return [self[each] for each in at]
+        return self._data[self._offsets[at] : self._offsets[at + 1]]
+
+
+class _SparseSlots(dict[int, Any]):
+    """Cached blocks by number. An empty slot reads as None, and takes no memory."""
+
+    def __missing__(self, number: int) -> None:
+        return None
+
+    def __setitem__(self, number: int, block: Any) -> None:
+        if block is not None:
+            super().__setitem__(number, block)
+            return
+        self.pop(number, None)
+        if not self:
+            self.clear()  # frees the hash table
+
+
+class LogTable(Table):
+    """A table whose index is evicted with its handle."""
+
+    def evict_handle(self) -> None:
+        """See `Table.evict_handle`."""
+        super().evict_handle()
+        self._index = self._last_keys = None
+
+    def _adopt(self, index: TableIndex) -> TableIndex:
+        if len(index.last_keys) <= _UNPACKED_KEYS_MAX:
+            return index
+        return index._replace(last_keys=_PackedKeys(index.last_keys))
+
+    def _new_slots(self, count: int) -> Slots:
+        del count
+        return _SparseSlots()
+
+    def _missed(self, number: int) -> Packed | Columns:
+        """Cache the block without a history of misses: in a log, a scan usually follows a get."""
+        return self.block(number)
