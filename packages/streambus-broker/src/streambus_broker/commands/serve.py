@@ -15,6 +15,7 @@ import sys
 from typing import TYPE_CHECKING, TextIO
 
 from streambus_broker._compat import RENAMED_SETTINGS
+from streambus_broker.commands.allocator import share_one_arena
 from streambus_broker.commands.collector import CHECK_S, FullCollections, tune_collector
 from streambus_broker.commands.flags import FlagParser
 from streambus_broker.commands.supervision import notify, reexec, stop_on_signals
@@ -59,6 +60,7 @@ def run_arguments(arguments: Sequence[str]) -> int:
     except ConfigError as exc:
         return _refuse(exc)
     raise_descriptor_limit()
+    share_one_arena()
     try:
         stream = open_log(loaded.config)
     except ConfigError as exc:
