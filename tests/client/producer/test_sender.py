@@ -290,3 +290,13 @@ def test_empty_cluster_id_during_bootstrap_is_ignored() -> None:
     cluster.apply(MetadataResponse("real", 1, (), ()), ("t",), HERE, 0.0)
     cluster.apply(MetadataResponse("", -1, (), ()), ("t",), HERE, 0.0)
     assert cluster.cluster_id == "real"
+
+
+def test_request_is_full_at_four_mebibytes() -> None:
+    core = make(Clock())
+    learn(core, [1] * 6)
+    for partition in range(6):
+        core.append(TopicPartition("t", partition), None, bytes(1 << 20), None, 5, 1 << 20)
+    call = core.sender.take(1, 0.0)
+    assert call is not None
+    assert len(call.batches) == 4

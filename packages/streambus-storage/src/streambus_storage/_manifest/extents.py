@@ -87,8 +87,8 @@ class Extents:
 
     def columns(self) -> list[memoryview]:
         """Return the binary fields that the manifest stores, without copying them."""
-        columns = self.keys, _little_endian(self.offsets), _little_endian(self.totals)
-        return [memoryview(column).cast("B") for column in columns]
+        columns = _little_endian(self.offsets), _little_endian(self.totals)
+        return [memoryview(self.keys), *(memoryview(column).cast("B") for column in columns)]
 
     @classmethod
     def decode(cls, fields: list[Any]) -> Extents:
