@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from streambus_storage._sstable.reader import Table
 
 SHORT_SCAN_ENTRIES_MAX = 128
-"""Longer scans read on demand, because their reader may stop early."""
+"""The largest scan limit that is read eagerly. Longer scans are lazy, as callers may stop early."""
 
 _PLAIN = frozenset([bytes])
 
@@ -66,9 +66,11 @@ def short_scan(
 
 
 def _nearest(store: Store, low: bytes, high: bytes, count: int, reverse: bool) -> Slice:
-    """Return the nearest ``count`` entries, deletes included; raises as `short_scan`.
+    """Return the first (or last) ``count`` entries of [low, high), including tombstones.
 
-    The memtables come last, to minimize access to their entries, which are scattered in memory.
+    Raises the same errors as `short_scan`.
+
+    The memtables are read last, to minimize access to their entries, which are scattered in memory.
     """
     state = store.present()
     active = state.active
@@ -106,7 +108,7 @@ def _nearest(store: Store, low: bytes, high: bytes, count: int, reverse: bool) -
 def _narrowed(
     keys: list[bytes], low: bytes, high: bytes, count: int, reverse: bool
 ) -> tuple[bytes, bytes]:
-    """Return the part of [low, high) in which a newer entry would be among the nearest."""
+    """Narrow [low, high) to the keys that could still be among the first (or last) ``count``."""
     if len(keys) < count:
         return low, high
     return (keys[0], high) if reverse else (low, min(high, keys[-1] + b"\0"))
@@ -120,7 +122,7 @@ def _overlay(
     count: int,
     reverse: bool,
 ) -> None:
-    """Merge newer entries into ``keys`` and ``values``, and keep the nearest ``count``."""
+    """Merge newer entries into ``keys`` and ``values``, keeping the first (or last) ``count``."""
     if not keys:
         keys += newer_keys
         values += newer_values
@@ -142,7 +144,7 @@ def _overlay(
 
 
 def _of_tables(tables: Tables, low: bytes, high: bytes, count: int, reverse: bool) -> list[Slice]:
-    """Return the nearest entries of each table in level 0 and of each lower level, newest first."""
+    """Return the first (or last) entries of each level 0 table and deeper level, newest first."""
     parts = []
     holes = tables.holes
     for table in tables.level0:

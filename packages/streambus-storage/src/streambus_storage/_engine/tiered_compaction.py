@@ -47,7 +47,7 @@ DAMAGED_SECONDS = 60.0
 """How long a corrupt or unreadable table is left out of merges."""
 
 WAKE_SECONDS_MIN = 0.01
-"""Keeps a deadline that is a rounding error away from spinning the worker."""
+"""The minimum wake-up delay, so that rounding errors in a deadline cannot cause a busy loop."""
 
 
 class TieredCompactor:
@@ -147,7 +147,11 @@ class TieredCompactor:
                 self._worker.wake()
 
     def _open(self, tables: Iterable[TableMeta]) -> list[Table]:
-        """Return private readers, which neither evict the tree's handles nor pin other tables."""
+        """Open separate readers for a merge's input tables.
+
+        These readers neither evict the tree's file handles nor keep other tables from being
+        deleted.
+        """
         store = self._store
         cache, files = BlockCache(0), OpenFiles(min(INPUTS_MAX, store.options.open_files_max))
         return [single_table(store.file_system, store.directory, t, cache, files) for t in tables]
@@ -182,7 +186,10 @@ class TieredCompactor:
         return None
 
     def _run(self, pick: Callable[[Version], TieredMerge | None]) -> bool:
-        """Plan a merge, reserve its inputs and numbers, and run it; False if there is no plan."""
+        """Plan and run one merge; return False if there is nothing to merge.
+
+        The input tables and the output file numbers are reserved before the merge starts.
+        """
         store = self._store
         outer = store.compacting
         with store.order_lock, store.manifest_lock:

@@ -59,7 +59,7 @@ class Extents:
         return self.keys[self.offsets[2 * index + 1] : self.offsets[2 * index + 2]]
 
     def size(self, index: int) -> int:
-        """Return the bytes of an extent."""
+        """Return the total size of the keys and values in one key range (extent)."""
         return self.totals[index + 1] - self.totals[index]
 
     def bounds(self, first: int, stop: int) -> list[bytes]:
@@ -79,7 +79,7 @@ class Extents:
         return range(first, bisect_left(indexes, stop, first, key=self.lower))
 
     def clip(self, start: bytes, stop: bytes) -> list[Range]:
-        """Return the parts of [start, stop) that lie in extents."""
+        """Return the intersections of [start, stop) with the table's occupied key ranges."""
         return [
             (max(start, self.lower(index)), min(stop, self.upper(index)))
             for index in self.overlapping(start, stop)
@@ -98,11 +98,11 @@ class Extents:
             ValueError: The fields are invalid.
         """
         if list(map(type, fields)) != [bytes, bytes, bytes, int]:
-            raise ValueError("extents with fields of the wrong type")
+            raise ValueError("a table's key ranges (extents) have fields of the wrong type")
         offsets = _little_endian(array("I", fields[1]))
         totals = _little_endian(array("Q", fields[2]))
         if len(totals) < 2 or len(offsets) != 2 * len(totals) - 1 or offsets[-1] != len(fields[0]):
-            raise ValueError("extents with columns of different lengths")
+            raise ValueError("a table's key ranges (extents) have columns of different lengths")
         return cls(fields[0], offsets, totals, fields[3])
 
 

@@ -37,7 +37,7 @@ MANIFEST_HEADER_BYTES = _HEADER.size + _CHECKSUM.size
 _RECORD = struct.Struct("<QI")
 _BIN_32 = b"\xc6"  # msgpack: binary data with a big-endian 32-bit length
 _EDIT_START = re.compile(b"[\x88\x89]\xa3add")
-"""How the payload of an edit begins, without extents and with them."""
+"""Matches the first bytes of a manifest edit's payload, with or without the extents field."""
 
 
 @dataclass(slots=True)
@@ -139,7 +139,7 @@ def encode_edit(edit: ManifestEdit, number: int) -> bytes:
 
 
 def edit_parts(edit: ManifestEdit, number: int) -> list[bytes | memoryview]:
-    """Return the record of an edit in parts, which spares copies of megabytes of extents."""
+    """Encode a manifest edit as several buffers, to avoid copying megabytes of extent data."""
     version, packer = edit.version, msgpack.Packer()
     extents = {table.number: table.extents for _, table in version.added if table.extents}
     payload: bytes = packer.pack(
@@ -251,7 +251,7 @@ class _Replay:
         self._sequence = state.version.sequence
 
     def add(self, edit: ManifestEdit) -> None:
-        """Take the next edit; raises as `ManifestState.apply`."""
+        """Accumulate the next manifest edit; raises as `ManifestState.apply`."""
         change = edit.version
         for number in set(change.removed):
             if number in self._kept:
@@ -274,7 +274,7 @@ class _Replay:
         self._state.apply_to_files(edit)
 
     def finish(self) -> None:
-        """Give the state its new version; raises as `Version.apply`."""
+        """Apply the accumulated edits to the state's table set; raises as `Version.apply`."""
         edit = VersionEdit(list(self._added.values()), self._removed, sequence=self._sequence)
         self._state.version = replace(self._state.version, holes=self._holes).apply(edit)
 
@@ -314,7 +314,7 @@ def _edit(fields: Any) -> ManifestEdit:
         if not all(type(value) is int and value >= 0 for value in numbers) or level >= LEVELS:
             raise ValueError(f"a table has invalid numeric fields {numbers}")
         if not (type(table.lower) is bytes and type(table.upper) is bytes):
-            raise ValueError("a table with bounds that are not bytes")
+            raise ValueError("a table's key bounds must be bytes")
         added.append((level, table))
     return ManifestEdit(
         version=VersionEdit(
@@ -346,13 +346,13 @@ def _extents(entry: Any) -> dict[int, Extents]:
 
 def _integers(values: Any) -> list[int]:
     if not all(type(value) is int and value >= 0 for value in values):
-        raise ValueError("not a list of numbers")
+        raise ValueError("a manifest field is not a list of numbers")
     return list(values)
 
 
 def _key(value: Any) -> bytes:
     if type(value) is not bytes:
-        raise ValueError("a key that is not bytes")
+        raise ValueError("a key in the manifest is not bytes")
     return value
 
 

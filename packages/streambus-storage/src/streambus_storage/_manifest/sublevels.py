@@ -36,7 +36,10 @@ _WINDOW_SAMPLES = 64
 
 _FENCES_MAX = 2048
 _SEEKS_BEFORE_FENCES = 64
-"""Fences cost about as much as this many seeks, and many runs are replaced before that."""
+"""Number of seeks in a sorted run before a sparse index (`_Run.fences`) is built for the run.
+
+Building the index costs about this many seeks, and many runs are replaced sooner.
+"""
 
 
 class _Run(array):  # type: ignore[type-arg]  # not subscriptable in Python 3.11
@@ -97,11 +100,11 @@ class Sublevels:
         return sum(map(len, self._runs))
 
     def recency(self, number: int) -> tuple[int, int]:
-        """Return a sort key for a table. Of two tables with the same key, the greater is newer."""
+        """Return a sort key that orders overlapping tables from oldest to newest."""
         return -self._levels[number], number
 
     def holding(self, key: bytes) -> Iterator[TableMeta]:
-        """Yield the tables with an extent around ``key``, newest first."""
+        """Yield the tables whose occupied key ranges (extents) contain ``key``, newest first."""
         for run in reversed(self._runs):
             at = self._seek(run, key)
             if at < len(run) and self._lower(run[at]) <= key:
@@ -195,7 +198,7 @@ class Sublevels:
             self._build()
 
     def _build(self) -> None:
-        """Sort all extents, then lift the tables that overlap older ones."""
+        """Build the index from scratch, placing each table above the older tables it overlaps."""
         run = _Run("Q")
         lifted: set[int] = set()
         reach = b""  # no earlier extent ends after it
@@ -221,7 +224,7 @@ class Sublevels:
             self._insert(number)
 
     def _insert(self, number: int) -> bool:
-        """Place a table above those that it overlaps; False if one of them is newer."""
+        """Place a table above all tables it overlaps; return False if any of those is newer."""
         ranges = self._extents[number].ranges()
         height, places = len(self._runs), [0] * len(ranges)
         while height and (free := self._free_places(self._runs[height - 1], ranges)):
@@ -243,7 +246,7 @@ class Sublevels:
         return True
 
     def _free_places(self, run: _Run, ranges: list[tuple[bytes, bytes]]) -> list[int] | None:
-        """Return where each range belongs in a run; None if one overlaps an extent."""
+        """Return each range's insertion index in ``run``, or None if any range overlaps the run."""
         places = []
         for start, stop in ranges:
             at = self._seek(run, start)

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from streambus_storage._sstable.data_block import StoredValue
 
 SPARE_ENTRIES = 2
-"""If several sources share a read, each returns this many entries beyond its share."""
+"""Extra entries that a scan fetches from each source, beyond an even share of the request."""
 
 KEYS_AT_ONCE = 1024
 
@@ -61,7 +61,7 @@ class Tables:
         version: The version whose tables are read.
         level0: Tables of level 0, newest first.
         levels: The non-empty levels below it, newest first.
-        holes: For each table number that has any: its ranges under range deletes.
+        holes: The key ranges hidden by range deletes, by table number, for affected tables only.
         by_number: All tables.
         sublevels: The version's index of extents, if it has one. Reads then use only this index,
             and ``level0``, ``levels`` and ``holes`` are empty.
@@ -249,7 +249,7 @@ class View:
         ]
 
     def find(self, key: bytes) -> bytes | Pending | None:
-        """Return the value of a key, a large one as `Pending`; None if there is none."""
+        """Return a key's value: bytes, `Pending` for an unread large value, or None if missing."""
         for memtable, intervals, _ in self.memtables:
             known, value = memtable.at(key, self.sequence, intervals)
             if known:
@@ -308,7 +308,7 @@ class View:
 
 
 def resolve(value: Any) -> Any:
-    """Return a value of a slice, read from its table if that is still pending."""
+    """Return a value's bytes, reading them from disk if the value is a `Pending` reference."""
     return value.read() if type(value) is Pending else value
 
 

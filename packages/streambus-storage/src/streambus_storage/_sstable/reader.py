@@ -71,7 +71,7 @@ class ValueLocation(NamedTuple):
 
 
 class TableIndex(NamedTuple):
-    """The rows of the index block as columns; numbers in arrays, because it stays in memory."""
+    """A table's block index, stored by column. Numeric columns use arrays to save memory."""
 
     last_keys: Sequence[bytes]
     offsets: array[int]
@@ -157,7 +157,7 @@ class Table:
             self.kept.hold()
 
     def evict_handle(self) -> None:
-        """Drop the handle, unless it is held; reads in progress still finish."""
+        """Release the file handle, unless `hold` pinned it. Reads in progress still finish."""
         if not self._held:
             self._file = None
 
@@ -207,7 +207,7 @@ class Table:
         return data
 
     def _payload(self, offset: int, length: int) -> memoryview:
-        """Read and check one block that is not data."""
+        """Read and verify an index or filter block, and return its payload."""
         return unseal(self._stored(offset, length), self.path, offset)
 
     def index(self) -> TableIndex:
@@ -305,7 +305,7 @@ class Table:
         return block
 
     def _keep(self, number: int, packed: Packed) -> Packed | Columns:
-        """Put a block into the cache, decoded if it is short; return it in that form."""
+        """Cache a block, decoding it first if it has few entries, and return the cached form."""
         block = packed.rows(0, packed.count) if packed.count <= SHORT_ROWS else packed
         self._cache.put(self, number, block)
         return block
@@ -531,7 +531,7 @@ class Table:
             number += -1 if reverse else 1
 
     def _slice(self, part: Columns) -> Slice:
-        """Return entries as a slice, raw values as `Pending`."""
+        """Return a block's keys and values, with references to large values as `Pending`."""
         if part.is_plain:
             return PlainSlice((part.keys, part.values))
         return part.keys, [

@@ -41,14 +41,15 @@ if TYPE_CHECKING:
 STREAMS = _UPDATES, _MINOR, _MAIN = range(3)
 
 MINOR_RATIO = 32
-"""A minor partition is this many times smaller than the typical one.
+"""The size ratio below which a partition counts as minor, and is written to separate tables.
 
-All minor partitions together are this many times smaller than the whole.
+A minor partition is this many times smaller than the typical partition. All minor partitions
+together are this many times smaller than the total data being written.
 """
 
 
 class Layout(NamedTuple):
-    """What a builder must know before the first entry.
+    """The parameters that determine how a `TieredBuilder` distributes entries over tables.
 
     Attributes:
         others: The tables that stay in the tree.
@@ -81,7 +82,7 @@ def memtable_sizes(
 
 
 def minor_partitions(sizes: Mapping[bytes, int]) -> set[bytes]:
-    """Return the minor partitions. The typical partition is the one with the median byte."""
+    """Return the partitions that are far smaller than the size-weighted median partition."""
     if not sizes:
         return set()
     ordered = sorted(sizes, key=sizes.__getitem__)

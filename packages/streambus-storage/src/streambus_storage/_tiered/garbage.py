@@ -24,13 +24,17 @@ if TYPE_CHECKING:
     from streambus_storage._options import Options
 
 SETTLE_SECONDS = 1.0
-"""Deletes come in bursts. Waiting lets one merge serve them all, or makes it unnecessary."""
+"""Delay between a large delete and the rewrite of the affected tables.
+
+Deletes come in bursts. Waiting lets one merge handle the whole burst, or makes the merge
+unnecessary.
+"""
 
 EXPIRING_RATIO = 16
-"""An early purge frees this many bytes for each byte that it copies shortly before its expiry."""
+"""Minimum ratio of bytes freed to soon-to-expire bytes copied for rewriting a table early."""
 
 OVERWRITTEN_RATIO = 256
-"""Overwritten entries of less than `table_bytes` / this value are not worth an early purge."""
+"""A table is not rewritten early for fewer overwritten bytes than `table_bytes` / this value."""
 
 
 class Deleted(NamedTuple):
@@ -38,7 +42,8 @@ class Deleted(NamedTuple):
 
     Attributes:
         size: The hidden bytes.
-        expiring: The remaining bytes of extents that have lost only their head, as by retention.
+        expiring: The live bytes in extents whose first keys were deleted. Retention deletes in this
+            pattern, so these bytes are likely to expire soon.
         holes: The most ranges that are deleted from one extent.
     """
 
@@ -47,7 +52,7 @@ class Deleted(NamedTuple):
     holes: int
 
     def is_worth_purging(self, table: TableMeta, options: Options) -> bool:
-        """Report whether rewriting the table now frees enough for its cost."""
+        """Report whether rewriting the table now would free enough space to justify the cost."""
         enough = max(table.data_bytes / 2, EXPIRING_RATIO * self.expiring)
         return self.size >= enough or self.holes > options.holes_max
 
@@ -72,14 +77,14 @@ def deleted_in(table: TableMeta, holes: RangeTombstones) -> Deleted | None:
 
 
 def _share(part: Range, whole: Range) -> float:
-    """Return a part's share of a range, assuming evenly spaced keys."""
+    """Return the fraction of range ``whole`` that ``part`` covers, if keys are evenly spaced."""
     width = max(map(len, part + whole))
     start, stop, lower, upper = (int.from_bytes(key.ljust(width, b"\0")) for key in part + whole)
     return (stop - start) / (upper - lower) if lower < upper else 1.0
 
 
 def deletes_partition(start: bytes, stop: bytes, options: Options) -> bool:
-    """Report whether a deleted range begins with a whole partition."""
+    """Report whether a deleted range fully covers the partition in which it starts."""
     assert options.key_partitioner is not None
     return not start or (options.key_partitioner(start) == start and prefix_stop(start) <= stop)
 
@@ -110,7 +115,7 @@ def shadowed_by(sublevels: Sublevels, number: int) -> Iterator[tuple[TableMeta, 
 
 
 def overwritten(sublevels: Sublevels) -> dict[int, float]:
-    """Estimate the overwritten bytes of each table that lies under a newer one."""
+    """Estimate the overwritten bytes of each table that a newer table overlaps."""
     found: dict[int, float] = {}
     for number in sublevels.heights:
         below = dict.fromkeys(shadowed_by(sublevels, number))
@@ -122,7 +127,9 @@ def overwritten(sublevels: Sublevels) -> dict[int, float]:
 
 
 class PurgeSchedule:
-    """Follows the versions of a tree, examining each range delete once.
+    """Tracks when each table must be rewritten to remove deleted or overwritten entries.
+
+    Each range delete is examined only once.
 
     Attributes:
         deadlines: When each table with garbage is to be rewritten, by number.
@@ -171,7 +178,7 @@ class PurgeSchedule:
         self.deadlines = dict.fromkeys(self.deadlines, now)
 
     def _newly_deleted(self, version: Version, tick: Callable[[int], None]) -> dict[int, bool]:
-        """Return the tables under new holes, each with whether it holds a deleted partition."""
+        """Return the tables affected by new range deletes, and whether each lost a partition."""
         sublevels = version.indexed()
         # The output of a merge misses the deletes that were flushed while it ran.
         fresh = sublevels.tables.keys() - self._known

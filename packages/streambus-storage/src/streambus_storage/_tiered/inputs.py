@@ -52,7 +52,10 @@ def _slices(table: Table, version: Version) -> Iterator[Slice]:
 
 
 def _resolved(values: list[Any]) -> list[Any]:
-    """Read the raw values, adjacent ones together: each system call gives up the interpreter."""
+    """Load large values from disk, reading adjacent values with one system call.
+
+    Fewer calls are faster, because each call releases the interpreter lock.
+    """
     runs: dict[tuple[Table, int], list[int]] = {}  # positions, by where their last value ends
     for at, value in enumerate(values):
         if type(value) is Pending:

@@ -33,19 +33,25 @@ PURGE_TABLES = 2
 """A purge reads only this many times `table_bytes`, because the disk may be nearly full."""
 
 INPUTS_MAX = 128
-"""Each input takes a file descriptor, its index and a block."""
+"""Maximum input tables per merge. Each needs a descriptor, and an index and block in memory."""
 
 JOIN_TABLES = 16
-"""Small tables are joined when a size class has this many; also the ratio between the classes."""
+"""Number of similarly sized small tables that triggers a merge.
+
+This is also the size ratio between adjacent size classes.
+"""
 
 SMALL_TABLE_RATIO = 6
-"""A table is small below `table_bytes` / this value: with 64 MiB, at over 96 tables per GiB."""
+"""A table counts as small if its size is below `table_bytes` divided by this value.
+
+With a `table_bytes` of 64 MiB, that corresponds to more than 96 tables per GiB.
+"""
 
 SMALL_EXTENT_RATIO = 32
 """A table is fragmented if its mean extent is below `table_bytes` / this value."""
 
 LAST_TIER = 2
-"""Tables of this tier are never merged for their extents."""
+"""The highest tier. Its tables are never merged merely to reduce fragmentation."""
 
 
 class TieredMerge(NamedTuple):
@@ -75,9 +81,10 @@ def choose(
     Args:
         sublevels: The tables of the tree.
         options: The tree's options.
-        due: The numbers of the tables whose garbage is due.
+        due: The numbers of the tables that are due to be rewritten to remove deleted or overwritten
+            entries.
         busy: The numbers of tables that cannot be merged now.
-        limit: The bytes at which a merge takes no further table that it can do without.
+        limit: The input size in bytes beyond which a merge adds only the tables it must include.
     """
     below = _shadows(sublevels)
     blocked = set(busy)
@@ -116,7 +123,8 @@ def whole_range(
 def backlog(version: Version, options: Options) -> int:
     """Express the pending merges as a depth of level 0, for write stalls.
 
-    Writers are throttled from twice `extents_max` in the first tier, but never stopped for that.
+    Writers are throttled once the first tier has twice `extents_max` small extents. The extent
+    count alone never stops writes.
     """
     sublevels = version.sublevels
     if sublevels is None:
@@ -129,7 +137,7 @@ def backlog(version: Version, options: Options) -> int:
 
 
 def _shadows(sublevels: Sublevels) -> dict[int, set[int]]:
-    """Map each table that overlaps older ones to their numbers, oldest table first."""
+    """Map each table to the file numbers of the older tables it overlaps, if any; oldest first."""
     return {
         number: {table.number for table, _ in shadowed_by(sublevels, number)}
         for number in sorted(sublevels.heights, key=sublevels.recency)
@@ -152,7 +160,10 @@ def _plan(
 
 
 def _top(sublevels: Sublevels, blocked: set[int]) -> list[TableMeta]:
-    """Return the two highest sublevels, and those below them that are not much larger."""
+    """Select the tables of the two highest sublevels for a merge.
+
+    Each lower sublevel is added as long as it is at most twice the size of the selection so far.
+    """
     taken: list[TableMeta] = []
     for height in range(sublevels.depth, -1, -1):
         if height:
@@ -170,7 +181,10 @@ def _top(sublevels: Sublevels, blocked: set[int]) -> list[TableMeta]:
 
 
 def _first(tables: list[TableMeta], limit: int) -> list[TableMeta]:
-    """Return the leading tables that reach ``limit`` bytes; at least one, if there is one."""
+    """Return tables from the start of ``tables`` until their total size reaches ``limit``.
+
+    The result is empty only if ``tables`` is empty.
+    """
     for count, table in enumerate(tables, 1):
         limit -= table.data_bytes
         if limit <= 0 or count == INPUTS_MAX:
