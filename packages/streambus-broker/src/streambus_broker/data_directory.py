@@ -97,10 +97,14 @@ class DataDirectory:
                 os.chmod(self.path, 0o700)  # file access would bypass authentication
 
     def renew_reserve(self) -> None:
-        """Release the space kept for this start, and keep at most half the free space for the next.
+        """Recreate the RESERVE file, which sets disk space aside for the broker's next start.
 
-        The trees spend their own reserves while the broker runs, and another program may take that
-        space. Opening a tree needs a little, and only a running broker can delete topics.
+        Deleting the old file frees space for this start. The new file uses at most half of the free
+        space.
+
+        The LSM trees use up their own reserves while the broker runs, and another program may fill
+        that space. Opening a tree needs some free space, and only a running broker can delete
+        topics.
         """
         files, path = self._environment.file_system or RealFileSystem(), f"{self.path}/RESERVE"
         with contextlib.suppress(OSError):  # a broker can run without a reserve

@@ -54,7 +54,9 @@ def store_mark(tree: LSMTree, log: PartitionLog) -> None:
 
 
 def store_earlier_mark(tree: LSMTree, log: PartitionLog, offset: int) -> None:
-    """Write a snapshot without producers for an offset at which no transaction was open.
+    """Write a snapshot with empty producer state at ``offset``.
+
+    No transaction may have been open at that offset.
 
     Raises:
         StorageError: The previous snapshot remains valid.
@@ -70,10 +72,10 @@ def load_mark(marks: MarkReader, log: PartitionLog) -> tuple[int, int] | None:
 
     Returns:
         The high watermark of that time, and the offset up to which the states are valid. None if
-        there is no mark, and the states are empty.
+        there is no snapshot; the states are then empty.
 
     Raises:
-        ValueError: The mark cannot be decoded; the states are empty.
+        ValueError: The snapshot cannot be decoded; the states are empty.
         StorageError: The tree cannot be read.
     """
     _forget(log)
@@ -139,7 +141,7 @@ def learn(
 
 
 def take_mark(log: PartitionLog, value: bytes | memoryview) -> None:
-    """Adopt the compaction mark and the producer state in a stored control batch."""
+    """Load the compaction instruction and the producer state from a stored control batch."""
     found = read_mark(memoryview(value)[TOTALS_BYTES:])
     if found is not None:
         mark, producers = found

@@ -58,7 +58,7 @@ class StoredBatch(NamedTuple):
 
     Attributes:
         base_offset: Its first offset.
-        value: Totals and batch.
+        value: The stored bytes: ``position`` and ``max_timestamp_ms``, followed by the batch.
         header: The batch's header.
         position: Bytes of all batches before it.
         max_timestamp_ms: Largest timestamp up to and including it.
@@ -74,7 +74,10 @@ class StoredBatch(NamedTuple):
 PARTITION_IDS_END = 1 << 63
 """Keys from this id on hold state that other components derive from their logs."""
 _STEPS_MAX = 8
-"""Batches of one partition to step over before seeking: a seek costs as much as several steps."""
+"""The number of one partition's batches that a scan iterates over before seeking past the rest.
+
+A seek costs as much as several iterator steps.
+"""
 
 
 class FoundRecord(NamedTuple):
@@ -102,7 +105,7 @@ class LogStore:
         """Recover the start and end of a log from storage.
 
         Raises:
-            StoredStateError: The last batch or the start mark is invalid.
+            StoredStateError: The last batch or the stored log start offset is invalid.
             StorageError: The tree cannot be read.
         """
         stored_mark = self.marks.get(start_mark_key(log.partition_id))
@@ -155,7 +158,7 @@ class LogStore:
         return found
 
     def recover_producers(self, log: PartitionLog) -> None:
-        """Rebuild a log's producer state from its mark and the batches after the mark.
+        """Rebuild a log's producer state from its last snapshot and the batches after it.
 
         Raises:
             StorageError: The tree cannot be read.
@@ -170,10 +173,10 @@ class LogStore:
         log.marked_offset = known_to
 
     def mark(self, log: PartitionLog) -> None:
-        """Save a log's producer state, if the log has grown since the last mark.
+        """Write a producer state snapshot, if the log has grown since the last snapshot.
 
         Raises:
-            StorageError: The older mark stays in effect.
+            StorageError: The previous snapshot stays in effect.
         """
         if log.marked_offset != log.next_offset:
             store_mark(self.tree, log)
@@ -338,7 +341,7 @@ class LogStore:
         return DirtyRange(stop, max(0, position - start_position), known.clean_bytes, since_ms)
 
     def expire(self, log: PartitionLog, expiry: Expiry) -> int:
-        """Delete the leading batches that either bound covers; return how many bytes.
+        """Delete the oldest batches that exceed time or size retention; return the bytes deleted.
 
         Raises:
             StorageError: Nothing was deleted.
@@ -401,9 +404,9 @@ class LogStore:
         return freed_bytes
 
     def cut_head(self, log: PartitionLog, offset: int) -> None:
-        """Delete the batches that lie wholly before an offset, the high watermark at most.
+        """Delete the batches that end before ``offset``, which is capped at the high watermark.
 
-        The log begins there afterwards, or with the batch that holds it.
+        Afterwards the log starts at that offset, or at the batch that contains it.
 
         Raises:
             StorageError: Nothing was deleted.
@@ -545,7 +548,10 @@ def _stored_batch(key: bytes, value: bytes | memoryview) -> StoredBatch:
 
 
 def _gather_ids(prefixes: Iterable[bytes], found: list[int], known: Container[int]) -> int | None:
-    """Collect partition ids; return where to seek past a long partition, or None at the end."""
+    """Add the partition ids in a key scan to ``found``.
+
+    Returns where to seek in order to skip a partition with many batches, or None at the end.
+    """
     count = 0
     for prefix in prefixes:
         partition_id = int.from_bytes(prefix, "big")

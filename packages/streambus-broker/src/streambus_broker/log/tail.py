@@ -76,8 +76,9 @@ class TailCache:
             bytes_max: Stop before a batch that would exceed it, except for the first.
 
         Returns:
-            The stored values, totals in front; None if the cache does not reach back to ``offset``.
-            If ``offset`` lies in a gap, the first value is the batch after the gap.
+            The batches as stored, each prefixed with its position and running maximum timestamp;
+            None if the cache does not reach back to ``offset``. If ``offset`` lies in a gap, the
+            first value is the batch after the gap.
         """
         tail = self._tails.get(partition_id)
         if tail is None:
@@ -128,7 +129,10 @@ class TailCache:
                 tail.head = 0
 
     def _forget_all(self, tail: _Tail) -> None:
-        """Free the values; sweep the eviction order only when half of its slots are stale."""
+        """Free a partition's cached batches.
+
+        The eviction queue is cleaned up only once half of its entries are stale.
+        """
         self.held_bytes -= sum(
             len(each) + _ENTRY_OVERHEAD_BYTES for each in tail.values[tail.head :]
         )

@@ -99,7 +99,7 @@ class Node:
 
     Args:
         config: The broker's configuration.
-        state: The metadata; others change it.
+        state: The cluster metadata, which other components update.
         store: The partition logs.
         server: The data port.
         environment: Clocks and randomness.
@@ -120,7 +120,7 @@ class Node:
         durability: Tells when the data tree is synced.
         storage: Whether the data tree accepts writes.
         disk: Refuses records on a nearly full disk, or in a vanished directory.
-        stamps: Tells whether the data directory is an older copy.
+        stamps: Detects whether the data directory was replaced by an older copy.
         repaired: The logs that may have gaps after a repair.
         advertised: ``(host, port)`` advertised to clients.
         kafka_advertised: ``(host, port)`` advertised to Kafka clients; port 0 without a Kafka
@@ -224,7 +224,7 @@ class Node:
 
     @property
     def me(self) -> BrokerRecord | None:
-        """This process's own record while it is registered; else None."""
+        """This process's broker registration in the metadata; None while it is not registered."""
         record = self.state.brokers.get(self.config.node_id)
         if record is None or record.incarnation != self.incarnation or record.fenced:
             return None
@@ -248,17 +248,20 @@ class Node:
         return self.leads_until_s != math.inf and self.steady_s() >= self.leads_until_s
 
     def own_time_ms(self) -> int:
-        """The wall clock, as far as it is plausible."""
+        """Return this broker's wall-clock time, ignoring implausible jumps of the clock."""
         now_s = self.steady_s()
         agreed_ms = self.common_time.now_ms(now_s)
         return self._retention_clock.now_ms(self.clock_ms(), int(now_s * 1000), agreed_ms)
 
     def arrival_ms(self) -> int:
-        """The start time for the age of new records: the brokers' majority time, or later."""
+        """Return the arrival time from which the age of new records is measured.
+
+        This is the later of the local time and the time that a majority of brokers agrees on.
+        """
         return max(self.clock_ms(), self.common_time.now_ms(self.steady_s()) or 0)
 
     def retention_now_ms(self) -> int | None:
-        """The time that retention uses: the time of a majority of brokers, or earlier."""
+        """Return the current time for retention, capped at the time most brokers agree on."""
         return self.common_time.earlier_ms(self.own_time_ms(), self.steady_s())
 
     def why_not(self, topic: str, partition: int) -> tuple[ErrorCode, str]:
@@ -397,7 +400,10 @@ class Node:
         self.server.flush_soon()
 
     def _adopt_topics(self, topics: tuple[TopicRecord, ...], *, may_wait: bool = False) -> int:
-        """Return how many partitions changed; with ``may_wait``, new topics may use the backlog."""
+        """Apply topic metadata to the local replicas; return how many partitions changed.
+
+        With ``may_wait``, opening a new topic's replicas may be deferred to `backlog`.
+        """
         count = 0
         for topic in topics:
             before = self._adopted.get(topic.name)
@@ -438,7 +444,7 @@ class Node:
             self._take_place(replica, record, topic)
 
     def _updates(self, topic: TopicRecord) -> Iterable[tuple[int, PartitionRecord]]:
-        """The partitions of a topic that changed since it was adopted last.
+        """Return the partitions whose metadata changed since this broker last applied the topic.
 
         A topic has up to 10,000 partitions, and most changes affect only a few.
         """
@@ -485,7 +491,7 @@ class Node:
         me = self.me if self._rewind(replica, topic) else None
         if me is None or record.leader != me.broker_id:
             if replica.leading is not None:
-                replica.stop_leading(f"broker {record.leader} leads it now")
+                replica.stop_leading(f"broker {record.leader} now leads the partition")
                 self.fetch_sessions.ended(replica.partition_id)
             replica.stored.log.leader_epoch = record.leader_epoch
             leader = record.leader if me is not None else NO_BROKER
@@ -526,7 +532,7 @@ class Node:
         watermark_moved(self, replica)
 
     def _rewind(self, replica: Replica, topic: TopicRecord) -> bool:
-        """Remove the records that a link has discarded; return False if they remain."""
+        """Truncate the records that a cluster link has discarded; return False if they remain."""
         if (copy := topic.copy) is None:
             return True
         try:
@@ -581,9 +587,10 @@ class Node:
     def remove_unknown(self) -> None:
         """Delete the records of partitions that are not assigned to this broker.
 
-        To be called once `knows_latest`. Records under ids that the metadata never allocated stay:
-        the metadata has lost entries. Below level 3 those records are deleted too, because a new
-        topic would reuse their id, unless a recovery has skipped that id.
+        Call this only when `knows_latest` is true. Records under partition ids that the metadata
+        never allocated are kept, because they show that the metadata has lost entries. Below
+        cluster level 3 those records are deleted too, because a new topic would reuse their id,
+        unless a recovery has skipped that id.
         """
         cluster = self.state.cluster
         unknown = self.store.partition_ids(self.replicas)
@@ -634,7 +641,7 @@ class Node:
         )
 
     def live_isr_count(self, replica: Replica) -> int:
-        """How many of a partition's in-sync replicas may be counted on, the leader included."""
+        """Count the partition's live in-sync replicas, including the leader."""
         brokers, mine = self.state.brokers, self.config.node_id
         count = 0
         for broker_id in replica.record.in_sync:
@@ -755,7 +762,7 @@ def when_committed(
 
 
 async def committed(node: Node, replica: Replica, end: int) -> str | None:
-    """As `when_committed`, awaited."""
+    """Wait until the offsets before ``end`` are committed; the async form of `when_committed`."""
     future: asyncio.Future[str | None] = node.loop.create_future()
 
     def on_done(problem: str | None) -> None:

@@ -179,11 +179,13 @@ class ReplicaLog:
         log = self.log
         if header.base_offset < log.next_offset:
             raise CorruptBatchError(
-                f"a batch begins at {header.base_offset}, the log ends at {log.next_offset}"
+                "the batch overlaps the log:"
+                f" it begins at {header.base_offset}, the log ends at {log.next_offset}"
             )
         if header.leader_epoch < self.epochs.latest:
             raise CorruptBatchError(
-                f"a batch of epoch {header.leader_epoch} follows epoch {self.epochs.latest}"
+                "the leader epoch must not decrease:"
+                f" a batch of epoch {header.leader_epoch} follows epoch {self.epochs.latest}"
             )
         key, value = log.place_stamped(header, batch)
         # An epoch begins where the one before it ends: there is nothing in a gap between them.
@@ -254,7 +256,9 @@ class ReplicaLog:
     # --- truncation ----------------------------------------------------------------------------
 
     def truncate(self, offset: int) -> int:
-        """Drop everything from ``offset`` on, or from the batch that holds it; return the new end.
+        """Truncate the log at ``offset``, and return the new log end offset.
+
+        A batch that contains ``offset`` is removed entirely.
 
         Raises:
             StorageError: Nothing was dropped, or the sync has failed.
@@ -290,7 +294,7 @@ class ReplicaLog:
         self.truncate(offset)
 
     def erase(self, ranges: Sequence[tuple[int, int]], first_epoch: int) -> None:
-        """Delete the batches that leaders before ``first_epoch`` wrote in ranges; idempotent.
+        """Delete the batches in ``ranges`` with leader epochs below ``first_epoch``; idempotent.
 
         The batches must have no producer. A lagging replica that ends in a range is truncated.
 
@@ -321,7 +325,7 @@ class ReplicaLog:
         self.erased_epoch = first_epoch
 
     def start_over(self, offset: int) -> None:
-        """Drop everything and begin at ``offset``: the leader keeps nothing older.
+        """Delete the whole log, and restart it at ``offset``, the leader's log start offset.
 
         Raises:
             StorageError: Nothing was dropped, or the sync has failed.

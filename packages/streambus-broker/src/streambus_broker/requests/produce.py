@@ -69,14 +69,14 @@ class _Announcement(NamedTuple):
 
 
 class _Pending:
-    """A request in progress. Most keep the defaults below: they are appended in one go.
+    """A produce request in progress. Most are appended in one step, and keep these defaults.
 
     Attributes:
         results: The outcomes of the batches so far.
-        ends: For each appended batch, its place in the request, its replica, the leadership that
+        ends: For each appended batch, its index in the request, its replica, the leadership that
             appended it, and the offset to commit.
         later: The response, once it is deferred.
-        refused: The refusals of transaction coordinators, by place.
+        refused: The refusals of transaction coordinators, by the batch's index in the request.
         stalled: The next batch has hit a write stall.
         stall_ends_s: When the request stops waiting for storage; None until its first stall.
             After a stall, the request is abandoned when its connection closes.
@@ -95,7 +95,7 @@ class _Pending:
 
 
 class _Commit:
-    """A request that waits until its batches are committed. It holds none of their records."""
+    """A produce request waiting for its batches to be committed; it does not retain the records."""
 
     __slots__ = ("_deadlines", "_later", "_missing", "_results")
 
@@ -392,7 +392,7 @@ class InvalidAcksError(ProtocolError):
 
 
 def encode_produced(results: Any, call: Call) -> bytes:
-    """Build the response's frame; one struct packs the case of a single good batch."""
+    """Encode the produce response frame, with a fast path for one batch without an error."""
     version, correlation_id = call.version, call.correlation_id
     if len(results) == 1 and not call.throttle_ms:
         code, _, base_offset, append_time_ms, log_start_offset = results[0]
