@@ -85,7 +85,7 @@ async def saved_numbers(place: Repository, plan: Plan) -> Counter[bytes | None]:
                 for header, batch in iterate_batches(body[piece.position :][: piece.length]):
                     if header.next_offset <= part.end.end_offset:
                         batches += settled.take(header, batch)
-        for _, batch in (*batches, *settled.rest()):
+        for _, batch in (*batches, *settled.take_remaining()):
             found.update(decode_columns(batch).values)
     return found
 

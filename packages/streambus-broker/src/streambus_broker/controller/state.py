@@ -234,7 +234,7 @@ class ClusterState:
         if broker is None or broker.epoch != epoch or broker.fenced:
             raise RefusedError(
                 ErrorCode.STALE_BROKER_EPOCH,
-                f"broker {broker_id} is not registered with epoch {epoch}; it has to register again",
+                f"broker {broker_id} is not registered with epoch {epoch}; it must register again",
             )
         return broker
 
