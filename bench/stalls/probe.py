@@ -22,6 +22,7 @@ from streambus_broker.commands.collector import tune_collector
 from streambus_broker.config.broker import BrokerConfig
 from streambus_broker.coordinators.group.offsets import NewOffset
 from streambus_broker.environment import event_loop
+from streambus_broker.network.steps import at_once
 
 if TYPE_CHECKING:
     from multiprocessing.connection import Connection
@@ -106,7 +107,7 @@ class Probe:
             number = count % len(partitions)
             offset = NewOffset(partitions[number].partition_id, topic, number, 0)
             coordinator = self._broker.coordinators.of(name)
-            coordinator.reset(name, [offset], dry_run=False)
+            at_once(coordinator.reset(name, [offset], dry_run=False))
             if count % 100 == 0:
                 await coordinator.committed()
 

@@ -68,7 +68,8 @@ def of_kafka(topics: list[str], numbers: range, groups: list[str]) -> list[tuple
         list_offsets.ListOffsetsTopic, lambda n: list_offsets.ListOffsetsPartition(n, -1, -1)
     )
     commits = each_topic(
-        offset_commit.OffsetCommitRequestTopic, offset_commit.OffsetCommitRequestPartition
+        offset_commit.OffsetCommitRequestTopic,
+        lambda n: offset_commit.OffsetCommitRequestPartition(n, 1),  # `native` has stored offset 0
     )
     epochs = each_topic(
         offset_for_leader_epoch.OffsetForLeaderTopic,

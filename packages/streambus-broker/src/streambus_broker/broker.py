@@ -319,6 +319,7 @@ class Broker(BrokerAliases):
         self.node = node = Node(
             config, state, store, server, self._environment, self.logger, self._met_damage
         )
+        server.steady_s = node.steady_s
         node.fetch_sessions = FetchSessions(node, Throttle(config.replication_throttle_bytes_per_s))
         node.fetchers = Fetchers(node)
         self.quorum = quorum = MetadataQuorum(

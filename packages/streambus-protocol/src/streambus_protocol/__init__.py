@@ -90,7 +90,7 @@ from streambus_protocol._messages.backup import (
     SavedObject,
     SavedPiece,
 )
-from streambus_protocol._messages.body import decode_message, encode_message
+from streambus_protocol._messages.body import decode_message, encode_message, encode_message_parts
 from streambus_protocol._messages.cluster import (
     AlterMemberRequest,
     AlterMemberResponse,
@@ -569,6 +569,7 @@ __all__ = [
     "encode_batch",
     "encode_frame",
     "encode_message",
+    "encode_message_parts",
     "find_api",
     "flatten_headers",
     "iterate_batches",

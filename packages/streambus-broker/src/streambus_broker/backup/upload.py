@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.replica import Replica
     from streambus_protocol import BackupSpan
 
+_new_tuple = tuple.__new__  # bypasses the NamedTuple constructor's extra call
 _LENGTH, _LENGTH_AT = struct.Struct(">I"), 20
 """Format and position of a batch's length field (``docs/formats/batch.md``)."""
 _SHARE_BYTES_MIN = 1024 * 1024
@@ -104,15 +105,14 @@ class Uploader:
             log, epochs, before = replica.stored.log, replica.stored.epochs, known.get(partition_id)
             offsets = log.log_start_offset, log.high_watermark, log.next_offset
             forgetting_to = log.compaction.forgetting_to
-            now = _Reported((log.leader_epoch, epochs.latest), offsets, forgetting_to)
+            now = _new_tuple(_Reported, ((log.leader_epoch, epochs.latest), offsets, forgetting_to))
             self._reported[partition_id] = now
             if now != before:
                 starts = None
                 if before is None or before.epochs != now.epochs:
                     starts = tuple(map(EpochStart, epochs.epochs, epochs.starts))
-                changed.append(
-                    PartitionEnds(partition_id, log.leader_epoch, *offsets, starts, forgetting_to)
-                )
+                fields = (partition_id, log.leader_epoch, *offsets, starts, forgetting_to)
+                changed.append(_new_tuple(PartitionEnds, fields))
         return BackupEndsResponse(0, None, self._token, tuple(changed))
 
     async def pause(self, request: BackupPauseRequest) -> BackupPauseResponse:

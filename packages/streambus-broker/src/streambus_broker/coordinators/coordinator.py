@@ -8,6 +8,8 @@ Rules:
     3. A decision that cannot be appended changes nothing, and the client gets the error.
     4. A heartbeat is a long poll: it is held until the member's assignment changes, or it times
        out.
+    5. A large write of offsets is drafted in time slices. The draft is stored in one step, and only
+       if the group has not changed meanwhile.
 """
 
 from __future__ import annotations
@@ -15,11 +17,12 @@ from __future__ import annotations
 import contextlib
 import math
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from itertools import count
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from streambus_broker.coordinators import recovery
 from streambus_broker.coordinators.deferred_responses import DeferredResponses
-from streambus_broker.coordinators.entries import Kind, encode_entries
+from streambus_broker.coordinators.entries import Draft, Kind, encode_entries
 from streambus_broker.coordinators.group import membership
 from streambus_broker.coordinators.group import offsets as claims
 from streambus_broker.coordinators.group.membership import NO_UPDATES
@@ -34,6 +37,7 @@ from streambus_broker.coordinators.transactor import Transactor
 from streambus_broker.coordinators.txn.state import overwrite
 from streambus_broker.errors import RefusedError
 from streambus_broker.network.calls import Later
+from streambus_broker.network.steps import at_once, optimistically
 from streambus_broker.partitions.append import append
 from streambus_broker.partitions.node import committed, when_committed
 from streambus_protocol import (
@@ -63,11 +67,14 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.replica import Replica
     from streambus_protocol import CommitOffsetsRequest, GroupHeartbeatRequest
 
+_OffsetsT = TypeVar("_OffsetsT")
+
 INTERVAL_S = 3.0
 """The maximum time that the coordinator delays the response to a long-polling heartbeat."""
 SLEPT_S = 1.0
 """A longer gap between two calls of `check` means that this process was paused."""
 _REFRESH_ENTRIES = 1000
+_DROPPED_ENTRIES = 1000
 
 
 class Coordinator:
@@ -271,17 +278,54 @@ class Coordinator:
             return None
         return log.next_offset
 
-    def reset(self, name: str, offsets: Sequence[NewOffset], *, dry_run: bool) -> None:
-        """Set a group's offsets.
+    def reset(self, name: str, offsets: Sequence[NewOffset], *, dry_run: bool) -> Steps[None]:
+        """Set a group's offsets atomically.
 
         Raises:
             RefusedError: As for `heartbeat`.
         """
-        now_ms = self._node.own_time_ms()
+        draft = yield from optimistically(
+            partial(self.draft, claims.reset, name, offsets), partial(self.version_of, name)
+        )
         self._refuse_mixing(name)
-        entries = claims.reset(self.shard.groups.get(name), name, offsets, now_ms)
         if not dry_run:
-            self._write(self.overwriting(name, entries, [each.partition_id for each in offsets]))
+            self.store_draft(name, draft, offsets)
+
+    def version_of(self, name: str) -> tuple[int, int]:
+        """Return a value that changes with a group's stored state and with the cluster's metadata.
+
+        Raises:
+            RefusedError: This coordinator has ended, or as for `handle_truncations`.
+        """
+        if not self.is_leader:
+            raise RefusedError(ErrorCode.NOT_LEADER, "the group's coordinator has changed")
+        self.handle_truncations()
+        return self._group(name).last_offset, self._node.state.index
+
+    def draft(
+        self,
+        decide: Callable[[Group | None, str, _OffsetsT, int], list[Entry]],
+        name: str,
+        offsets: _OffsetsT,
+    ) -> Steps[Draft]:
+        """Build and encode the entries that write a group's offsets; change nothing."""
+        yield
+        entries = decide(self.shard.groups.get(name), name, offsets, self._node.own_time_ms())
+        yield
+        records = encode_entries(entries)
+        yield
+        return Draft(entries, records)
+
+    def store_draft(self, name: str, draft: Draft, offsets: Sequence[Kept | NewOffset]) -> None:
+        """Store the draft of ``offsets``; `version_of` must not have changed since it was begun.
+
+        Raises:
+            RefusedError: As for `heartbeat`.
+        """
+        if dropped := self.overwriting(name, [], [each.partition_id for each in offsets]):
+            self._write(draft.entries + dropped)
+        else:
+            self._write(*draft)
 
     def delete(self, name: str, *, dry_run: bool) -> None:
         """Delete a group.
@@ -303,8 +347,7 @@ class Coordinator:
         Raises:
             RefusedError: As for `heartbeat`.
         """
-        entries = claims.keep(self.shard.groups.get(name), name, offsets, self._node.own_time_ms())
-        self._write(self.overwriting(name, entries, [each.partition_id for each in offsets]))
+        self.store_draft(name, at_once(self.draft(claims.keep, name, offsets)), offsets)
 
     def overwriting(
         self, name: str, entries: list[Entry], partition_ids: Sequence[int] | None
@@ -367,11 +410,28 @@ class Coordinator:
                 sessions.settled = False
         for name in [name for name, each in self._sessions.items() if not each.settled]:
             yield
+            yield from self._drop_deleted(name)
             if not self.is_leader:
                 return
             self.handle_truncations()
             if self._sessions_of(name).paused_until_s <= now_s:
                 self._settle(name, self.now_s())
+
+    def _drop_deleted(self, name: str) -> Steps[None]:
+        """Drop a group's offsets of deleted partitions in several batches.
+
+        Readers ignore these offsets already. Partitions that have an owner are left to the
+        rebalance, which notifies the owner.
+        """
+        gone = sorted(membership.deleted_partitions(self._group(name), self._catalogue()))
+        for start in range(0, len(gone), _DROPPED_ENTRIES):
+            yield
+            if not self.is_leader:
+                return
+            self.handle_truncations()
+            group, some = self._group(name), gone[start : start + _DROPPED_ENTRIES]
+            unowned = (each for each in some if each in group.claims and not group.is_read(each))
+            self._write(claims.drop(name, unowned))
 
     def closed(self, connection: Connection) -> None:
         """Shorten the timeout of the members whose connection has closed."""
@@ -520,15 +580,23 @@ class Coordinator:
 
     # --- the log -------------------------------------------------------------------------------
 
-    def _write(self, entries: Sequence[Entry]) -> None:
+    def _write(
+        self,
+        entries: Sequence[Entry],
+        records: tuple[list[bytes], list[bytes | None]] | None = None,
+    ) -> None:
         """Append a decision as one batch, and apply it to the state.
+
+        Args:
+            entries: The decision.
+            records: The entries' keys and values, if they are encoded already.
 
         Raises:
             RefusedError: The append failed; the state is unchanged.
         """
         if not entries:
             return
-        keys, values = encode_entries(entries)
+        keys, values = records or encode_entries(entries)
         batch = encode_batch(values, keys, base_timestamp_ms=self._node.clock_ms())
         try:
             appended = append(self._node, self.replica, batch, ACKS_ALL)
@@ -538,9 +606,9 @@ class Coordinator:
             raise RefusedError(
                 error.code, f"the coordinator's update is too large to store: {error}"
             ) from error
-        for place, entry in enumerate(entries):
-            size_bytes = len(keys[place]) + len(values[place] or b"")
-            self.shard.apply(appended.base_offset + place, entry, size_bytes)
+        apply = self.shard.apply
+        for offset, entry, key, value in zip(count(appended.base_offset), entries, keys, values):
+            apply(offset, entry, len(key) + len(value or b""))
 
     def _respond(self, later: Later, message: Any) -> None:
         """Respond once the current state is committed."""

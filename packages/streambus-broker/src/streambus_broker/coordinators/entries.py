@@ -320,6 +320,18 @@ def encode_entries(entries: Sequence[Entry]) -> tuple[list[bytes], list[bytes | 
     return [pack(each.key) for each in entries], values
 
 
+class Draft(NamedTuple):
+    """Entries that are encoded, but not stored yet.
+
+    Attributes:
+        entries: The entries.
+        records: The result of `encode_entries` for them.
+    """
+
+    entries: list[Entry]
+    records: tuple[list[bytes], list[bytes | None]]
+
+
 def decode_entry(key: bytes, value: bytes | None) -> Entry | None:
     """Read an entry; None for a kind that a later release has added.
 

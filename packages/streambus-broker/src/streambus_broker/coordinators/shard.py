@@ -52,9 +52,20 @@ class Group:
         classic: The latest generation, if the members are Kafka clients that assign partitions
             themselves.
         moves: Incremented by every change except an offset commit.
+        last_offset: The log offset of the group's latest entry.
     """
 
-    __slots__ = ("by_epoch", "claims", "classic", "members", "moves", "name", "owned", "value")
+    __slots__ = (
+        "by_epoch",
+        "claims",
+        "classic",
+        "last_offset",
+        "members",
+        "moves",
+        "name",
+        "owned",
+        "value",
+    )
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -65,6 +76,7 @@ class Group:
         self.by_epoch: dict[int, int] = {}
         self.classic: ClassicValue | None = None
         self.moves = 0
+        self.last_offset = -1
 
     @property
     def is_gone(self) -> bool:
@@ -86,14 +98,14 @@ class Group:
 
     def apply(self, entry: Entry) -> None:
         """Apply an entry to the state."""
-        part, value = entry.key.part, entry.value
+        (kind, _, part), value = entry
         if isinstance(part, int):
             self._apply_claim(part, value if isinstance(value, ClaimValue) else None)
             return
         self.moves += 1
-        if entry.key.kind == Kind.GROUP:
+        if kind == Kind.GROUP:
             self.value = value if isinstance(value, GroupValue) else None
-        elif entry.key.kind == Kind.CLASSIC:
+        elif kind == Kind.CLASSIC:
             self.classic = value if isinstance(value, ClassicValue) else None
         elif isinstance(value, MemberValue):
             self.members[part] = value
@@ -102,7 +114,7 @@ class Group:
 
     def _apply_claim(self, partition_id: int, claim: ClaimValue | None) -> None:
         before = self.claims.pop(partition_id, None)
-        if before and claim and (before.owner, before.epoch) == (claim.owner, claim.epoch):
+        if before and claim and before.epoch == claim.epoch and before.owner == claim.owner:
             self.claims[partition_id] = claim  # a commit
             return
         self.moves += 1
@@ -165,7 +177,8 @@ class Shard:
         if group is None:
             group = self.groups[name] = Group(name)
         group.apply(entry)
-        if group.is_gone:
+        group.last_offset = offset
+        if value is None and group.is_gone:
             del self.groups[name]
 
     @property

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections import deque
 from functools import partial
-from time import perf_counter, perf_counter_ns
+from time import perf_counter, perf_counter_ns, thread_time
 from types import CoroutineType
 from typing import TYPE_CHECKING, Any
 
@@ -40,6 +40,7 @@ from streambus_protocol import ACKS_NONE, ApiKey, ErrorCode, ProtocolError, kafk
 from streambus_protocol.kafka.messages.sasl_authenticate import SaslAuthenticateRequest
 
 if TYPE_CHECKING:
+    import asyncio
     from collections.abc import Callable
 
     from streambus_broker.kafka.group.service import KafkaGroups
@@ -63,6 +64,8 @@ _IN_FLIGHT_MAX = 100
 """The limit on in-flight requests per connection; reading pauses at this limit."""
 _ENTRIES_MAX = 100_000
 """The limit on topics, partitions and groups per request; most handlers do not yield."""
+_DECODED_BYTES_MAX = 64 * 1024
+"""A larger request, other than a produce or fetch, is decoded in the worker thread."""
 _ENTRIES_PER_PARTITION = 5
 """Entries allowed per partition: a reassignment names a topic, a partition and three replicas."""
 
@@ -187,6 +190,7 @@ class KafkaConnection(Connection):
     __slots__ = (
         "_codec",
         "_crowded",
+        "_decoding",
         "_entries_max",
         "_groups",
         "_mechanism",
@@ -210,6 +214,7 @@ class KafkaConnection(Connection):
         self._order: deque[OrderedCall | _Ready] = deque()
         self._codec: kafka.ProduceCodec | None = None  # of the last produce request
         self._crowded = False
+        self._decoding: asyncio.Task[Any] | None = None  # of the first request in the backlog
         self._mechanism = ""  # selected by SaslHandshake
         self.sends_without_acks = False
         self.speaks_tokens = False  # the login's messages come without headers
@@ -326,7 +331,7 @@ class KafkaConnection(Connection):
         self.server.flush_soon()
 
     def _take_general_way(self, frame: bytes, rest: deque[bytes]) -> ApiStats | None:
-        """Serve any request; return None if the connection was closed instead."""
+        """Serve any request; return None if it was put back, or the connection was closed."""
         is_admitted = self.ready or not self.server.wants_login(self)
         head = frame[:4] if is_admitted and not self.speaks_tokens else b""
         if head in _PRODUCE_HEADS:
@@ -349,7 +354,7 @@ class KafkaConnection(Connection):
                 detail = "Kafka clients must authenticate: set security.protocol=SASL_SSL"
                 self.server.close_for(self, "no_login", detail)
                 return None
-            return self._translate(frame, header)
+            return self._translate(frame, header, rest)
         except ProtocolError as error:
             self.server.garbage(self, error)
             return None
@@ -369,8 +374,12 @@ class KafkaConnection(Connection):
         self._order.append(_Ready(reply))
         return self._pipeline.stats_of("kafka_sasl_handshake")
 
-    def _translate(self, frame: bytes, header: kafka.RequestHeader) -> ApiStats:
+    def _translate(
+        self, frame: bytes, header: kafka.RequestHeader, rest: deque[bytes]
+    ) -> ApiStats | None:
         """Translate a request into a native request, and pass it to the pipeline.
+
+        A large request is put back into ``rest`` until it is decoded; the result is then None.
 
         Raises:
             ProtocolError: The request is malformed, or its API version is not supported.
@@ -382,9 +391,17 @@ class KafkaConnection(Connection):
         assert served.translation is not None, "produce requests are served by `_produce`"
         if header is TOKEN_HEADER:
             request: Any = SaslAuthenticateRequest(bytes(frame))
+        elif self._decoding is not None:
+            decoding, self._decoding = self._decoding, None
+            request = decoding.result()
         else:
             entries_max = self._entries_max // 2 if served.is_costly else self._entries_max
-            request = kafka.decode_request(frame, header, entries_max=entries_max)
+            decode = partial(kafka.decode_request, frame, header, entries_max=entries_max)
+            if len(frame) > _DECODED_BYTES_MAX and self.ready and frame[:4] not in _FETCH_HEADS:
+                rest.appendleft(frame)
+                self._decode_in_thread(served.translation.api, decode)
+                return None
+            request = decode()
         is_renamed = may_name_it(frame)
         request = with_names(self._node, key, version, renamed(request) if is_renamed else request)
         refused: Refused | RefusedError | None = None
@@ -429,6 +446,39 @@ class KafkaConnection(Connection):
         except Exception as error:  # noqa: BLE001 - one bad request must not affect others
             self._refuse(call, error, stats)
         return stats
+
+    def _decode_in_thread(self, api: ApiKey, decode: Callable[[], Any]) -> None:
+        """Hold the connection's requests until the first of them is decoded."""
+        took_s = 0.0
+
+        def timed() -> Any:
+            nonlocal took_s
+            began_s = thread_time()
+            request = decode()
+            took_s = thread_time() - began_s
+            return request
+
+        def resume(decoding: asyncio.Task[Any]) -> None:
+            self.pending -= 1
+            server.task_ended(self)
+            if decoding.cancelled():
+                return
+            try:
+                decoding.result()
+                self._pipeline.count_time(self, perf_counter() - took_s)
+                self.release_requests()
+            except ProtocolError as error:
+                server.garbage(self, error)
+            except Exception as error:  # noqa: BLE001 - as after a read, only this client suffers
+                server.unexpected(api, error)
+                self.abort()
+
+        server = self._node.server
+        self.pending += 1
+        self.hold_requests()
+        server.task_began(self)
+        self._decoding = server.loop.create_task(in_thread(timed))
+        self._decoding.add_done_callback(resume)
 
     def _refuse(self, call: OrderedCall, error: Exception, stats: ApiStats) -> None:
         """Answer a request that has failed as a whole."""

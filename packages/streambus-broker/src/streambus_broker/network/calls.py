@@ -10,7 +10,7 @@ from functools import cache
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from streambus_broker.network.connection import error_frame, response_frame
-from streambus_protocol import encode_message
+from streambus_protocol import encode_message, encode_message_parts
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -25,6 +25,7 @@ _ResultT = TypeVar("_ResultT")
 _SWITCH_S = 0.000_2
 """The longest wait of the event loop for the interpreter lock during `in_thread`."""
 _FREED_ITEMS = 500
+_LONG_LIST_ITEMS = 1_000
 _REST_S = 0.001
 """The sleep between two time slices, so that the event loop cannot starve the log sync thread."""
 TURN_S = 0.005
@@ -255,6 +256,25 @@ def encode_plainly(message: Any, call: Call) -> bytes:
         message = message._replace(throttle_ms=call.throttle_ms)
     encoded = encode_message(message, call.version)
     return response_frame(call.api, call.version, call.correlation_id, encoded)
+
+
+async def encode_ahead(message: Any, call: Call, turn: Turn) -> None:
+    """Encode a native response with a long list in time slices, for `Call.finish` to use."""
+    if call.encode is not encode_plainly or not any(
+        type(each) is tuple and len(each) > _LONG_LIST_ITEMS for each in message
+    ):
+        return
+    parts = []
+    for part in encode_message_parts(message, call.version):
+        parts.append(part)
+        await turn.wait_if_over()
+    frame = response_frame(call.api, call.version, call.correlation_id, b"".join(parts))
+
+    def encode(message: Any, call: Call) -> bytes:
+        has_changed = call.throttle_ms and "throttle_ms" in message._fields
+        return encode_plainly(message, call) if has_changed else frame
+
+    call.encode = encode
 
 
 class Later:

@@ -11,7 +11,7 @@ Rules:
 - A client that does not read its responses is not read from either: requests wait in the backlog.
   So do the requests behind a request that waits for the disk (`Connection.hold_requests`).
 - One client cannot starve the others: it yields to the event loop after `_BURST_BYTES_MAX`, after
-  `_BURST_REQUESTS_MAX`, and after `_BURST_NS_MAX` of processor time.
+  `_BURST_REQUESTS_MAX`, and after `_BURST_S_MAX`.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from __future__ import annotations
 import asyncio
 import struct
 from collections import deque
-from time import perf_counter_ns, thread_time_ns
+from time import perf_counter_ns
 from typing import TYPE_CHECKING, Any, ClassVar, cast
 
 from streambus_broker.errors import RefusedError
@@ -51,8 +51,8 @@ _UNCOUNTED_BYTES = 4  # the size of the length field itself
 _LONG_READ_BYTES = 64 * 1024  # after a shorter read, libuv stops reading by itself
 _BURST_BYTES_MAX = 512 * 1024  # libuv reads up to 32 times in a row, before any timer fires
 _BURST_REQUESTS_MAX = 128  # one read may hold thousands
-_BURST_NS_MAX = 250_000_000  # for costly requests; simulations must never reach it
-_CPU_SAMPLE_NS = 10_000_000  # between readings of the processor time, which cost a system call each
+_BURST_S_MAX = 0.010  # for costly requests
+_UNFLUSHED_BURSTS_MAX = 25  # responses wait for at most this many bursts of `_BURST_S_MAX`
 _COALESCED_BYTES_MAX = 16 * 1024
 _RESPONSE = int(FrameFlags.RESPONSE)
 _ERROR = int(FrameFlags.RESPONSE | FrameFlags.ERROR)
@@ -134,6 +134,7 @@ class Connection(asyncio.Protocol):
         "_decoder",
         "_held",
         "_later_bytes",
+        "_long_bursts",
         "_out",
         "_partial",
         "_serving",
@@ -193,6 +194,7 @@ class Connection(asyncio.Protocol):
         self._write_paused = False
         self._held = 0
         self._burst_bytes = 0
+        self._long_bursts = 0
         self._backlog: deque[Frame] = deque()
 
     # --- asyncio.Protocol ----------------------------------------------------------------------
@@ -456,24 +458,22 @@ class Connection(asyncio.Protocol):
             busy_poll.begin()
 
     def _serve_all(self, frames: Iterable[Frame]) -> None:
-        out, sample_ns, stop_ns = self._out, perf_counter_ns() + _CPU_SAMPLE_NS, 0
+        out, steady_s = self._out, self.server.steady_s
+        ends_s = steady_s() + _BURST_S_MAX
         rest = deque(frames)
         count = len(rest)
         self._serving = True
         try:
             while rest:
-                if count - len(rest) >= _BURST_REQUESTS_MAX:
+                is_late = len(rest) < count and steady_s() > ends_s
+                if is_late or count - len(rest) >= _BURST_REQUESTS_MAX:
+                    self._long_bursts += is_late
                     # Nothing is written yet: that would reset the connection of a client that
                     # has closed after its last record with acks=0.
                     self._backlog += rest
                     self.hold_requests()
                     self.server.loop.call_soon(self._end_turn)
                     return
-                if len(rest) < count and (now_ns := perf_counter_ns()) > sample_ns:
-                    sample_ns, used_ns = now_ns + _CPU_SAMPLE_NS, thread_time_ns()
-                    stop_ns = stop_ns or used_ns + _BURST_NS_MAX
-                    if used_ns > stop_ns:
-                        self.pause_for(1)
                 closing = not self.ready and self.transport.is_closing()
                 if self._write_paused or self._held or closing:
                     self._backlog += rest
@@ -487,6 +487,7 @@ class Connection(asyncio.Protocol):
                         self._serving = True
         finally:
             self._serving = False
+        self._long_bursts = 0
         self.flush()
         if self.server.due:
             self.server.response_due()
@@ -494,7 +495,9 @@ class Connection(asyncio.Protocol):
     def _end_turn(self) -> None:
         """Resume serving this connection's requests after yielding to other connections."""
         self.server.response_due()
-        if self._held > 1 or self._write_paused:  # the backlog is not served now
+        is_paused = self._held > 1 or self._write_paused  # the backlog is not served now
+        if is_paused or self._long_bursts >= _UNFLUSHED_BURSTS_MAX:
+            self._long_bursts = 0
             self.flush()
         self.release_requests()
 

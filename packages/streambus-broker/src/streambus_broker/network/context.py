@@ -55,6 +55,7 @@ class ServerContext(Protocol[ConnectionT, TargetT]):
     tracer: Tracer | None
     credentials: Credentials | None
     audit: AuditLog | None
+    steady_s: Callable[[], float]
     after_read: Callable[[], None]
     due: list[Any]
     dirty: list[ConnectionT]

@@ -60,6 +60,7 @@ class DataServer:
         audit: The audit log; None if callers are not authenticated.
         busy_poll: Keeps the loop awake for a moment after a request.
         coalescing: Serves heartbeats in batches while there are many.
+        steady_s: A clock that runs while the event loop is held.
         after_read: Called when the requests of one read are served.
         when_closed: Called with each connection that has ended.
         fast_path_generation: A fast path (`requests.fast_path`) is valid only while this equals the
@@ -102,6 +103,7 @@ class DataServer:
         self._config = config
         self._logger = logger
         self.loop = self._loop = asyncio.get_running_loop()
+        self.steady_s: Callable[[], float] = self.loop.time
         self.busy_poll = BusyPoll(self.loop.call_soon, perf_counter_ns, 0)
         self.coalescing = Coalescing(self.loop)
         self._backlog = min(_BACKLOG_MAX, max(1, descriptors // 4))  # as many are accepted at once

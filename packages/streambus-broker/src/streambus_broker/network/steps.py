@@ -44,6 +44,18 @@ def ordered(items: list[_ItemT], key: Callable[[_ItemT], Any]) -> Steps[list[_It
     return (yield from collected(heapq.merge(*runs, key=key)))
 
 
+def optimistically(
+    compute: Callable[[], Steps[_ResultT]], version: Callable[[], object]
+) -> Steps[_ResultT]:
+    """Compute a result that is valid for the state at the moment of the return.
+
+    If ``version`` changes during the computation, it is repeated without pauses.
+    """
+    before = version()
+    result = yield from compute()
+    return result if version() == before else at_once(compute())
+
+
 def at_once(steps: Steps[_ResultT]) -> _ResultT:
     """Run an interruptible computation to completion without yielding; return its result."""
     try:

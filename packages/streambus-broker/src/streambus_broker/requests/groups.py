@@ -45,6 +45,7 @@ if TYPE_CHECKING:
     from streambus_broker.requests.pipeline import Serve
     from streambus_protocol import GroupOffset
 
+_MANY_OFFSETS = 1_000
 _UNCLAIMED = -1
 """The placeholder ownership epoch of a partition assigned only by Kafka's classic protocol."""
 
@@ -106,10 +107,12 @@ class GroupsApi:
         if request.delete:
             coordinator.delete(request.group, dry_run=request.validate_only)
         else:
-            placing = collected(self._placed(call, each) for each in request.offsets)
-            offsets = await Turn(self._node.server, self._node.steady_s).run(placing)
+            turn = Turn(self._node.server, self._node.steady_s)
+            if len(request.offsets) > _MANY_OFFSETS:
+                await turn.wait()  # decoding has used up the first time slice
+            offsets = await turn.run(collected(self._placed(call, one) for one in request.offsets))
             coordinator = self._coordinators.of(request.group)  # it may have changed meanwhile
-            coordinator.reset(request.group, offsets, dry_run=request.validate_only)
+            await turn.run(coordinator.reset(request.group, offsets, dry_run=request.validate_only))
         await coordinator.committed()
         return AlterGroupResponse(0, None)
 

@@ -23,7 +23,7 @@ from types import CoroutineType
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.errors import RefusedError, UncertainError
-from streambus_broker.network.calls import Call, Later, encode_plainly
+from streambus_broker.network.calls import Call, Later, Turn, encode_ahead, encode_plainly
 from streambus_broker.network.connection import ApiStats, Route
 from streambus_broker.requests.meters import BYTES_IN, CHANGES, HANDLER
 from streambus_protocol import (
@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from streambus_broker.network.calls import Meter
     from streambus_broker.network.connection import Connection
     from streambus_broker.network.server import DataServer
+    from streambus_broker.network.steps import Steps
     from streambus_broker.requests.authorizer import Callers, Operation, Resource, Rules
     from streambus_broker.security.audit import AuditLog
 
@@ -352,6 +353,18 @@ class Pipeline:
         if meter is not None:
             meter.spend(HANDLER, perf_counter() - began_s, self._server.loop.time())
 
+    def metered(self, connection: Connection, steps: Steps[Any]) -> Steps[Any]:
+        """Charge each step of a computation to the handler quota."""
+        while True:
+            began_s = perf_counter()
+            try:
+                next(steps)
+            except StopIteration as done:
+                return done.value
+            finally:
+                self.count_time(connection, began_s)
+            yield
+
     def stats_of(self, name: str) -> ApiStats:
         """The counters of a non-native API, by its name in metrics."""
         found = self.stats.get(name)
@@ -387,7 +400,7 @@ class Pipeline:
         if len(self._tasks) >= _TASKS_MAX and call.connection.pending >= _PENDING_GUARANTEED:
             finding.close()
             raise RefusedError(ErrorCode.TOO_BUSY, ErrorCode.TOO_BUSY.advice)
-        task = self._server.loop.create_task(self._respond(Later(call), call.api, finding))
+        task = self._server.loop.create_task(self._respond(Later(call), call, finding))
         self._tasks[task] = call.connection
         self._server.task_began(call.connection)
         task.add_done_callback(self._forget)
@@ -395,9 +408,11 @@ class Pipeline:
     def _forget(self, task: asyncio.Task[None]) -> None:
         self._server.task_ended(self._tasks.pop(task))
 
-    async def _respond(self, later: Later, api: ApiKey, finding: Coroutine[Any, Any, Any]) -> None:
+    async def _respond(self, later: Later, call: Call, finding: Coroutine[Any, Any, Any]) -> None:
         try:
-            later.respond(await finding)
+            response = await finding
+            await encode_ahead(response, call, Turn(self._server, self._server.steady_s))
+            later.respond(response)
         except RefusedError as error:
             later.refuse(error.code, error.detail)
         except ProtocolError as error:
@@ -405,5 +420,5 @@ class Pipeline:
         except UncertainError as error:
             later.refuse(ErrorCode.REQUEST_TIMED_OUT, str(error))
         except Exception as error:  # noqa: BLE001 - one bad request must not affect others
-            self._server.unexpected(api, error)
+            self._server.unexpected(call.api, error)
             later.refuse(ErrorCode.INTERNAL, ErrorCode.INTERNAL.advice)

@@ -9,7 +9,7 @@ directions and at every depth.
 from __future__ import annotations
 
 from functools import cache
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgpack
 
@@ -24,9 +24,13 @@ from streambus_protocol._wire.budget import (
 from streambus_protocol._wire.decoder import MismatchError, compiled_decoder
 from streambus_protocol._wire.diagnosis import find_fault
 from streambus_protocol._wire.packing import pack_value
-from streambus_protocol._wire.shape import downgrade, message_shape, newest_version
+from streambus_protocol._wire.shape import ListShape, downgrade, message_shape, newest_version
 from streambus_protocol.errors import MalformedMessageError
 
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+_PART_ENTRIES = 250
 _MessageT = TypeVar("_MessageT", bound=tuple[Any, ...])
 _RESPONSES = frozenset(api.response for api in APIS.values())
 
@@ -38,6 +42,24 @@ def encode_message(message: tuple[Any, ...], version: int) -> bytes:
     if version < _newest(message_type):
         content = downgrade(message_shape(message_type), message, version)
     return pack_value(content)
+
+
+def encode_message_parts(message: tuple[Any, ...], version: int) -> Iterator[bytes]:
+    """Yield the bytes of `encode_message` in parts, so that the caller can pause between them.
+
+    The message's own lists are split; the lists inside their entries are not.
+    """
+    header = msgpack.Packer().pack_array_header
+    fields = message_shape(type(message)).present(version)
+    yield header(len(fields))
+    for field, value in zip(fields, message, strict=False):
+        if isinstance(field.shape, ListShape):
+            yield header(len(value))
+            for start in range(0, len(value), _PART_ENTRIES):
+                part = downgrade(field.shape, value[start : start + _PART_ENTRIES], version)
+                yield pack_value(part)[len(header(len(part))) :]
+        else:
+            yield pack_value(downgrade(field.shape, value, version))
 
 
 def decode_message(message_type: type[_MessageT], body: bytes, version: int) -> _MessageT:

@@ -30,7 +30,7 @@ from streambus_broker.errors import RefusedError
 from streambus_protocol import OFFSET_EXPIRED, ClaimOffset, ClaimResult, ErrorCode, NamedTuple
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Iterable, Sequence
 
     from streambus_broker.coordinators.entries import Kept
     from streambus_broker.coordinators.shard import Group
@@ -142,12 +142,11 @@ def reset(group: Group | None, name: str, offsets: Sequence[NewOffset], now_ms: 
     value = None if group is None else group.value
     value = value or GroupValue("consumer", 0, now_ms)
     epoch, entries = value.epoch, []
-    for each in offsets:
+    kind = Kind.CLAIM.value
+    for partition_id, topic, partition, offset in offsets:
         epoch += 1
-        claim = ClaimValue(
-            each.topic, each.partition, NO_MEMBER, epoch, each.offset, committed_ms=now_ms
-        )
-        entries.append(Entry(Key(Kind.CLAIM, name, each.partition_id), claim))
+        claim = ClaimValue(topic, partition, NO_MEMBER, epoch, offset, committed_ms=now_ms)
+        entries.append(_new_tuple(Entry, (_new_tuple(Key, (kind, name, partition_id)), claim)))
     return [Entry(group_key(name), value._replace(epoch=epoch)), *entries]
 
 
@@ -211,6 +210,14 @@ def keep_generation(
     ]
 
 
+def drop(name: str, partition_ids: Iterable[int]) -> list[Entry]:
+    """Delete a group's offsets and ownership records for these partitions."""
+    kind = Kind.CLAIM.value
+    return [
+        _new_tuple(Entry, (_new_tuple(Key, (kind, name, each)), None)) for each in partition_ids
+    ]
+
+
 def delete(group: Group) -> list[Entry]:
     """Delete a group and its offsets.
 
@@ -220,7 +227,7 @@ def delete(group: Group) -> list[Entry]:
     if group.members:
         raise _not_empty(group)
     return [
-        *(Entry(Key(Kind.CLAIM, group.name, partition_id), None) for partition_id in group.claims),
+        *drop(group.name, group.claims),
         *([Entry(classic_key(group.name), None)] if group.classic else []),
         Entry(group_key(group.name), None),
     ]

@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 from functools import partial
+from itertools import repeat
 from typing import TYPE_CHECKING, Any
 
 from streambus_broker.controller.acl_checks import is_allowed
 from streambus_broker.controller.truncations import lost_from
-from streambus_broker.coordinators.entries import Kept
+from streambus_broker.coordinators.entries import Draft, Kept
+from streambus_broker.coordinators.group.offsets import keep
 from streambus_broker.coordinators.recovery import surviving_offset
+from streambus_broker.errors import RefusedError
 from streambus_broker.kafka.group.classic import State
 from streambus_broker.kafka.group.classic_requests import GroupRequest, NamedGroups
 from streambus_broker.kafka.group.consumer_requests import EPOCH_MAX
-from streambus_broker.kafka.large_responses import SlicedTranslation
+from streambus_broker.kafka.large_responses import LARGE_REQUEST_BYTES, SlicedTranslation
 from streambus_broker.kafka.topic_ids import NO_ID
-from streambus_broker.network.calls import Later
-from streambus_broker.network.steps import Steps, collected
+from streambus_broker.network.calls import Later, Turn
+from streambus_broker.network.steps import Steps, collected, optimistically
 from streambus_broker.requests.authorizer import Operation
 from streambus_protocol import (
     COORDINATION_TOPIC,
@@ -106,9 +109,46 @@ class OffsetCommit(GroupRequest):
         problem = self._problem(group.classic, known)
         if problem:
             return self.failed(KafkaErrorCode(problem))
+        if call.size_bytes >= LARGE_REQUEST_BYTES:
+            self.pipeline.find(call, self._serve_large(call, group.coordinator))
+            call.connection.hold_requests()
+            return None
         codes, kept = self._chosen(call, known)
-        self.groups.commit(group, kept, partial(self._notify, Later(call), codes))
+        group.coordinator.keep(group.name, kept)
+        group.coordinator.when_committed(partial(self._notify, Later(call), codes))
         return None
+
+    async def _serve_large(self, call: Any, coordinator: Coordinator) -> Any:
+        """Commit in time slices; the connection's later requests wait until the write."""
+        turn = Turn(self.node.server, self.node.steady_s)
+        try:
+            await turn.wait()  # decoding has used up the first time slice
+            steps = self._store_large(call, coordinator)
+            codes = await turn.run(self.pipeline.metered(call.connection, steps))
+        finally:
+            self.node.loop.call_soon(call.connection.release_requests)
+        try:
+            await coordinator.committed()
+        except RefusedError:
+            return self.failed(KafkaErrorCode.COORDINATOR_NOT_AVAILABLE)
+        await turn.wait_if_over()
+        return self._response(codes)
+
+    def _store_large(self, call: Any, coordinator: Coordinator) -> Steps[Iterable[int]]:
+        """Store the offsets in one batch; return an error code for each partition."""
+        name, groups = self.request.group_id, coordinator.shard.groups
+
+        def prepare() -> Steps[tuple[list[int], list[Kept], Draft]]:
+            codes, kept = self._chosen(call, groups.get(name))
+            return codes, kept, (yield from coordinator.draft(keep, name, kept))
+
+        version = partial(coordinator.version_of, name)
+        codes, kept, draft = yield from optimistically(prepare, version)
+        # The sender may have been fenced meanwhile.
+        if problem := self._problem(self.groups.of(name).classic, groups.get(name)):
+            return repeat(problem)
+        coordinator.store_draft(name, draft, kept)
+        return codes
 
     def _chosen(self, call: Any, known: Group | None) -> tuple[list[int], list[Kept]]:
         """Return an error code for each partition, and the offsets to store."""

@@ -24,10 +24,9 @@ from streambus_protocol.kafka import KafkaErrorCode
 
 if TYPE_CHECKING:
     import asyncio
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Callable, Iterator
 
     from streambus_broker.coordinators.coordinator import Coordinator
-    from streambus_broker.coordinators.entries import Kept
     from streambus_broker.coordinators.group.membership import Catalogue
     from streambus_broker.coordinators.service import Coordinators
     from streambus_broker.partitions.node import Node
@@ -264,15 +263,3 @@ class KafkaGroups:
             keep_generation(known, name, classic.kind, classic.last_generation(), now_ms)
         )
         classic.has_updates = False
-
-    def commit(
-        self, group: KafkaGroup, offsets: Sequence[Kept], done: Callable[[str | None], None]
-    ) -> None:
-        """Store offsets; call ``done`` with None once committed, or with an error message.
-
-        Raises:
-            RefusedError: They could not be stored; nothing changed.
-        """
-        coordinator, name, _ = group
-        coordinator.keep(name, offsets)
-        coordinator.when_committed(done)
