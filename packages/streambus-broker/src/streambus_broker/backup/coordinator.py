@@ -290,7 +290,7 @@ class BackupCoordinator:
         """
         if broker_id == self._node.config.node_id:
             if isinstance(request, BackupEndsRequest):
-                return self.saving.ends(request)
+                return await self.saving.ends(request)
             if isinstance(request, BackupPauseRequest):
                 return await self.saving.pause(request)
             if isinstance(request, BackupSaveRequest):

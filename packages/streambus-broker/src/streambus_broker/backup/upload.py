@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.backup.format import DATA, DamagedObjectError
 from streambus_broker.errors import BackupError
+from streambus_broker.network.calls import Turn
+from streambus_broker.network.steps import collected
 from streambus_broker.partitions.node import committed
 from streambus_broker.partitions.pacing import Pace
 from streambus_protocol import (
@@ -63,6 +65,14 @@ class _Reported(NamedTuple):
     forgetting_to: int
 
 
+def _ends(
+    partition_id: int, now: _Reported, history: tuple[tuple[int, ...], tuple[int, ...]] | None
+) -> PartitionEnds:
+    """Build a partition's report; ``history`` has its leader epochs and their start offsets."""
+    starts = None if history is None else tuple(map(EpochStart, *history))
+    return PartitionEnds(partition_id, now.epochs[0], *now.offsets, starts, now.forgetting_to)
+
+
 class Uploader:
     """Serves the controller's backup requests.
 
@@ -89,8 +99,11 @@ class Uploader:
 
     # --- where partitions end ------------------------------------------------------------------
 
-    def ends(self, request: BackupEndsRequest) -> BackupEndsResponse:
-        """Handle BACKUP_ENDS: report the end offsets that have changed."""
+    async def ends(self, request: BackupEndsRequest) -> BackupEndsResponse:
+        """Handle BACKUP_ENDS: report the end offsets that have changed.
+
+        All offsets are read in one step; the response is built in time slices.
+        """
         node = self._node
         if node.closing or node.lapsed():
             return BackupEndsResponse(
@@ -99,6 +112,7 @@ class Uploader:
         known = self._reported if request.token == self._token else {}
         self._token = self._token + 1 if self._token else 1 + node.random.getrandbits(60)
         self._reported, changed = {}, []
+        token, turn = self._token, Turn(node.server, node.steady_s)
         for partition_id, replica in node.replicas.items():
             if replica.leading is None:
                 continue
@@ -110,10 +124,10 @@ class Uploader:
             if now != before:
                 starts = None
                 if before is None or before.epochs != now.epochs:
-                    starts = tuple(map(EpochStart, epochs.epochs, epochs.starts))
-                fields = (partition_id, log.leader_epoch, *offsets, starts, forgetting_to)
-                changed.append(_new_tuple(PartitionEnds, fields))
-        return BackupEndsResponse(0, None, self._token, tuple(changed))
+                    starts = tuple(epochs.epochs), tuple(epochs.starts)
+                changed.append((partition_id, now, starts))
+        ends = await turn.run(collected(_ends(*each) for each in changed))
+        return BackupEndsResponse(0, None, token, tuple(ends))
 
     async def pause(self, request: BackupPauseRequest) -> BackupPauseResponse:
         """Handle BACKUP_PAUSE: pause or resume transaction commits."""

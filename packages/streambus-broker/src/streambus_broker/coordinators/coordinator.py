@@ -17,12 +17,11 @@ from __future__ import annotations
 import contextlib
 import math
 from functools import partial
-from itertools import count
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from streambus_broker.coordinators import recovery
 from streambus_broker.coordinators.deferred_responses import DeferredResponses
-from streambus_broker.coordinators.entries import Draft, Kind, encode_entries
+from streambus_broker.coordinators.entries import Draft, Kind, draft_of
 from streambus_broker.coordinators.group import membership
 from streambus_broker.coordinators.group import offsets as claims
 from streambus_broker.coordinators.group.membership import NO_UPDATES
@@ -312,9 +311,9 @@ class Coordinator:
         yield
         entries = decide(self.shard.groups.get(name), name, offsets, self._node.own_time_ms())
         yield
-        records = encode_entries(entries)
+        draft = draft_of(entries)
         yield
-        return Draft(entries, records)
+        return draft
 
     def store_draft(self, name: str, draft: Draft, offsets: Sequence[Kept | NewOffset]) -> None:
         """Store the draft of ``offsets``; `version_of` must not have changed since it was begun.
@@ -322,10 +321,11 @@ class Coordinator:
         Raises:
             RefusedError: As for `heartbeat`.
         """
-        if dropped := self.overwriting(name, [], [each.partition_id for each in offsets]):
-            self._write(draft.entries + dropped)
-        else:
-            self._write(*draft)
+        written = [each.partition_id for each in offsets] if self.shard.transactions.pending else []
+        if dropped := self.overwriting(name, [], written):
+            self._write([*draft.entries, *dropped])
+        elif draft.entries:
+            self._write(draft)
 
     def delete(self, name: str, *, dry_run: bool) -> None:
         """Delete a group.
@@ -580,23 +580,17 @@ class Coordinator:
 
     # --- the log -------------------------------------------------------------------------------
 
-    def _write(
-        self,
-        entries: Sequence[Entry],
-        records: tuple[list[bytes], list[bytes | None]] | None = None,
-    ) -> None:
+    def _write(self, decision: Sequence[Entry] | Draft) -> None:
         """Append a decision as one batch, and apply it to the state.
-
-        Args:
-            entries: The decision.
-            records: The entries' keys and values, if they are encoded already.
 
         Raises:
             RefusedError: The append failed; the state is unchanged.
         """
-        if not entries:
+        if not decision:
             return
-        keys, values = records or encode_entries(entries)
+        entries, keys, values, sizes = (
+            decision if isinstance(decision, Draft) else draft_of(decision)
+        )
         batch = encode_batch(values, keys, base_timestamp_ms=self._node.clock_ms())
         try:
             appended = append(self._node, self.replica, batch, ACKS_ALL)
@@ -606,9 +600,7 @@ class Coordinator:
             raise RefusedError(
                 error.code, f"the coordinator's update is too large to store: {error}"
             ) from error
-        apply = self.shard.apply
-        for offset, entry, key, value in zip(count(appended.base_offset), entries, keys, values):
-            apply(offset, entry, len(key) + len(value or b""))
+        self.shard.apply_all(appended.base_offset, zip(entries, sizes, strict=True))
 
     def _respond(self, later: Later, message: Any) -> None:
         """Respond once the current state is committed."""

@@ -325,11 +325,22 @@ class Draft(NamedTuple):
 
     Attributes:
         entries: The entries.
-        records: The result of `encode_entries` for them.
+        keys: The key of each entry's record.
+        values: The value of each entry's record.
+        sizes: The size of each entry's record, in bytes.
     """
 
-    entries: list[Entry]
-    records: tuple[list[bytes], list[bytes | None]]
+    entries: Sequence[Entry]
+    keys: list[bytes]
+    values: list[bytes | None]
+    sizes: list[int]
+
+
+def draft_of(entries: Sequence[Entry]) -> Draft:
+    """Encode entries for the log."""
+    keys, values = encode_entries(entries)
+    sizes = [len(key) + len(value or b"") for key, value in zip(keys, values, strict=True)]
+    return Draft(entries, keys, values, sizes)
 
 
 def decode_entry(key: bytes, value: bytes | None) -> Entry | None:

@@ -26,7 +26,7 @@ from streambus_broker.coordinators.entries import (
 from streambus_broker.coordinators.txn.state import OF_TRANSACTIONS, Transactions
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Sequence
 
     from streambus_broker.coordinators.entries import Value
 
@@ -96,16 +96,16 @@ class Group:
         claim = self.claims[partition_id]
         return (partition_id, claim) if claim.owner == member_id else None
 
-    def apply(self, entry: Entry) -> None:
+    def apply(self, key: Key, value: Value | None) -> None:
         """Apply an entry to the state."""
-        (kind, _, part), value = entry
+        part = key.part
         if isinstance(part, int):
             self._apply_claim(part, value if isinstance(value, ClaimValue) else None)
             return
         self.moves += 1
-        if kind == Kind.GROUP:
+        if key.kind == Kind.GROUP:
             self.value = value if isinstance(value, GroupValue) else None
-        elif kind == Kind.CLASSIC:
+        elif key.kind == Kind.CLASSIC:
             self.classic = value if isinstance(value, ClassicValue) else None
         elif isinstance(value, MemberValue):
             self.members[part] = value
@@ -163,23 +163,29 @@ class Shard:
 
     def apply(self, offset: int, entry: Entry, size_bytes: int) -> None:
         """Apply an entry whose record is at this offset and has this size."""
-        self.next_offset = offset + 1
-        key, value = entry
-        self.live_bytes -= self._written.pop(key, 0) % _SIZES
-        if value is not None:
-            self._written[key] = offset * _SIZES + size_bytes
-            self.live_bytes += size_bytes
-        if key.kind in OF_TRANSACTIONS:
-            self.transactions.apply(entry)
-            return
-        name = key.group
-        group = self.groups.get(name)
-        if group is None:
-            group = self.groups[name] = Group(name)
-        group.apply(entry)
-        group.last_offset = offset
-        if value is None and group.is_gone:
-            del self.groups[name]
+        self.apply_all(offset, ((entry, size_bytes),))
+
+    def apply_all(self, offset: int, entries: Iterable[tuple[Entry, int]]) -> None:
+        """Apply entries, each with its record's size, that are consecutive from ``offset``."""
+        written, groups = self._written, self.groups
+        for entry, size_bytes in entries:
+            key, value = entry.key, entry.value
+            self.live_bytes -= written.pop(key, 0) % _SIZES
+            if value is not None:
+                written[key] = offset * _SIZES + size_bytes
+                self.live_bytes += size_bytes
+            if key.kind in OF_TRANSACTIONS:
+                self.transactions.apply(entry)
+            else:
+                group = groups.get(key.group)
+                if group is None:
+                    group = groups[key.group] = Group(key.group)
+                group.apply(key, value)
+                group.last_offset = offset
+                if value is None and group.is_gone:
+                    del groups[key.group]
+            offset += 1
+        self.next_offset = offset
 
     @property
     def entry_count(self) -> int:

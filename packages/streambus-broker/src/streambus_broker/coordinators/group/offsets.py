@@ -145,7 +145,9 @@ def reset(group: Group | None, name: str, offsets: Sequence[NewOffset], now_ms: 
     kind = Kind.CLAIM.value
     for partition_id, topic, partition, offset in offsets:
         epoch += 1
-        claim = ClaimValue(topic, partition, NO_MEMBER, epoch, offset, committed_ms=now_ms)
+        claim = _new_tuple(
+            ClaimValue, (topic, partition, NO_MEMBER, epoch, offset, -1, (), now_ms, "")
+        )
         entries.append(_new_tuple(Entry, (_new_tuple(Key, (kind, name, partition_id)), claim)))
     return [Entry(group_key(name), value._replace(epoch=epoch)), *entries]
 

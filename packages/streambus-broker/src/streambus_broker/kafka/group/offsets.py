@@ -148,6 +148,7 @@ class OffsetCommit(GroupRequest):
         if problem := self._problem(self.groups.of(name).classic, groups.get(name)):
             return repeat(problem)
         coordinator.store_draft(name, draft, kept)
+        yield  # freeing the draft takes time, too
         return codes
 
     def _chosen(self, call: Any, known: Group | None) -> tuple[list[int], list[Kept]]:
