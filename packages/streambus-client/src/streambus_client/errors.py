@@ -409,6 +409,6 @@ def unpicklable(client: object) -> TypeError:
     """Create the error for an attempt to pickle a client."""
     name = type(client).__name__
     return TypeError(
-        f"a {name} has connections, and cannot be pickled for another process: open one there, "
-        "such as in the initializer of a pool"
+        f"a {name} holds connections and cannot be pickled: if another process needs a client, "
+        "open one there, for example in the pool's initializer"
     )

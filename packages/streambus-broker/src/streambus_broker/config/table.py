@@ -71,7 +71,7 @@ def setting(
 
 
 def settings_of(table: type) -> dict[str, tuple[type, Any, Facts]]:
-    """List the settings of a table: key → (type, default, facts), in order of declaration."""
+    """Map each setting of a dataclass to its type, default and `Facts`, in declaration order."""
     kinds = {"int": int, "bool": bool, "str": str}
     return {
         field.name: (kinds[str(field.type)], field.default, field.metadata["facts"])

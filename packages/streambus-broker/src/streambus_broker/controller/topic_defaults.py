@@ -5,8 +5,8 @@ Every broker reports its flags. The rules:
 - The brokers that bootstrap a cluster, or that are its members when it reaches level 3, decide the
   first defaults. A broker that joins later, or returns with a new disk, changes nothing.
 - When a broker restarts with a changed flag, that default is decided again from all brokers' flags.
-- If the flags differ, the value that keeps and accepts most records wins. So a shorter retention
-  applies once every broker has it. Settings without such an order change only by agreement.
+- If the flags differ, the most permissive value wins, so a shorter retention applies only once
+  every broker has it. If no value is more permissive, all brokers must agree on a change.
 - A setting on which the brokers have never agreed is in conflict, and has its built-in value. Each
   cleanup policy deletes records that another keeps, so a conflict there also suspends retention.
 - A cluster setting of the same name overrides all flags.

@@ -85,7 +85,7 @@ class Deletion(NamedTuple):
     Attributes:
         matches: For each filter, the ACLs that it selects.
         grants: The (user, grant) pairs to remove.
-        remainder: The ACLs that replace grants of which the filters select only a part.
+        remainder: The ACLs to add, to preserve the rest of each partially deleted grant.
     """
 
     matches: list[set[Acl]]

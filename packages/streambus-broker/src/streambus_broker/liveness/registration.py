@@ -365,8 +365,8 @@ class Registration:
     async def watch_leadership(self) -> None:
         """React to every change of the controller, until cancelled.
 
-        A broker that becomes the controller shortens its own lease, and has a majority confirm it:
-        before that it can fence no broker. Every other broker sends the new controller a keepalive.
+        A new controller shortens its own lease, and cannot fence brokers until a majority has
+        confirmed that lease. Every other broker sends the new controller a keepalive.
         """
         node = self._node
         with contextlib.suppress(StoppedError):  # `Broker` handles a stopped Raft server

@@ -54,7 +54,8 @@ class FollowerProgress:
     def note(self, log_end: int, now_s: float) -> None:
         """Update `caught_up_s` if the follower has synced up to the leader's log end.
 
-        Both the current log end and the previously recorded log end count.
+        A follower that has only reached the previously recorded log end counts as caught up at
+        the time that offset was recorded.
         """
         if self.durable >= log_end:
             self.caught_up_s = now_s

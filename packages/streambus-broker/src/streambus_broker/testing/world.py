@@ -164,7 +164,8 @@ class Simulation:
         if isinstance(error, AssertionError):
             raise error
         raise SimulationError(
-            f"seed {self.seed}: {len(self.errors)} unhandled: {first.get('message')}: {error!r}"
+            f"seed {self.seed}: {len(self.errors)} unhandled error(s); "
+            f"the first: {first.get('message')}: {error!r}"
         ) from error
 
     def _end_tasks(self) -> None:

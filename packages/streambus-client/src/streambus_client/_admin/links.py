@@ -38,7 +38,7 @@ class LinkTopic:
         lag_ms: the copy holds everything that the source had committed this many milliseconds ago.
         measured: False while ``lag_ms`` is an estimate, until a new leader has caught up once.
         problem: why the topic is not being copied; None while it is.
-        cut_records: how many records reversing the link has moved from the log into files.
+        cut_records: the number of records moved from the log into files when the link was reversed.
         cut_files: the files with the truncated records, each as ``broker ID: PATH``.
         atomic: whether the link's checkpoint covers the topic, so that a forced promotion leaves no
             partial transaction in it.

@@ -62,8 +62,8 @@ class AsyncMemberClient(AsyncFetchingClient):
         """Commit the done records, leave the group, and close the connections. Idempotent.
 
         During ``run`` the workers first finish the records in progress; then ``run`` returns.
-        Another task waits for that, for the request timeout at most. A call from a record's handler
-        returns at once, and ``run`` closes the consumer.
+        A call from another task waits for that, up to the request timeout. A call from a record's
+        handler returns at once, and ``run`` closes the consumer.
         """
         if self._member is not None and self._member.runs_here():
             self._closes_after_run = True

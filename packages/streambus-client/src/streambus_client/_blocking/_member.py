@@ -106,7 +106,7 @@ class MemberClient(FetchingClient):
         """Commit the done records, leave the group, and close the connections. Idempotent.
 
         During ``run`` the workers first finish the records in progress; then ``run`` returns.
-        Another thread waits for that, for the request timeout at most. A call from a record's
+        A call from another thread waits for that, up to the request timeout. A call from a record's
         handler or from a signal handler returns at once, and ``run`` closes the consumer.
         """
         self._closing = True

@@ -266,7 +266,7 @@ class GroupCore:
     def check_begun(self) -> Operation[None]:
         """Rewind, or report an error, if the log has lost records that the group had read.
 
-        The wait for a leaderless partition is short, so that the other partitions are read.
+        Waits only briefly for a leaderless partition, to avoid blocking the other partitions.
         """
         claims = self.membership.claims
         gained = dict.fromkeys(claims[where] for where in self.unchecked if where in claims)

@@ -7,7 +7,7 @@ Rules:
     1. Pure, and not thread-safe: a sequencer has one user at a time.
     2. Each producer id has at most one batch per partition in flight. A batch is resent with the
        same sequence number and bytes until its outcome is known or it times out. So the background
-       has a sequencer of its own, as does each concurrent ``send``.
+       sender has its own sequencer, as does each concurrent ``send``.
     3. A batch that is abandoned may be in the log or not. Later batches would wait forever, or be
        refused. So the partition continues in the next epoch of the id, from number 0. If the old
        batch arrives later, the broker refuses its stale epoch.

@@ -117,7 +117,7 @@ class Enlistment(NamedTuple):
     """A partition into which a transaction is about to write for the first time.
 
     ``reused``: the producer is a Kafka client, which has one id for all its transactions.
-    ``user``: whose grants the coordinator checks; empty if the writer needs none.
+    ``user``: the user that the coordinator authorises; empty if no authorisation is needed.
     ``leader_epoch``: the epoch in which the sender leads the partition; -1 if not reported.
     """
 

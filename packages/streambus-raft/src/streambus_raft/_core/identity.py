@@ -47,7 +47,7 @@ def check_storage_ids(node: Node) -> None:
 def renew_sessions(node: Node, before: Membership) -> None:
     """Reset the replication progress of members whose storage id left the configuration.
 
-    Otherwise the leader would register the lost disk again, and the new disk would never count.
+    Otherwise the leader would register the lost disk again, and ignore its replacement.
     """
     after = node.track.current
     for member in node.progress:

@@ -31,7 +31,7 @@ class AppendFile(Protocol):
     """A file that only grows."""
 
     def write(self, data: bytes) -> None:
-        """Append all of ``data``. After failure: the file has an unknown part of it."""
+        """Append all of ``data``. A failure may leave it partially written."""
 
     def sync(self) -> None:
         """Make all bytes so far durable. After failure: never call it again."""

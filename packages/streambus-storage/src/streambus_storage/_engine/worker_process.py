@@ -209,7 +209,7 @@ class Helper:
         """Permanently disable the helper process after a failure that would recur."""
         self._unable = True
         self.stop()
-        logger.info("no helper process, %s", reason)
+        logger.info("the helper process is disabled because %s", reason)
 
     def _start(self) -> tuple[int, int]:
         """Return the request and response descriptors, starting the helper if necessary.

@@ -1,7 +1,7 @@
 """Whether a reader's Protobuf schema understands everything that a writer's schema writes. Pure.
 
-Fields are matched by number, and messages by name: a record says which message of its own schema it
-is, so that messages may be reordered. Types that have the same form on the wire may be exchanged
+Fields are matched by number, and messages by name: each record identifies its message type in the
+writer's schema, so messages may be reordered. Types with the same wire encoding are interchangeable
 (protobuf.dev, "Updating A Message Type"). These changes are incompatible:
 
 - a type with another wire encoding, or a number, enum or flag that is repeated in only one schema;
