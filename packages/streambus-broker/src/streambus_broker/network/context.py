@@ -57,6 +57,7 @@ class ServerContext(Protocol[ConnectionT, TargetT]):
     audit: AuditLog | None
     steady_s: Callable[[], float]
     after_read: Callable[[], None]
+    turn_queue: asyncio.Lock
     due: list[Any]
     dirty: list[ConnectionT]
 

@@ -171,7 +171,7 @@ class MetadataApi:
             if not each.fenced
         )
         controller = self._quorum.controller
-        topics = []
+        topics: list[TopicInfo] = []
         for name, record in zip(names, records, strict=True):
             if topics:
                 yield
