@@ -106,7 +106,7 @@ class Broker(BrokerAliases):
     """One broker: ``async with Broker(config) as broker: ... broker.address ...``.
 
     Args:
-        config: Its configuration.
+        config: The broker's configuration.
         doors: The clocks, randomness, files and threads; the real ones by default.
         log_stream: Where JSON log lines go; None disables logging.
 
@@ -117,16 +117,16 @@ class Broker(BrokerAliases):
         node: The partitions that this broker holds.
         quorum: The metadata quorum.
         registration: This broker's registration with the controller, and its lease.
-        control: The broker's role as controller.
+        control: Performs the controller's duties while this broker is the controller.
         pipeline: The stages that every request passes.
         handlers: The request handlers that expose counters to other components.
         logins: Authenticates clients, in every protocol.
         schemas: The schema registry.
-        conductor: The broker's role in backups.
+        conductor: The backup coordinator.
         links: The service that runs links between clusters.
         status: Supplies this broker's part of the cluster health report.
         jobs: The background work.
-        history: Its recent metrics; present while HTTP is on.
+        history: Samples of the broker's recent activity; present only if HTTP is enabled.
         failed: Set when the broker cannot continue and must be stopped.
         failure: The error that set `failed`, or None.
 
@@ -529,7 +529,7 @@ class Broker(BrokerAliases):
     def _met_damage(self, error: StorageError) -> bool:
         """Report corruption to the scrubber; return whether the scrubber will handle it.
 
-        If the scrubber will not, `_damaged` is called.
+        If the scrubber will not handle the error, it is passed to `_damaged`.
         """
         is_taken = self.scrubber is not None and self.scrubber.takes(error)
         if not is_taken:

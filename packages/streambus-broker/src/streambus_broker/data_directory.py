@@ -1,4 +1,4 @@
-"""A broker's data directory: creating it durably, opening its trees, reporting its faults."""
+"""A broker's data directory: durable creation, opening of its LSM trees, and error reporting."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def data_tree_options(config: BrokerConfig) -> dict[str, Any]:
 
 
 class DataDirectory:
-    """Where one broker stores everything: the trees ``meta`` and ``data``.
+    """A broker's data directory, which contains the two LSM trees ``meta`` and ``data``.
 
     Args:
         config: The broker's configuration.
@@ -102,9 +102,9 @@ class DataDirectory:
         Deleting the old file frees space for this start. The new file uses at most half of the free
         space.
 
-        The LSM trees use up their own reserves while the broker runs, and another program may fill
-        that space. Opening a tree needs some free space, and only a running broker can delete
-        topics.
+        A broker must be able to start on a full disk, because only a running broker can delete
+        topics, but opening an LSM tree needs free space. The trees' own reserve files are not
+        enough: the trees release them at run time, and another program may fill the freed space.
         """
         files, path = self._environment.file_system or RealFileSystem(), f"{self.path}/RESERVE"
         with contextlib.suppress(OSError):  # a broker can run without a reserve
@@ -142,10 +142,12 @@ class DataDirectory:
             yield tree
 
     def has_tree(self, name: str) -> bool:
-        """Whether the tree ``meta`` or ``data`` exists; cheaper than `reading`, and read-only too.
+        """Whether the LSM tree ``meta`` or ``data`` exists.
+
+        This check writes nothing, and is cheaper than opening the tree with `reading`.
 
         Raises:
-            DataDirectoryError: Other files or the remains of a tree are in its place.
+            DataDirectoryError: The tree's folder contains unrelated files or an incomplete tree.
         """
         path = f"{self.path}/{name}"
         with self.errors():
@@ -221,7 +223,7 @@ class DataDirectory:
         return DataDirectoryError(self.path, f"is damaged: {error}", remedy)
 
     def superseded(self, error: Exception) -> DataDirectoryError:
-        """The error for a directory whose cluster was recovered without it."""
+        """Build the error for a broker that was left out when its cluster was recovered."""
         problem = f"belongs to a cluster that `streambus recover` has replaced ({error})"
         remedy = (
             "it may hold records that the new cluster lacks: move `meta` and `data` aside, and"

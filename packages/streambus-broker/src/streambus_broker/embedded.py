@@ -34,8 +34,8 @@ class EmbeddedBroker:
     """A broker that runs in a background thread, as a context manager.
 
     Args:
-        config: The broker's configuration. Unless it sets them, ``data_dir`` is a temporary
-            directory, ``listen`` a free port, and ``http`` off.
+        config: The broker's configuration. By default, ``data_dir`` is a temporary directory,
+            ``listen`` is a free port, and ``http`` is disabled.
         kafka: If ``config`` is omitted, also listen for Kafka clients, and create topics when they
             are first used, as Kafka does.
         log_stream: Where JSON log lines go; None disables logging.

@@ -90,11 +90,11 @@ class Environment:
     Attributes:
         clock_ms: The wall clock, milliseconds since 1970.
         random: The source of ids.
-        file_system: Where the trees live; None for the real one.
-        scheduler: Makes the scheduler of one tree; None for threads.
+        file_system: The file system that stores the LSM trees; None for the real file system.
+        scheduler: Creates the scheduler for an LSM tree's background work; None to use threads.
         steady_s: A monotonic clock in seconds; None for the event loop's time, which may not
             advance during a loop iteration.
-        object_store: Opens the folder or bucket of a URL, for backups; None for the real ones.
+        object_store: Opens the backup folder or bucket at a URL; None to use real storage.
         disk_space: Returns the free and the total bytes of ``file_system``, or None if unknown.
     """
 

@@ -3,8 +3,8 @@
 A failing job does not stop the broker. The error is logged and reported by the health check, and
 the job is retried with backoff.
 
-To keep an idle broker's CPU use low, a job may return how long it has nothing to do. It then sleeps
-until that time has passed or `Jobs.wake_all` wakes it.
+To keep an idle broker's CPU use low, a job may return the time until its next work is due. The job
+then sleeps until that time has passed or `Jobs.wake_all` wakes it.
 """
 
 from __future__ import annotations
@@ -24,8 +24,9 @@ _PAUSE_S_MIN, _PAUSE_S_MAX = 0.1, 60.0
 async def set_or_later(event: asyncio.Event, timeout_s: float) -> None:
     """Wait until an event is set or the timeout expires, then clear the event.
 
-    A timer sets the event at the deadline. A timeout that cancels the task costs several times as
-    much, and jobs call this throughout the broker's lifetime.
+    A timer sets the event at the deadline. This is several times cheaper than a timeout that
+    cancels the task, which matters because jobs call this function throughout the broker's
+    lifetime.
     """
     timer = asyncio.get_running_loop().call_later(timeout_s, event.set)
     try:
@@ -86,7 +87,7 @@ class Jobs:
 
         Args:
             interval_s: Seconds between two runs.
-            name: Its name in health, logs and metrics.
+            name: The job's name in health checks, logs and metrics.
             work: Returns None, or the seconds until more work is due. The job runs again after that
                 time, or within ``interval_s`` of the next `wake_all`.
         """

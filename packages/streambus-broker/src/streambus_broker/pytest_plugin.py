@@ -1,9 +1,9 @@
 """Pytest fixtures for users' own tests: ``def test_x(streambus_broker): ...``.
 
 All tests share one broker, which is emptied after each test. The first test waits for the broker to
-start, and later tests wait a few milliseconds. After a test that made more than topics, such as
-groups or schemas, the broker is replaced. To give a test its own broker with custom settings, mark
-it: ``@pytest.mark.streambus(auto_create_topics=True)``.
+start, and later tests wait a few milliseconds. If a test creates anything other than topics, such
+as groups or schemas, the broker is replaced. To give a test its own broker with custom settings,
+mark it: ``@pytest.mark.streambus(auto_create_topics=True)``.
 
 Registered under ``pytest11``; nothing of the broker is imported until a test asks for it.
 """
@@ -63,7 +63,7 @@ def _streambus_shared_kafka() -> Iterator[EmbeddedBroker]:
 def _broker_for(
     request: pytest.FixtureRequest, shared: str, *, kafka: bool
 ) -> Iterator[EmbeddedBroker]:
-    """The broker that all tests share, or one with the settings that this test is marked with."""
+    """Provide the shared broker, or a dedicated broker if the test's marker has settings."""
     try:
         require_supported_system()
     except UnsupportedSystemError as exc:

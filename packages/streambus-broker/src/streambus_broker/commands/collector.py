@@ -7,7 +7,7 @@ Rules:
     1. The survivors of the two young generations are frozen, so no automatic collection visits
        more than a few ten thousand objects. Reference counting still frees frozen objects.
     2. Only a full collection finds cycles among frozen objects. It runs when the heap has grown by
-       half, not counting the growth that new partitions, groups and connections explain.
+       50%, excluding the growth expected from new partitions, groups and connections.
 """
 
 from __future__ import annotations
@@ -23,11 +23,14 @@ CHECK_S = 30.0
 _THRESHOLDS = (5_000, 2, 1_000_000)
 _GROWTH_MAX = 1.5
 _BLOCKS_PER_ITEM = 40
-"""About the number of allocations that a partition holds; a group or a connection holds fewer."""
+"""The approximate memory allocations per partition; groups and connections need fewer."""
 
 
 def tune_collector() -> None:
-    """Freeze the objects that exist now, and from now on those that grow old."""
+    """Exempt long-lived objects from automatic garbage collection (`gc.freeze`).
+
+    This applies to all existing objects, and to later objects that survive the young generations.
+    """
     gc.freeze()
     gc.set_threshold(*_THRESHOLDS)
     gc.callbacks.append(_freeze_survivors)
@@ -40,7 +43,7 @@ def _freeze_survivors(phase: str, info: Mapping[str, int]) -> None:
 
 
 class FullCollections:
-    """Runs a full collection when the heap has grown for no known reason.
+    """Runs a full garbage collection when the heap grows faster than the broker's state.
 
     Args:
         count_items: Returns the number of partitions, groups, offsets and connections.
@@ -52,7 +55,10 @@ class FullCollections:
         self._was_large = False
 
     def check(self) -> None:
-        """Collect if the heap is too large twice in a row; once may be a large response."""
+        """Run a full garbage collection if the heap exceeds its limit in two consecutive checks.
+
+        A single high reading may be only a temporary spike caused by a large response.
+        """
         explained = _BLOCKS_PER_ITEM * max(0, self._count_items() - self._items)
         is_large = sys.getallocatedblocks() > _GROWTH_MAX * self._blocks + explained
         if is_large and self._was_large:

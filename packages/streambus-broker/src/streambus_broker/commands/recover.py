@@ -103,7 +103,7 @@ def _read_file(path: str) -> list[Survey]:
 
 
 def _with_interrupted(surveys: list[Survey], survivors: list[Survivor]) -> list[Survey]:
-    """Add the surveys that an interrupted recovery stored in the local directories.
+    """Add the surveys (summaries of brokers' data) that an interrupted recovery saved locally.
 
     The other surviving brokers may be running by now, so they cannot be surveyed again.
     """
@@ -111,7 +111,10 @@ def _with_interrupted(surveys: list[Survey], survivors: list[Survivor]) -> list[
 
 
 def _export(surveys: list[Survey], path: str, output: Output) -> None:
-    """Write the surveys to a new file, readable only by its owner as it has password hashes."""
+    """Write the surveys (summaries of brokers' data) to a new file.
+
+    Only the owner may read the file, because it contains password hashes.
+    """
     try:
         with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
             file.write(encode_surveys(surveys))

@@ -61,7 +61,7 @@ def rehearse(repository: Repository, folder: Path, bytes_max: int, volumes_max: 
     """Restore the latest restore point into a scratch broker; return the restore point's time.
 
     The folder is emptied first. At most ``bytes_max`` of the records in the newest ``volumes_max``
-    volumes are restored.
+    backup volumes are restored.
 
     Raises:
         BrokerError, ClientError, OSError: The restore failed, or disk space is insufficient.

@@ -161,8 +161,8 @@ async def _plan(
 ) -> tuple[Plan, dict[str, str]]:
     """Return the plan of the restore, and the new names of the chosen topics.
 
-    Unless ``inexact`` is set, an inexact restore point is replaced by an exact one shortly before
-    it.
+    A restore point is inexact if it may lack records or contain only part of a transaction. Unless
+    ``inexact`` is set, a slightly earlier exact restore point is used instead, if one exists.
 
     Raises:
         BackupError: There is no such restore point, or no such topic.

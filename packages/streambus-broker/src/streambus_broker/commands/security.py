@@ -38,7 +38,8 @@ _DRAFT = ".streambus-init-draft"
 _OWN_PROFILE = ".own-profile"
 """A file in the staging folder with a copy of the client certificate that `init` issued.
 
-It identifies the client profile that `init` wrote. The CA cannot: other profiles may share it.
+The copy identifies the client profile that `init` wrote. Comparing CA certificates would not be
+enough, because other profiles may use the same CA.
 """
 
 app = typer.Typer(no_args_is_help=True, help="Manage TLS certificates.")

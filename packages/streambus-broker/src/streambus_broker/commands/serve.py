@@ -144,7 +144,7 @@ async def _serve(config: BrokerConfig, log_stream: TextIO) -> bool:
 
 
 def _count_items(broker: Broker) -> int:
-    """The number of things for which a broker needs memory."""
+    """Count the partitions, groups, offsets and connections, to estimate the expected heap size."""
     node = broker.node
     offsets = broker.coordinators.entry_count()
     return node.state.partition_count + len(node.server.connections) + offsets

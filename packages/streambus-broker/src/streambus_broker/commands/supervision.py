@@ -19,7 +19,8 @@ def notify(state: str) -> None:
     Args:
         state: ``READY=1`` or ``STOPPING=1``.
 
-    Source: sd_notify(3). An address that begins with ``@`` is abstract.
+    Source: sd_notify(3). An address that begins with ``@`` names a socket in Linux's abstract
+    namespace.
     """
     address = os.environ.get("NOTIFY_SOCKET")
     if not address:
@@ -47,9 +48,9 @@ def reexec() -> None:
 def stop_on_signals(loop: asyncio.AbstractEventLoop, stop: asyncio.Event) -> None:
     """Shut down gracefully on SIGTERM or SIGINT, and immediately on a second signal.
 
-    SIGHUP stops a broker whose terminal is closed. Elsewhere it means "reload your configuration
-    and reopen your logs" (logrotate, ``systemctl reload``); the broker supports neither, and
-    ignores the signal.
+    SIGHUP stops a broker whose terminal is closed. For a process without a terminal, SIGHUP
+    conventionally means "reload your configuration and reopen your logs" (logrotate,
+    ``systemctl reload``); the broker supports neither, and ignores the signal.
     """
 
     def stopped(number: int) -> None:

@@ -3,8 +3,8 @@
 Start with `streambus_broker.config.table` (what a setting is), then `broker` and `topics` (the two
 tables), then `loader` (file, environment and flags, in increasing order of precedence).
 
-Why not pydantic-settings: importing it takes about 0.45 s on the reference machine. The whole
-start, from exec to the first acknowledged record, may take 0.5 s. The tables here are plain
+Why not pydantic-settings: importing it takes about 0.45 s on the reference machine. The budget for
+the whole startup, from exec to the first acknowledged record, is 0.5 s. The tables here are plain
 dataclasses whose fields carry range, unit and help; they load in a millisecond.
 """
 

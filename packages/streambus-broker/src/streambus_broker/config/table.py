@@ -4,8 +4,8 @@ Rules:
 
 - A settings class is a frozen dataclass; every field is made by `setting`.
 - `check_settings` runs in ``__post_init__``, so every instance is valid.
-- Text from a file, the environment or a flag becomes a typed value by `parse_setting`, and only
-  there. Sizes and durations are read by ``streambus_client.inputs.quantities``.
+- Only `parse_setting` converts text from a file, the environment or a flag to a typed value. Sizes
+  and durations are read by ``streambus_client.inputs.quantities``.
 - A wrong value gives a `SettingError` that names key, value, source and remedy.
 """
 

@@ -1,7 +1,8 @@
 """The demo's cluster: several broker processes; the broker with most leaderships is killed.
 
-It has the interface of `ServerProcess`. After a kill, `start` does not restart the broker at once:
-the demo shows that the others continue alone. The killed one comes back at the end.
+`ClusterProcesses` has the interface of `ServerProcess`. After a kill, `start` does not restart the
+broker at once: the demo shows that the remaining brokers keep serving. The killed broker is
+restarted at the end.
 """
 
 from __future__ import annotations
@@ -175,9 +176,9 @@ class ClusterProcesses:
 def local_addresses(count: int) -> list[str]:
     """Return local addresses with free ports.
 
-    Their ports lie below the ephemeral port range (Linux: 32768 and
-    up). So no outgoing connection takes a port before its broker has started, or while it restarts.
-    For a minute, no other call on this machine gives the same ports.
+    The ports are below the ephemeral port range (Linux: 32768 and up). So no outgoing connection
+    takes a port before its broker has started, or while it restarts. The ports are reserved for a
+    minute, so other calls on this machine do not return them.
     """
     choice = random.SystemRandom()
     with contextlib.ExitStack() as stack:

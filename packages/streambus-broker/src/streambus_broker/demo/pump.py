@@ -1,8 +1,8 @@
 """Send every line once, although the broker dies in the middle.
 
 The producer is idempotent, as it is by default. It retries each batch until it is acknowledged, and
-the brokers use sequence numbers to prevent duplicates and reordering. So this code only waits when
-a broker dies. The second process verifies the result.
+the brokers use sequence numbers to prevent duplicates and reordering. This module therefore needs
+no retry logic of its own. The demo's consumer process verifies the result.
 """
 
 from __future__ import annotations

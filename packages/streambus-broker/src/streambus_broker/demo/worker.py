@@ -2,8 +2,8 @@
 
     python -m streambus_broker.demo.worker ADDRESS TOPIC RESULTS
 
-A result says which offsets of a partition it covers, and how many lines and bytes they have. It is
-committed together with the offsets, in one transaction.
+Each result record gives an offset range of a partition, and the number of lines and bytes in that
+range. The result and the consumer's offsets are committed in one transaction.
 """
 
 from __future__ import annotations

@@ -35,7 +35,7 @@ class Counts(NamedTuple):
 
     Attributes:
         lines: Lines that were counted.
-        size_bytes: Their bytes.
+        size_bytes: The total size of the counted lines.
         twice: Lines that were counted more than once.
     """
 

@@ -1,7 +1,7 @@
 """The HTTP port: starlette on uvicorn, on the broker's own event loop.
 
-Each part of it is a mount (`streambus_broker.http.view`): a function that makes its routes over a
-narrow view of the broker. The schema registry's paths are served before the router.
+Each group of endpoints is added by a mount, a function that creates routes from a read-only view of
+the broker (`streambus_broker.http.view`). The schema registry's paths bypass starlette's router.
 """
 
 from __future__ import annotations

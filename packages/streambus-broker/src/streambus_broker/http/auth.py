@@ -98,7 +98,7 @@ class AuthMiddleware:
         await app(scope, receive, send_while_known)
 
     async def _identify(self, header: bytes | None) -> Principal | None:
-        """Identify the caller by certificate or login; audit each new name."""
+        """Identify the caller by certificate or header; audit a login if the identity changed."""
         caller = self._caller() or (await self._read(header) if header else None)
         if self._audit is not None and caller not in (None, self._noted):
             self._noted = caller
@@ -108,8 +108,8 @@ class AuthMiddleware:
     async def _read(self, header: bytes) -> Principal | None:
         """Authenticate the user in an ``Authorization`` header.
 
-        A page has many requests, and verifying a password is slow on purpose. So a verified
-        password stays valid for its connection, until any user or password changes.
+        Loading a page sends many requests, and verifying a password is slow on purpose. So a
+        verified password stays valid for its connection, until any user or password changes.
         """
         users = self._state.users
         if self._known is not None and self._known[0] == header and self._known[1] is users:

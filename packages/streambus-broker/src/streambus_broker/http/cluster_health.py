@@ -41,11 +41,11 @@ async def cluster_health(
     may_describe: Callable[[str], bool] = lambda _: True,
     topics: Collection[str] | None = None,
 ) -> ClusterHealth:
-    """Ask all other brokers at the same time, and assess the cluster.
+    """Request the status of all other brokers concurrently, and assess the cluster's health.
 
     Args:
         broker: This broker.
-        may_describe: Whether findings may name a topic.
+        may_describe: Returns whether the caller may see a given topic's name in the report.
         topics: The only topics to assess; None for all.
     """
     turn = Turn(broker.node.server, broker.node.steady_s)

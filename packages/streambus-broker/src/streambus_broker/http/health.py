@@ -3,8 +3,8 @@
 A probe returns 200, or 503 with reasons. ``/health`` returns the full report.
 
 A broker counts as started once its replicas are in sync, so that a rolling restart can proceed. It
-also counts as started after ten minutes of catching up. Otherwise Kubernetes would kill it, and the
-copy would start over.
+also counts as started after ten minutes of catching up. Otherwise Kubernetes would kill it, and
+copying the replicas would start over.
 """
 
 from __future__ import annotations

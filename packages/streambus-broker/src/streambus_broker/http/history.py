@@ -33,8 +33,8 @@ class Sample(NamedTuple):
 
     Attributes:
         at_ms: The end of the sampling interval.
-        in_bytes_per_s: Batches that producers sent.
-        out_bytes_per_s: Batches that consumers got.
+        in_bytes_per_s: Bytes of record batches received from producers, per second.
+        out_bytes_per_s: Bytes of record batches sent to consumers, per second.
         slow_ms: The 99th percentile of produce and fetch handling time.
         lag: Unprocessed records of the groups that this broker coordinates.
     """
@@ -71,10 +71,10 @@ class History:
 
     Args:
         broker: The broker that is watched.
-        jobs: Takes a sample every `STEP_S`.
+        jobs: The job runner on which sampling is scheduled, every `STEP_S` seconds.
 
     Attributes:
-        samples: The oldest first.
+        samples: The recorded samples, oldest first.
     """
 
     def __init__(self, broker: Sources, jobs: Jobs) -> None:
@@ -129,7 +129,7 @@ def percentile_ms(counts: Sequence[int], share: float) -> float:
     """Estimate a latency percentile from power-of-two buckets of nanoseconds.
 
     Returns:
-        The time in ms, 0 if nothing was counted; within its power of two it is interpolated.
+        The latency in milliseconds, interpolated within its bucket; 0 if all buckets are empty.
     """
     wanted = sum(counts) * share
     for bits, count in enumerate(counts):

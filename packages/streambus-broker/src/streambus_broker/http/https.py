@@ -29,11 +29,11 @@ class HttpsPort(TlsPort):
     """The HTTP port with TLS.
 
     Args:
-        server: The data port, with which the handshakes are shared.
+        server: The data port's server, whose TLS handshake handling this port shares.
         listener: The bound socket, which is closed with the port.
         credentials: The certificates; each new client gets the current ones.
         make: Creates the protocol for a new connection.
-        timeout_s: For the whole TLS handshake.
+        timeout_s: The time limit for the whole TLS handshake.
     """
 
     def __init__(
@@ -50,7 +50,7 @@ class HttpsPort(TlsPort):
         self._make = make
 
     def admits(self, arrival: Arrival) -> bool:
-        """See `TlsPort`."""
+        """Admit every connection, cancelling the oldest TLS handshake if too many are pending."""
         del arrival
         if len(self.greeting) >= HANDSHAKES_MAX:
             oldest = next(iter(self.greeting))
@@ -59,15 +59,15 @@ class HttpsPort(TlsPort):
         return True
 
     def failed(self, address: str, problem: str) -> None:
-        """See `TlsPort`."""
+        """Report a failed TLS handshake to the data port's server."""
         self._server.tls_failed(address, problem)
 
     def context(self) -> ssl.SSLContext:
-        """See `TlsPort`."""
+        """Return the current TLS context for HTTPS connections."""
         return self._credentials.http
 
     def protocol(self, arrival: Arrival) -> asyncio.BaseProtocol:
-        """See `TlsPort`."""
+        """Create the HTTP protocol for a new connection."""
         del arrival
         return self._make()
 

@@ -116,13 +116,13 @@ class LocalConnection(Connection):
         self.ready = True
 
     def pause_for(self, pause_ms: int) -> None:
-        """Do nothing: `ask` does the waiting."""
+        """Do nothing: for local requests, `ask` applies the throttle delay."""
 
     def hold_requests(self) -> None:
         """Do nothing: local requests do not block each other."""
 
     def release_requests(self) -> None:
-        """See `hold_requests`."""
+        """Do nothing: local requests are never put on hold."""
 
     async def ask(self, request: tuple[Any, ...], response: type[_ResponseT]) -> _ResponseT:
         """Serve a request through the pipeline.
@@ -180,7 +180,8 @@ class LocalConnection(Connection):
         """Begin a request.
 
         Raises:
-            RefusedError: The caller's quota allows no records now. A page would look empty.
+            RefusedError: The caller's read quota is exhausted. Without this error, the console
+                would show a misleading empty page.
         """
         call = _LocalCall(self, request)
         call.meter = self._pipeline.meter_of(self)

@@ -1,8 +1,9 @@
 """HTTP/1.1 by uvicorn's fast parser (httptools), with the limits that it lacks.
 
-With uvicorn's other parser, h11, the parsing is a seventh of a new schema's registration. But with
-httptools, uvicorn buffers headers and pipelined requests without a limit (Kludex/uvicorn#1684).
-It also drops the body of a request with ``Upgrade: h2c``, as Java sends it (#2722).
+With uvicorn's other parser, h11, HTTP parsing takes a seventh of the time needed to register a new
+schema. But with httptools, uvicorn buffers headers and pipelined requests without a limit
+(Kludex/uvicorn#1684). It also drops the body of a request with ``Upgrade: h2c``, as Java sends it
+(#2722).
 
 Rules:
 
@@ -68,7 +69,10 @@ class BoundedProtocol(HttpToolsProtocol):
         return cycle is None or cycle.response_complete
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]  # as uvicorn's
-        """Replace uvicorn's flow control, and its parser, which ignores data after a close."""
+        """Install custom flow control and a new parser.
+
+        The parser that uvicorn creates ignores data after a ``Connection: close`` request.
+        """
         super().connection_made(transport)
         self.flow = _Flow(transport)
         self.parser = HttpRequestParser(self)
@@ -223,7 +227,7 @@ def _to_blank_line(seam: bytes, data: bytearray, bytes_max: int) -> int:
 
 
 def _respond_as_1_0(cycle: RequestResponseCycle) -> None:
-    """Respond without chunks or ``100 Continue``: HTTP/1.0, which nginx sends, has neither."""
+    """Disable chunked encoding and ``100 Continue`` for an HTTP/1.0 client, such as nginx."""
     cycle.waiting_for_100_continue = False
     send, cycle.chunked_encoding = cycle.send, False
 

@@ -2,9 +2,9 @@
 
 uvicorn returns 503 to all clients while too many connections are open, and does not close
 connections that never sent a request. A few idle clients would make an orchestrator believe that
-the broker is dead. So would clients that never send the rest of a request, or never read a
-response. If no connection is idle, the oldest of these stalled connections is closed. If all
-connections are active, a new one may only request health probes.
+the broker is dead. Stalled clients, which never finish a request or never read a response, would
+have the same effect. If no connection is idle, the oldest of these stalled connections is closed.
+If all connections are active, a new connection may only request health probes.
 """
 
 from __future__ import annotations

@@ -38,9 +38,9 @@ class BrokerView(Protocol):
     """A read-only view of a running broker.
 
     Attributes:
-        node: Its partitions, and the metadata.
+        node: The broker's partition replicas and its copy of the cluster metadata.
         quorum: The metadata quorum.
-        control: The broker's role as controller.
+        control: Performs the controller's duties while this broker is the controller.
         pipeline: The request pipeline, used by `http.local_connection`.
         handlers: Request handlers with counters.
         coordinators: The group coordinators.

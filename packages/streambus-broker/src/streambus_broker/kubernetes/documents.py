@@ -1,4 +1,4 @@
-"""The Kubernetes resources of a cluster. Each entry that is not obvious says why it is there."""
+"""The definitions of the Kubernetes resources that make up a cluster."""
 
 from __future__ import annotations
 

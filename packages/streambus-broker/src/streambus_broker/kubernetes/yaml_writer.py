@@ -1,7 +1,8 @@
-"""Writes documents as YAML: with the chosen values in them, or as templates that Helm fills in.
+"""Writes Kubernetes resources as plain YAML manifests or as Helm templates.
 
-A document is made of maps, lists and scalars, and of a few parts that depend on the chosen values.
-`NAME` and `NAMESPACE` may stand within any text. Scalars are written as JSON, which is YAML, too.
+A document is made of maps, lists and scalars, and of placeholders for chart values. The
+placeholders `NAME` and `NAMESPACE` may appear inside any string. Scalars are written as JSON, which
+is YAML, too.
 """
 
 from __future__ import annotations

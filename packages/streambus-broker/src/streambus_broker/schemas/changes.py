@@ -1,7 +1,8 @@
 """Computes a `ChangeSchemas` command from the current schemas and a request. Pure.
 
-A soft deletion hides a version. A permanent deletion needs a hidden version that no schema refers
-to. Even then the id stays taken: the same schema gets it back, and old records are readable again.
+A soft deletion hides a version. A version can be deleted permanently only if it is soft-deleted and
+no schema references it. Its schema id stays reserved. Registering the same schema again restores
+that id, which makes old records readable again.
 """
 
 from __future__ import annotations
@@ -155,8 +156,9 @@ def _id_of(schemas: Schemas, sent: Sent, digest: bytes) -> int | None:
     """Find an existing id to reuse for a schema.
 
     The id belongs to an equal schema that references the same subjects, or that was hard-deleted.
-    The subjects are compared separately because the digest does not cover them. They matter because
-    readers fetch them, and need permissions on them.
+    The digest does not cover the names of referenced subjects, so they are compared separately.
+    These names matter because consumers fetch references by subject, and need permission to read
+    each subject.
 
     Cost: a scan of all schemas, if an equal schema with references exists.
     """
@@ -288,7 +290,7 @@ def set_mode(schemas: Schemas, subject: str | None, mode: str, *, force: bool) -
         force: Allow imports even if schemas exist already.
 
     Raises:
-        SchemaError: There is no such mode, or importing might mix ids up.
+        SchemaError: There is no such mode, or imported ids might conflict with existing schemas.
     """
     if mode and mode not in MODES:
         raise SchemaError(42204, f"Invalid mode {mode!r:.60}. Valid values are {', '.join(MODES)}")

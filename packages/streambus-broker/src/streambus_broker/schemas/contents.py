@@ -1,7 +1,7 @@
 """Parses schemas from requests, resolves their references, and looks them up. Pure.
 
-Equal schemas have equal digests, however they are written. A digest covers the normal form, the ids
-of the schemas that it uses, and the fields that are kept for clients.
+Equal schemas have equal digests, however they are written. A digest covers the schema's canonical
+form, the ids of the schemas that it references, and its ``metadata`` and ``ruleSet`` fields.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class Sent(NamedTuple):
         text: The schema.
         references: The referenced schemas; a version may be `LATEST`.
         more: The ``metadata`` and ``ruleSet`` fields, encoded as in `SchemaRecord.more`.
-        schema_id: The id that an import gives it; 0 for none.
+        schema_id: The explicit schema id of an import request; 0 if none is given.
         version: The version to register; 0 for the next one.
         omitted: Which of ``metadata`` and ``ruleSet`` were absent or null. A new version inherits
             those fields from the latest version.
@@ -93,7 +93,7 @@ def encode_kept(fields: Mapping[str, Any]) -> str:
     """Encode the metadata and rule set among ``fields`` as `SchemaRecord.more`.
 
     Raises:
-        SchemaError: They are too large.
+        SchemaError: The encoded fields exceed the size limit.
     """
     kept = {key: fields[key] for key in _KEPT if fields.get(key)}
     more = json.dumps(kept, sort_keys=True) if kept else ""

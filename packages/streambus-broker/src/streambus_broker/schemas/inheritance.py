@@ -1,8 +1,9 @@
 """Inheritance of metadata and rules from a subject's latest version. Pure.
 
-As in Confluent's registry, ``metadata`` and ``ruleSet`` are inherited separately, each if the
-request omits it. An empty object removes one. An import inherits nothing. An inherited
-``confluent:version`` property is set to the number of the new version.
+As in Confluent's registry, ``metadata`` and ``ruleSet`` are inherited independently. A field is
+inherited if the request omits it, and removed if the request sets it to an empty object. An import
+inherits nothing. An inherited ``confluent:version`` property is set to the number of the new
+version.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ def inherit(schemas: Schemas, subject: str, sent: Sent, number: int = 0) -> Sent
         number: The version number that the schema will have; 0 for the subject's next version.
 
     Raises:
-        SchemaError: Its own and the inherited fields together are too large.
+        SchemaError: The request's fields and the inherited fields together exceed the size limit.
     """
     record = schemas.subjects.get(subject)
     alive = record.live_versions if record else ()
@@ -50,7 +51,7 @@ def stored_forms(schemas: Schemas, subject: str, sent: Sent) -> list[Sent]:
     Cost: one encoding for each version, if ``confluent:version`` is inherited.
 
     Raises:
-        SchemaError: As `inherit`.
+        SchemaError: The request's fields and the inherited fields together exceed the size limit.
     """
     completed = inherit(schemas, subject, sent)
     if completed == sent:

@@ -250,7 +250,7 @@ class Registry:
                 schema id, and decoding reveals that schema's fields.
 
         Returns:
-            One for each payload; None if it names no schema that the caller may read.
+            One result per payload; None if the payload has no schema id that the caller may read.
         """
         found: list[Decoded | None] = [None] * len(payloads)
         chosen: dict[int, tuple[int, bytes]] = {}
@@ -296,7 +296,7 @@ class Registry:
                 It is called again if another change came first.
 
         Raises:
-            SchemaError: As ``decide`` does, or the metadata cannot change now.
+            SchemaError: ``decide`` rejected the change, or the metadata cannot be changed now.
         """
         decide = _once_a_revision(decide)
         if decide(self.schemas)[0] is not None:
@@ -417,7 +417,7 @@ class Registry:
 
 
 def _once_a_revision(decide: Decide[_T]) -> Decide[_T]:
-    """Cache a decision until the registry's revision changes."""
+    """Wrap ``decide`` so that its result is cached until the registry's revision changes."""
     kept: dict[tuple[Schemas, int], tuple[ChangeSchemas | None, _T]] = {}
 
     def once(schemas: Schemas) -> tuple[ChangeSchemas | None, _T]:

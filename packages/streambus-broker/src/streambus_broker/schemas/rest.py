@@ -1,8 +1,8 @@
 """The calls of Confluent's REST API, without HTTP: method and path in, status and JSON out.
 
 Source: docs.confluent.io, "Schema Registry API Reference", and what clients of Python, Go and Java
-send. Unknown fields of a schema are ignored, as in Confluent's registry; those of a configuration
-are refused.
+send. Unknown fields of a schema are ignored, as in Confluent's registry; unknown fields in a
+``/config`` request are rejected.
 """
 
 from __future__ import annotations
@@ -457,10 +457,11 @@ _decode_json = json.JSONDecoder(parse_float=_finite, parse_constant=_finite).dec
 def _check_config(body: dict[str, Any]) -> None:
     """Reject a ``/config`` request that sets a field which this registry does not support.
 
-    False and empty values set nothing. Clients echo ``compatibilityLevel`` from a response.
+    Fields with false or empty values are ignored. ``compatibilityLevel`` is also allowed, because
+    clients copy it from a response into their next request.
 
     Raises:
-        SchemaError: It sets such a field.
+        SchemaError: The request sets an unsupported field.
     """
     known = ("compatibility", "compatibilityLevel")
     if refused := sorted(key for key, value in body.items() if value and key not in known):

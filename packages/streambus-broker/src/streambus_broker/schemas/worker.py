@@ -1,10 +1,12 @@
 """The subprocess that parses schemas.
 
-A parser of untrusted text may crash, exhaust memory or never finish. In a subprocess, that fails
-only one request. The broker ends the process, and starts another one.
+A parser of untrusted text may crash, exhaust memory or never finish. Running the parser in a
+subprocess limits such a failure to one request: the broker kills the subprocess and starts a new
+one.
 
-Each message is a length in 4 bytes and msgpack: ``[task, ...]`` comes in by standard input, and
-``[0, answer]``, ``[1, why the schema is refused]`` or ``[2, what is missing]`` goes out.
+Each message is a 4-byte length followed by a msgpack body. A request, ``[task, ...]``, is read from
+stdin. The response is ``[0, answer]``, ``[1, why the schema is refused]`` or
+``[2, the missing library]``.
 """
 
 from __future__ import annotations
@@ -68,7 +70,8 @@ def _run_task(task: Callable[..., Any], arguments: Sequence[Any]) -> list[Any]:
 def _limit() -> None:
     """Limit memory use, and disable core dumps.
 
-    Each import of a Protobuf schema is an open file, so allow as many as the system does.
+    Also raise the open file limit, because compiling a Protobuf schema needs one file descriptor
+    per import.
     """
     import resource  # Unix only, and the broker imports this module
 

@@ -39,7 +39,7 @@ class WorkerClient:
 
         Args:
             kinds: The formats of the schemas that the task concerns.
-            task: Its name.
+            task: The name of the task to run.
             arguments: The task's arguments.
 
         Raises:

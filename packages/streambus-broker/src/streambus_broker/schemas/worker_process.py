@@ -1,7 +1,7 @@
-"""One worker process (`worker`) and the socket to it, as the broker sees them.
+"""The broker's handle on a schema parser subprocess (`worker`) and its socket.
 
-The process has a deadline at all times: for its response while it works, and for the next request
-while it is idle. The broker kills it at the deadline.
+A busy process has a response timeout, and an idle process has an idle timeout. The broker kills the
+process when either timeout expires.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ LOAD_S = 60.0
 """The timeout for loading libraries, which happens once per process and is slow under load."""
 IDLE_S = 300.0
 _CHECK_S = 1.0
-"""How often the deadline is checked: a timer for each request would cost more."""
+"""The interval between checks of the worker's deadline; cheaper than a timer per request."""
 _START = """\
 import sys
 sys.path[:] = sys.argv[2:]
@@ -91,7 +91,7 @@ class WorkerProcess(asyncio.Protocol):
         self._give(None)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Keep the socket."""
+        """Store the transport that is connected to the worker."""
         self._transport = cast("asyncio.Transport", transport)
 
     def data_received(self, data: bytes) -> None:

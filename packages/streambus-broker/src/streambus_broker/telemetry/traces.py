@@ -41,7 +41,7 @@ class Traces:
     """Opens a span around each request.
 
     Args:
-        node_id: Number of this broker; part of the resource.
+        node_id: This broker's id, exported as an OpenTelemetry resource attribute.
         processor: Where spans go; None for OTLP over HTTP in batches.
     """
 
@@ -59,7 +59,7 @@ class Traces:
 
     @contextlib.contextmanager
     def request(self, context: TraceContext | None, api: int) -> Iterator[None]:
-        """Open the span of one request; an error that leaves the block is recorded in it."""
+        """Open the span of one request; the span records any exception raised in the block."""
         parent = None
         if context is not None:
             remote = SpanContext(

@@ -17,9 +17,9 @@ any point. Code on asyncio or anyio runs on it unchanged. Time advances only whe
 do, so an hour of faults takes seconds. The same seed gives the same run, if ``cluster.random`` is
 the only source of randomness.
 
-Below it, `Simulation` owns one seeded source of randomness, a `SimulatedLoop`, a `SimulatedNetwork`
-behind ``create_server`` and ``create_connection``, and the `SimulatedProcess`es. The simulated file
-system belongs to ``streambus_storage.testing``.
+At a lower level, `Simulation` owns one seeded source of randomness, a `SimulatedLoop`, a
+`SimulatedNetwork` behind ``create_server`` and ``create_connection``, and the `SimulatedProcess`es.
+The simulated file system belongs to ``streambus_storage.testing``.
 """
 
 from streambus_broker.testing.bucket import SimulatedBucket

@@ -54,7 +54,7 @@ class SimulatedBucket:
         return self.objects[name]
 
     async def names(self, folder: str, after: str = "") -> list[str]:
-        """See `streambus_broker.environment.ObjectStore`."""
+        """List the objects in a folder in order, starting after the name ``after``."""
         await self._serve(folder)
         return sorted(
             name for name in self.objects if name.startswith(f"{folder}/") and name > after

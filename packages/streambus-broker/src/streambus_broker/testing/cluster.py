@@ -131,7 +131,7 @@ class SimulatedCluster:
 
         Args:
             name: The process name in the trace.
-            host: Its machine's address; processes of one machine share it.
+            host: The host's address in the simulated network; several processes may share a host.
         """
         return self.simulation.process(name, host)
 

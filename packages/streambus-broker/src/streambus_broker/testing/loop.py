@@ -2,16 +2,17 @@
 
 Rules:
 
-- The loop never waits: if nothing is ready, the clock moves to the next timer. No timer and nothing
-  ready is a deadlock, reported as one.
-- Every callback carries the process that scheduled it (by context). After that process was killed
-  the callback does nothing: that is how a killed process vanishes between two instructions. While
-  the process is paused its callbacks are queued, and run when it resumes.
+- The loop never waits: if nothing is ready, the clock moves to the next timer. If there is no timer
+  either, the loop reports a deadlock.
+- Every callback belongs to the simulated process that scheduled it, tracked by a context variable.
+  The callbacks of a killed process are dropped, so the process stops abruptly. While the process is
+  paused its callbacks are queued, and run when it resumes.
 - There is no executor and no socket: ``run_in_executor`` runs inline, connections come from the
   simulated network.
 
-Simulated seeds are run by the ten thousand, so the kernel is small. It has a heap of tuples and one
-list, no selector, and handles without their own loop.
+Tests run tens of thousands of simulations, so the loop is kept minimal for speed. It has a timer
+heap and a list of ready callbacks, but no selector. Callback handles store no reference to the
+loop.
 """
 
 from __future__ import annotations
@@ -342,7 +343,7 @@ class SimulatedLoop(base_events.BaseEventLoop):
         super().close()
 
     def _run_once(self) -> None:
-        """Run iterations until the loop is stopped, avoiding the cost of one call for each.
+        """Run event loop iterations until the loop stops; this saves one call per iteration.
 
         An iteration runs all ready callbacks. If none is ready, it first advances the clock to the
         next timers. Callbacks that become ready meanwhile run in the next iteration.

@@ -55,7 +55,7 @@ class Machine:
         simulation: The simulation that the machine belongs to.
         node_id: The node id of its broker.
         bucket: The store for all backups, regardless of their URL; None creates one.
-        subnet: The first three numbers of its address.
+        subnet: The first three octets of the machine's IP address.
 
     Attributes:
         bucket: The backup store.

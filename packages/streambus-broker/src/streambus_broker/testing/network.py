@@ -1,16 +1,16 @@
-"""An in-memory network: transports with latency, cuts, partitions and silent hosts.
+"""An in-memory network with latency, connection resets, partitions and unresponsive hosts.
 
 Rules:
 
 - A connection is two one-way pipes. Bytes keep their order, arrive after a random latency, and may
-  be split or coalesced, as TCP does. Connections overtake one another.
+  be split or coalesced, as TCP does. There is no ordering between different connections.
 - A connection may stall, break after any byte, or fall silent permanently without telling either
   end.
-- A blocked direction (a partition) holds bytes back, as retransmission does; after it heals they
-  arrive. ``cut`` resets connections at once.
-- A killed process's connections are reset. After a power loss the peer hears nothing until it
-  writes to the host after its restart, or times out. A paused process's host continues taking bytes
-  and connections for it.
+- Bytes sent across a network partition are delivered once the partition heals, as with TCP
+  retransmission. ``cut`` resets connections at once.
+- A killed process's connections are reset. A power loss sends no reset: the peer notices only when
+  it times out or writes to the restarted host. While a process is paused, its host still accepts
+  data and connections.
 """
 
 from __future__ import annotations
@@ -43,7 +43,8 @@ class Faults:
         latency_min_s: Shortest one-way time.
         latency_max_s: Longest one-way time.
         split_probability: How often a write arrives in two pieces.
-        reset_probability: How often a write breaks its connection; a part of it may still arrive.
+        reset_probability: The probability that a write resets its connection; some of the written
+            bytes may still arrive.
         stall_probability: How often a write, and all later data, is delayed.
         stall_s_max: The maximum duration of a stall.
         silence_probability: The probability that a connection dies silently at a write.

@@ -180,8 +180,9 @@ class Simulation:
     def _forget_killed_tasks(self) -> None:
         """Release the tasks of killed processes, which anyio's per-task state would keep alive.
 
-        Otherwise the tasks would keep the whole simulation in memory. They are unwound here,
-        because the garbage collector could do so at any time, on another simulation's event loop.
+        Otherwise the tasks would keep the whole simulation in memory. Their coroutines are closed
+        here, because the garbage collector might otherwise close them later, on another
+        simulation's event loop.
         """
         for task in {*self.buried, *asyncio.all_tasks(self.loop)}:
             anyio_on_asyncio._task_states.pop(task, None)

@@ -1,8 +1,8 @@
 """The changes that the console can make, once ``console_writes`` allows it.
 
 An action has a dry run first (`Action.act` with ``sure`` false): it describes its effect and
-changes nothing. Every request passes the pipeline in the caller's name, so that permissions and the
-audit log apply here as on the data port.
+changes nothing. Every request goes through the request pipeline with the caller's identity, so that
+permissions and the audit log apply here as on the data port.
 """
 
 from __future__ import annotations
@@ -83,13 +83,14 @@ class Outcome(NamedTuple):
 
 
 class Action(NamedTuple):
-    """One kind of change.
+    """An operation that the console offers, such as creating a topic.
 
     Attributes:
         title: The action's name on the page.
         fields: The form's fields, beside the ``name`` of the action's target.
         act: Performs the action if ``sure``, and otherwise describes its effect.
-        is_final: Whether the action is irreversible; the user must then type the name.
+        is_final: Whether the action is irreversible; the user must then confirm by typing the
+            target's name.
     """
 
     title: str

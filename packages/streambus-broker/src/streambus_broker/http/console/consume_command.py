@@ -24,11 +24,11 @@ def consume_command(
 
     Args:
         topic: The topic's name.
-        extents: Its partitions.
+        extents: The readable offset range of each partition.
         node: The parsed query.
-        count: The records of one page.
-        now_ms: The time; the command takes no ``--until`` in the future.
-        decode: Whether the records name schemas.
+        count: The number of records per page.
+        now_ms: The current time; ``--until`` is omitted if it would be in the future.
+        decode: Whether to add ``--decode``, for records that carry schema ids.
     """
     bounds = bounds_of(node)
     words = ["streambus consume", shell_word(topic)]

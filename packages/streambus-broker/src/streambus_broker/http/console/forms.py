@@ -35,7 +35,7 @@ _FORM_BYTES_MAX = 2 * 1024 * 1024
 
 
 async def change(console: Console, request: Request, headers: Mapping[str, str]) -> Response:
-    """Serve the form of a change, its preview, and the change."""
+    """Handle a console action: show its form, preview its effect, or apply it."""
     visit = console.visit(request)
     secret = request.cookies.get(COOKIE) or f"{console.broker.node.random.getrandbits(192):048x}"
     given = dict(request.query_params)

@@ -24,14 +24,14 @@ _HELD_UP_MAX = 8
 
 
 class HeldUp(NamedTuple):
-    """A record that the group has not finished.
+    """A record that the consumer group has not finished processing.
 
     Attributes:
         place: Its topic and partition, as ``orders[2]``.
         offset: Its offset.
         age_ms: Time since its timestamp; None if it cannot be read.
         value: The beginning of its value; None if it cannot be read.
-        link: The query of its page.
+        link: The URL query string of the record's page.
     """
 
     place: str
@@ -79,7 +79,7 @@ def _open_transactions(group: Group) -> str:
 
 
 def verdict(group: Group) -> str:
-    """Say in one sentence why a group is behind, or that it is not."""
+    """Summarize in one sentence whether a consumer group is lagging, and why."""
     waiting = counted(group.lag, "record waits", "records wait")
     if group.stalled:
         member = max(group.stalled, key=lambda each: each.busy_ms)

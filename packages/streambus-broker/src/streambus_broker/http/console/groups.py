@@ -51,11 +51,14 @@ The normal commit delay is shorter than this.
 RESTART_MS = 600_000
 """How long an empty group is assumed to be restarting; Kubernetes backs off up to 5 minutes."""
 _SKIPPED_MAX = 8
-"""The most fetches spent skipping markers and aborted records to find the first waiting record."""
+"""The maximum number of fetches used to find a partition's first unprocessed record.
+
+Several fetches may be needed to skip transaction markers and aborted records.
+"""
 _AGES_MAX = 64
-"""The most partitions whose first waiting record is read for one page."""
+"""The maximum number of partitions per page for which the lag in time is measured."""
 _NO_RECORD = (-1, -1)
-"""A placeholder for the first waiting record if only markers and aborted records are left."""
+"""The offset and time used if only transaction markers and aborted records remain unread."""
 
 
 class Progress(NamedTuple):
@@ -67,12 +70,12 @@ class Progress(NamedTuple):
         lag: The number of unprocessed records; None if unknown.
         lag_ms: The age of the first unprocessed record; 0 for none, None if unknown.
         holder: The assigned member; None if unassigned.
-        first: The offset of the first waiting record; None if it was not read.
-        still_ms: How long that record has waited without any commit in its partition; 0 while its
-            member works off the backlog of another partition.
-        unused_ms: How long the group has been without members; None if it has some, or if the topic
-            is a copy and the group reads the original.
-        held_count: The part of the lag that an open transaction holds back.
+        first: The offset of the first unprocessed record; None if the console did not fetch it.
+        still_ms: How long the first unprocessed record has waited with no commit in this partition;
+            0 while the assigned member is processing another partition's backlog.
+        unused_ms: How long the group has been empty. None if the group has members, or if the topic
+            is a mirror and the group consumes the source topic.
+        held_count: The part of the lag that cannot be read until an open transaction ends.
     """
 
     known: GroupPartition
@@ -89,8 +92,9 @@ class Progress(NamedTuple):
     def is_stalled(self) -> bool:
         """Whether the partition has lag, and its member hangs or has stopped committing.
 
-        A program that fails at a record and restarts is a member only now and then. So a stall
-        lasts for `RESTART_MS` after the last member has left.
+        A consumer that repeatedly crashes on a record keeps leaving and rejoining the group. The
+        partition is therefore still reported as stalled for `RESTART_MS` after the last member has
+        left.
         """
         if not self.lag:
             return False
@@ -102,7 +106,7 @@ class Progress(NamedTuple):
 
     @property
     def is_uncommitted(self) -> bool:
-        """Whether its lag is unknown because its member has never committed here."""
+        """Whether the lag is unknown because the partition is assigned but has no commit."""
         return self.lag is None and self.end is not None
 
     @property
@@ -129,7 +133,7 @@ class Group(NamedTuple):
 
     @property
     def shown_lag(self) -> int | None:
-        """The lag; None instead of 0 while a partition's lag is unknown."""
+        """The lag to display; None if the known lag is 0 but some partition's lag is unknown."""
         return self.lag or (None if any(each.lag is None for each in self.partitions) else 0)
 
     @property
@@ -157,7 +161,7 @@ class Group(NamedTuple):
 
     @property
     def slow(self) -> tuple[GroupMember, ...]:
-        """Members that have been at one record for some seconds, while records wait."""
+        """Members that have spent at least `SLOW_MS` on one record while the group has lag."""
         if not self.lag or self.is_stalled:
             return ()
         return tuple(each for each in self.known.members if each.busy_ms >= SLOW_MS)
@@ -178,13 +182,13 @@ class Group(NamedTuple):
 async def described(
     visit: PageRequest, name: str | None = None
 ) -> tuple[list[GroupDescription], list[str]]:
-    """Ask the coordinators for one group, or for all that the caller may see.
+    """Describe the named group, or all groups that the caller may see, through the coordinators.
 
     Returns:
-        The groups, and why some coordinators could not be asked.
+        The groups, and error messages for the coordinators that could not be queried.
 
     Raises:
-        RefusedError: The caller may not see the group, or there is none.
+        RefusedError: The caller may not see the group, or the group does not exist.
     """
     node = visit.broker.node
     shards = node.state.topics.get(COORDINATION_TOPIC)
@@ -227,7 +231,7 @@ class Listing(NamedTuple):
         groups: The first `ROWS_MAX` matching groups.
         total: The number of all matching groups.
         stalled: The first `ROWS_MAX` stalled groups, matching or not.
-        problems: Why some coordinators could not be asked.
+        problems: Error messages for the coordinators that could not be queried.
     """
 
     groups: list[Group]
@@ -237,7 +241,7 @@ class Listing(NamedTuple):
 
 
 async def listed(visit: PageRequest, *, topic: str | None = None, find: str = "") -> Listing:
-    """List the groups of one topic or of all, whose lower-case names contain ``find``."""
+    """List the groups whose lowercase names contain ``find``, optionally for one topic only."""
     known, problems = await described(visit)
     groups = await with_progress(visit, known, topic)
     groups = await visit.turn.run(ordered(groups, lambda each: -each.lag))
@@ -299,7 +303,11 @@ async def with_progress(
 
 
 def _marker_queries(known: GroupPartition, extent: Extent) -> tuple[MarkerQuery, MarkerQuery]:
-    """Count a group's remaining offsets, and those held back by an open transaction."""
+    """Build two queries that count the transaction markers in a partition.
+
+    The first covers the offsets that the group has not consumed. The second covers the offsets that
+    an open transaction blocks.
+    """
     end = extent.stop + extent.held_count
     ahead = MarkerQuery(known.topic, known.partition, known.offset, end, known.finished)
     return ahead, MarkerQuery(known.topic, known.partition, extent.stop, end, ())
@@ -360,7 +368,7 @@ def _progress(
 async def _with_ages(
     visit: PageRequest, groups: list[Group], ends: dict[tuple[str, int], Extent]
 ) -> list[Group]:
-    """Read the first waiting record of the partitions that are furthest behind."""
+    """Add the age of the first unprocessed record to the partitions with the largest lag."""
     firsts: dict[tuple[str, int, int], tuple[int, int] | None] = {}
 
     turn = visit.turn
@@ -418,8 +426,9 @@ def _goes_on(known: GroupPartition, now_ms: int) -> bool:
 def _without_false_stalls(group: Group, now_ms: int) -> Group:
     """Clear the stalls of members that are busy with another partition's backlog.
 
-    A topic's page reads no other topics. So any commit in one of those counts as such work. If a
-    topic is hidden from the caller, any member may be at work there.
+    A topic's page does not measure the lag of other topics, so a member that recently committed in
+    another topic is assumed to be busy. If one of the group's topics is hidden from the caller, all
+    members are assumed to be busy.
     """
     ages = {(each.known.topic, each.known.partition): each.lag_ms for each in group.partitions}
     slow = {
@@ -438,7 +447,7 @@ def _without_false_stalls(group: Group, now_ms: int) -> Group:
 
 
 def _place(each: Progress) -> tuple[str, int, int]:
-    """The group's position, as a cache key that groups at the same record share."""
+    """Return the group's position in a partition, as the cache key for the record there."""
     return (each.known.topic, each.known.partition, each.known.offset)
 
 

@@ -80,13 +80,15 @@ def idle_s(worked_s: float, streams: int) -> float:
 
 
 class _PartialRead(NamedTuple):
-    """New records of a partition whose reading was interrupted by a failure or the budget.
+    """The progress of a backward scan of a partition's new records.
+
+    It is saved for the next poll if the scan fails or reaches its byte or time limit.
 
     Attributes:
-        stop: The offset after the last of them.
-        below: The reading continues below this offset.
+        stop: The exclusive end offset of the range to scan.
+        below: The scan resumes below this offset.
         records: The matches so far, the newest first.
-        looks: The number of polls that exhausted their budget.
+        looks: The number of polls that reached their byte or time limit in this range.
     """
 
     stop: int
@@ -100,12 +102,12 @@ class _Tail:
 
     Args:
         node: The parsed query.
-        after: The positions behind the page's records; empty or `_UNNAMED` to begin with the next
-            records.
+        after: The encoded per-partition offsets at which the stream starts; empty or `_UNNAMED` to
+            start at the current end of each partition.
 
     Attributes:
         seen: Partition → the offset below which everything was sent or passed over.
-        trouble: Tells the reader which records are missing; empty if none are.
+        trouble: A warning to the user about missing records; empty if none are missing.
     """
 
     def __init__(self, node: Node, after: str) -> None:
@@ -158,7 +160,10 @@ class _Tail:
         return records
 
     def _settle(self, updates: Mapping[int, tuple[int, int]], found: Found) -> list[Subject]:
-        """Advance the partitions that were read to the end; buffer the others' records."""
+        """Return the records of fully scanned partitions, and advance those partitions' offsets.
+
+        Records of partly scanned partitions are buffered until a later poll.
+        """
         ready: list[list[Subject]] = []
         of_partition: dict[int, list[Subject]] = {}
         for each in found.records:

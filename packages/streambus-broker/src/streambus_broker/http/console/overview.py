@@ -43,8 +43,9 @@ class TopicRow(NamedTuple):
         name: Its name.
         partitions: The number of partitions.
         replicas: The number of replicas of each partition.
-        offsets: Offsets between the first and the last, if every partition is held here.
-        size_bytes: The size of their records in bytes.
+        offsets: The total number of retained offsets; None unless this broker has a replica of
+            every partition.
+        size_bytes: The total size of the partitions; None whenever ``offsets`` is None.
         is_troubled: Whether a partition needs attention.
     """
 

@@ -39,11 +39,11 @@ class PageRequest:
         request: The request.
         caller: The authenticated caller; None if the broker does not authenticate.
         connection: Sends local requests on behalf of the caller.
-        reader: Reads partitions, wherever they are.
-        now_ms: The time.
+        reader: Reads local and remote partitions.
+        now_ms: The current time, in milliseconds since 1970.
         began_s: When the request came, by the loop's clock.
         searching: The semaphore that a search must hold.
-        turn: The time slice for building the page.
+        turn: Limits how long building the page may run before yielding to the event loop.
     """
 
     def __init__(self, broker: BrokerView, request: Request, searching: Semaphore) -> None:

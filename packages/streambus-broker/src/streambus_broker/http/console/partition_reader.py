@@ -64,7 +64,7 @@ class Extent(NamedTuple):
         size_bytes: Bytes of batches; None if that is not known.
         newest_ms: The largest timestamp; None if that is not known.
         problem: Why the range is unknown; otherwise empty.
-        held_count: Offsets from ``stop`` on, which an open transaction holds back.
+        held_count: The number of offsets from ``stop`` on that an open transaction blocks.
     """
 
     partition: int
@@ -138,11 +138,11 @@ class Reader:
     async def request_as_caller(
         self, broker_id: int, request: tuple[object, ...], response: type[_ResponseT]
     ) -> _ResponseT:
-        """Ask another broker, with the caller's permissions and on the caller's quota.
+        """Send a request to another broker, applying the caller's permissions and quota.
 
         Raises:
             RefusedError: The caller may not do this.
-            PeerError: As for `ask`.
+            PeerError: The broker is unreachable, or rejected the request.
         """
         return await self._connection.delegate(
             request, partial(self.ask, broker_id, request, response)
@@ -254,10 +254,10 @@ class Reader:
     async def offsets_at(
         self, topic: TopicRecord, extents: Sequence[Extent], at_ms: int
     ) -> dict[int, int]:
-        """Find the first offset of each partition whose record is not older than a time.
+        """Find each partition's first offset with a timestamp at or after ``at_ms``.
 
-        Without such a record, the result is the end offset. A leader that does not respond is left
-        out.
+        Without such a record, the result is the end offset. Partitions whose leader does not
+        respond are omitted.
 
         Raises:
             RefusedError: The caller may not see the topic.
@@ -298,7 +298,7 @@ class Reader:
     async def dated(self, topic: str, extents: Sequence[Extent]) -> list[Extent]:
         """Add the newest timestamps of remote partitions, if they are cheap to fetch.
 
-        Readers then need not read each of a thousand partitions for the newest record.
+        With these timestamps, a search can find the newest records without reading every partition.
 
         Raises:
             RefusedError: The caller may not read the topic.
@@ -336,7 +336,7 @@ class Reader:
     async def fetch(
         self, topic: str, extent: Extent, offset: int, bytes_max: int
     ) -> FetchedPartition:
-        """Read committed batches from an offset on: at least one, if there is one.
+        """Fetch committed batches from ``offset``; return at least one batch if any exists.
 
         Raises:
             RefusedError: The caller may not read the topic, or the partition cannot be read now.

@@ -2,8 +2,9 @@
 
     UNTIL_MS.BYTES.TOOK_MS.PARTITION-OFFSET.PARTITION-OFFSET ...
 
-All numbers have base 36. A listed partition continues below its offset. All others begin with
-records that are not newer than ``until_ms``: newer records arrived after the first page.
+All numbers are in base 36. Records are listed newest first, so a partition named in the cursor
+resumes below the given offset. Other partitions skip records newer than ``until_ms``, because those
+arrived after the first page was shown.
 """
 
 from __future__ import annotations
@@ -24,11 +25,11 @@ class Positions(NamedTuple):
     """The positions at which a list of records continues.
 
     Attributes:
-        until_ms: The later of two times: when the list began, and its first record's. None before a
-            record was listed.
+        until_ms: The time of the first page's request, or the timestamp of that page's first record
+            if that is later. None until a record has been listed.
         searched_bytes: The bytes read for earlier pages.
         took_ms: The time spent on earlier pages.
-        offsets: Partition → the offset below which it continues.
+        offsets: For each partition, the offset below which the listing resumes.
     """
 
     until_ms: int | None = None
@@ -38,7 +39,7 @@ class Positions(NamedTuple):
 
 
 def write_positions(positions: Positions) -> str:
-    """Write positions for a link; a time before 1970 is written as none."""
+    """Encode a pagination cursor for a URL; a negative ``until_ms`` is encoded like None."""
     until_ms = 0 if positions.until_ms is None else max(0, positions.until_ms + 1)
     head = (until_ms, positions.searched_bytes, positions.took_ms)
     parts = [_written(each) for each in head]
@@ -47,7 +48,7 @@ def write_positions(positions: Positions) -> str:
 
 
 def read_positions(text: str) -> Positions:
-    """Parse the positions in a link; invalid text means the beginning."""
+    """Decode a pagination cursor from a URL; an invalid cursor selects the first page."""
     try:
         until_ms, searched, took, *rest = text[:LENGTH_MAX].split(".")
         offsets: dict[int, int] = {}
@@ -61,7 +62,7 @@ def read_positions(text: str) -> Positions:
 
 
 def _read(text: str) -> int:
-    """Read a number as `_written` writes it.
+    """Parse a base-36 number of a pagination cursor.
 
     Raises:
         ValueError: It has a sign, or more digits than 64 bits need.

@@ -45,7 +45,7 @@ class Subject:
         value: Its value.
         headers: Name, value, name, value ...
         decoded: The value as JSON text, if a schema decodes it.
-        decoded_key: The key as JSON text, likewise.
+        decoded_key: The key as JSON text, if a schema decodes it.
     """
 
     __slots__ = (
@@ -105,10 +105,10 @@ class Bounds(NamedTuple):
 
     Attributes:
         offset_min: The first offset.
-        offset_stop: After the last offset; None for no bound.
+        offset_stop: The exclusive end offset; None for no bound.
         partitions: The partitions to read; None for all.
-        since_ms: Not before this time.
-        until_ms: Before this time.
+        since_ms: The inclusive lower bound on timestamps.
+        until_ms: The exclusive upper bound on timestamps.
     """
 
     offset_min: int = 0

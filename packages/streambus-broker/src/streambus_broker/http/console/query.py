@@ -128,7 +128,7 @@ def parse(line: str, now_ms: int) -> Node:
 
     Args:
         line: The query's text; empty finds everything.
-        now_ms: The time, for spans and times of today.
+        now_ms: The current time, used to resolve times such as ``-5m`` and ``14:00``.
 
     Raises:
         QueryError: The query is invalid.

@@ -96,7 +96,7 @@ class Shown(NamedTuple):
     Attributes:
         form: The display format.
         markup: The rendered HTML.
-        forms: The forms that make sense for it.
+        forms: The display formats that apply to this data.
         shown_bytes: The number of bytes shown; None for all.
     """
 
@@ -111,7 +111,7 @@ def show(data: bytes, wanted: Form | None = None, text: str | None = None) -> Sh
 
     Args:
         data: The bytes.
-        wanted: The form; None for the most informative one.
+        wanted: The display format; None to choose the most informative format.
         text: The bytes as their schema decodes them, in JSON.
     """
     read = as_text(data) if text is None else text

@@ -1,11 +1,11 @@
 """Finds records of a topic, the newest first, within a budget of bytes and time.
 
-Partitions are read backwards in pieces. The next piece comes from the partition whose next record
-may be the newest. So a page of fifty records reads a few pieces, however large the topic is. A
-search that runs out of its budget knows where to resume.
+Partitions are read backwards in chunks. The next chunk comes from the partition whose next record
+may be the newest. So a page of fifty records reads a few chunks, however large the topic is. A
+search that runs out of its budget returns the position at which to resume.
 
-Cost: the broker's clients come first. A search yields to the event loop every few milliseconds, and
-sleeps as long as it has worked.
+Cost: to avoid slowing the broker's clients, a search yields to the event loop every few
+milliseconds, and sleeps as long as it has worked.
 """
 
 from __future__ import annotations
@@ -59,8 +59,8 @@ class Budget:
     """The limits of one search.
 
     Args:
-        bytes_max: Bytes of batches to be read.
-        time_max_s: Time that it may take.
+        bytes_max: The maximum number of bytes of record batches to read.
+        time_max_s: The maximum duration of the search, in seconds.
 
     Attributes:
         read_bytes: Bytes of the batches decoded so far, after decompression.
@@ -116,8 +116,9 @@ class _Search(NamedTuple):
 
     Attributes:
         fits: Tests a record.
-        slowly: Tests a record, with pauses between conditions; None if these are few.
-        needles: Texts that a batch has to hold.
+        slowly: Tests a record, yielding to the event loop between conditions; None if the query has
+            few conditions.
+        needles: Substrings that a batch must contain to have any matching record.
         looks_inside: Whether the query has any condition.
     """
 
@@ -169,11 +170,11 @@ class _ReverseCursor:
         return (-newest_ms, self.extent.partition)
 
     async def advance(self, reader: Reader, topic: str, search: _Search, budget: Budget) -> None:
-        """Find the next matching record, reading at most one piece.
+        """Find the next matching record, fetching at most one chunk of the log.
 
         Raises:
             RefusedError: The partition cannot be read.
-            ProtocolError: A batch of it is damaged.
+            ProtocolError: A record batch is corrupt.
         """
         self.is_touched = True
         if not await self._scan_loaded(search, budget) and self.below > self._low:
@@ -200,7 +201,7 @@ class _ReverseCursor:
         return False
 
     async def _load(self, reader: Reader, topic: str, search: _Search, budget: Budget) -> None:
-        """Load the piece of the log before the records that were already tested."""
+        """Fetch the chunk of the log that precedes the records already tested."""
         high = self.below
         while True:
             low = max(self._low, high - self._step)
@@ -252,7 +253,7 @@ async def find(
     Args:
         reader: Reads the partitions.
         topic: The topic's name.
-        extents: Its partitions.
+        extents: The readable offset range of each partition.
         node: The parsed query.
         count: The maximum number of records.
         budget: The limits of this search.
@@ -377,7 +378,7 @@ async def _open_last(batches: Sequence[memoryview], budget: Budget) -> tuple[lis
 
 
 def _size_of(columns: Columns) -> int:
-    """Count the bytes of a Kafka client's batch, whose header does not state them."""
+    """Estimate the uncompressed size of a Kafka-format batch, whose header lacks that size."""
     headers = chain.from_iterable(filter(None, columns.flat_headers or ()))
     parts = chain(columns.values, columns.keys or (), headers)
     return len(columns.values) + sum(map(len, filter(None, parts)))

@@ -115,8 +115,9 @@ class _Kafka:
     def collect(self) -> Iterator[Metric | None]:
         """Collect the metrics that this broker is responsible for, under kafka_exporter's names.
 
-        Dashboards add series up, so only one broker reports each. A leader reports its partitions.
-        The controller reports the counts, and the partitions without a leader.
+        Dashboards sum series across brokers, so each series is reported by only one broker. A
+        leader reports its partitions. The controller reports the counts, and the partitions without
+        a leader.
         """
         node, is_controller = self._broker.node, self._broker.quorum.is_controller
         if is_controller:

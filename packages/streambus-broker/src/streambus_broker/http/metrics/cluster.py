@@ -173,7 +173,7 @@ def partition_metrics(broker: BrokerView) -> Iterator[Metric | None]:
 
 
 def _copies(broker: BrokerView) -> list[tuple[PartitionReplicas, ReplicaProgress]]:
-    """The replicas that copy from this broker; none while its log cannot be read."""
+    """List the replica copies that this broker is sending; empty if its log is unreadable."""
     try:
         return list(copies(broker.node))
     except StorageError:

@@ -1,4 +1,4 @@
-"""Metrics of links: each broker reports the copied partitions that it leads."""
+"""Metrics of cluster links: each broker reports the mirrored partitions that it leads."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _HELP = {
 
 
 def link_metrics(broker: BrokerView) -> Iterator[Metric]:
-    """One series for each link."""
+    """Yield the cluster link metrics, with one series per link."""
     families = {
         key: GaugeMetricFamily(f"streambus_link_{key}", text, labels=["link"])
         for key, text in _HELP.items()

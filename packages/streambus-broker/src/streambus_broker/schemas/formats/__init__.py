@@ -51,8 +51,8 @@ class Format(Protocol):
     def objection(self, parsed: Any) -> str:
         """Return why a schema that parses must not be registered; empty if it is acceptable.
 
-        Older registries accepted such schemas, and stored records refer to them. So they may be
-        imported.
+        Older registries accepted such schemas, and stored records refer to them. Import mode
+        therefore still accepts these schemas.
         """
 
     def normal(self, parsed: Any) -> bytes:

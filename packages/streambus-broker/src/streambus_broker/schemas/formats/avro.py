@@ -1,6 +1,7 @@
 """Avro: parsed and compared by Apache's Python library, which is more lenient than Java's.
 
-So `objection` checks names and defaults here: a schema that Java refuses would stop its readers.
+`objection` adds stricter checks of names and defaults, because a schema that the Java library
+rejects would break Java consumers.
 """
 
 from __future__ import annotations

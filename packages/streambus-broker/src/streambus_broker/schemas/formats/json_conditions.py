@@ -1,7 +1,8 @@
 """JSON Schema keywords that apply a schema under a condition, such as ``not`` and ``if``. Pure.
 
 A writer satisfies a reader's condition only if it has the same keyword, with a schema that is at
-least as strict. A writer that satisfies the condition by other keywords counts as different.
+least as strict. A writer's schema that satisfies the condition only through other keywords is
+reported as incompatible.
 """
 
 from __future__ import annotations

@@ -313,7 +313,7 @@ def searcher(pattern: str) -> Callable[[str], object] | None:
     r"""Compile a pattern; None if it is invalid.
 
     Java and JavaScript allow more than Python does, such as ``\p{L}``, ``(?<name>…)`` and
-    ``[\w-.]``. The validator's library knows the first two.
+    ``[\w-.]``. The JSON Schema validation library supports the first two of these constructs.
     """
     escaped = _DASH_BESIDE_CLASS.sub(r"\\-", pattern)
     for each in (pattern, escaped):

@@ -1,7 +1,8 @@
 """Protobuf: schemas are compiled by Google's own compiler (`protoc`).
 
-Python's serializer sends descriptors in base64 instead of text, and Java's and Go's want text. So a
-descriptor is kept as the text that compiles to it (`protobuf_text`).
+Python's serializer sends descriptors in base64 instead of text, and the Java and Go clients require
+text. A descriptor is therefore converted to equivalent ``.proto`` source text for storage
+(`protobuf_text`).
 """
 
 from __future__ import annotations

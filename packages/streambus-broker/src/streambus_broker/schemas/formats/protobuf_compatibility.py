@@ -5,7 +5,7 @@ writer's schema, so messages may be reordered. Types with the same wire encoding
 (protobuf.dev, "Updating A Message Type"). These changes are incompatible:
 
 - a type with another wire encoding, or a number, enum or flag that is repeated in only one schema;
-- a field that left a ``oneof``, or several that now share one;
+- a field moved out of a ``oneof``, or several fields moved into the same ``oneof``;
 - a required field that was added or removed;
 - a removed message, or a changed package, which renames all messages.
 """

@@ -1,6 +1,9 @@
-"""Google's Protobuf compiler, run in this process. It sees only the given files and Google's own.
+"""Runs Google's Protobuf compiler in this process.
 
-The files are anonymous: creating a folder on disk would take ten times as long as compiling.
+A schema can import only the supplied files and Google's standard ``.proto`` files.
+
+The compiler's inputs and outputs are anonymous files, because creating a folder on disk would take
+ten times as long as compiling.
 """
 
 from __future__ import annotations
