@@ -6,9 +6,10 @@ use snapshots, and are unaffected. An interrupted run is repeated, with the same
 Older records are removed before newer records, and tombstones last. So a deleted key never
 reappears.
 
-Records of aborted transactions are removed, and supersede nothing. Records of committed ones become
-plain records. Only then are the markers removed, together with tombstones. A replica with records
-of a transaction and without its marker would wait for the marker forever (KAFKA-14055).
+Records of aborted transactions are removed, and supersede nothing. Records of committed
+transactions become non-transactional records. Only then are the transaction markers removed,
+together with tombstones. A replica with records of a transaction and without its marker would wait
+for the marker forever (KAFKA-14055).
 """
 
 from __future__ import annotations
@@ -74,7 +75,7 @@ that work, and sends back its result.
 def clean(tree: LSMTree, log: PartitionLog) -> Run[None]:
     """Run the compaction that is due on a log.
 
-    The caller ends it (``close``) when the log is truncated, reset or no longer held.
+    The caller must close the generator if the log is truncated, reset or removed from this broker.
 
     Raises:
         StorageError: The tree cannot be read or written; the run can be retried.
@@ -206,7 +207,7 @@ def _write(tree: LSMTree, writes: WriteBatch) -> Run[None]:
 
 
 def _save(tree: LSMTree, log: PartitionLog) -> Run[None]:
-    """Store the compaction's progress. After a crash before this, the work is repeated."""
+    """Store the compaction's progress; unsaved work is repeated after a crash."""
     writes = WriteBatch()
     writes.put(compaction_key(log.partition_id), log.compaction.encode())
     yield from _write(tree, writes)

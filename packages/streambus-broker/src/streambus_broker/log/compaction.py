@@ -10,9 +10,10 @@ A mark specifies two things:
 - Below ``clean_to`` only the last record of each key stays.
 - Below ``forget_to`` deletions (tombstones: records without a value) are removed too.
 
-``forget_to`` was the ``clean_to`` of a mark that is ``delete_retention_ms`` old by now. Older
-records of these keys have been gone for that long. So a consumer that read one has had that much
-time to reach its deletion (KIP-534: retain tombstones after compaction).
+``forget_to`` is the ``clean_to`` of an earlier mark that is now at least ``delete_retention_ms``
+old. The records that those tombstones delete were removed that long ago. So a consumer that read
+such a record has had that much time to reach its tombstone (KIP-534: retain tombstones after
+compaction).
 
 Only the leader reads a clock. Running a mark twice, or restarting it after an interruption, gives
 the same log.
@@ -51,7 +52,7 @@ class Mark(NamedTuple):
         offset: The mark's offset in the log.
         clean_to: Below this offset only the last record of each key stays.
         forget_to: Below this offset tombstones are removed too.
-        history: ``(time_ms, clean_to)`` of marks up to this one, the oldest first.
+        history: ``(time_ms, clean_to)`` of earlier instructions and this instruction, oldest first.
     """
 
     offset: int
@@ -69,11 +70,11 @@ class Compaction(NamedTuple):
     Attributes:
         marks: The newest committed compaction instruction and all later ones, in log order.
         cleaned_to: The offset up to which each key has one record only.
-        forgetting_to: Below this offset, deletions may have been removed.
-        forgotten_to: Below this offset, all deletions have been removed.
-        deletions: How many deletions there are below ``cleaned_to``.
-        clean_position: Position of the first batch from ``cleaned_to`` on. Positions still count
-            the bytes that compaction has removed.
+        forgetting_to: Below this offset, tombstones may have been removed.
+        forgotten_to: Below this offset, all tombstones have been removed.
+        deletions: How many tombstones there are below ``cleaned_to``.
+        clean_position: Byte position of the first batch from ``cleaned_to`` on. Positions still
+            include the bytes that compaction has removed.
         clean_bytes: Bytes of the batches below ``cleaned_to``.
     """
 
@@ -206,7 +207,7 @@ class Copies:
 
     A follower whose log ends before a dropped tombstone may hold an older record of the key, and
     would keep it forever. It must discard its log and start over, unless it began copying after the
-    leader had removed such records. Each led partition has one instance.
+    leader had removed such records. The leader has one instance of this class per partition.
     """
 
     __slots__ = ("_clean_to",)
@@ -251,7 +252,7 @@ class Aged:
         Args:
             partition_id: The log's partition id.
             end: Its high watermark.
-            now_s: The steady time in seconds.
+            now_s: The monotonic time in seconds.
         """
         since_s, noted, old = self._ends.get(partition_id, (now_s, end, 0))
         if end < noted:  # the log was reset
@@ -286,16 +287,16 @@ def next_mark(
     now_ms: int,
     copied_to: int | None = None,
 ) -> Mark | None:
-    """Decide whether a leader orders a compaction now.
+    """Decide whether the leader should schedule a compaction now.
 
     Args:
         known: The log's compaction state.
-        last: The newest mark of the log.
+        last: The log's newest compaction instruction (mark).
         dirty_range: The log's dirty part.
         settings: The topic's settings.
         now_ms: The time.
         copied_to: The lowest log end of the followers that are catching up, if any.
-            Deletions from there on stay until those followers have them.
+            Tombstones from that offset on are kept until those followers have replicated them.
 
     Returns:
         The mark to append, without its offset; None if no compaction is due.

@@ -17,7 +17,11 @@ if TYPE_CHECKING:
 
 KEYS_MAX = 500_000
 KEY_BYTES_MAX = 32 * 1024 * 1024
-"""These two limits bound the offset map to about 70 MiB; most logs need much less."""
+"""The maximum total size of the keys in compaction's offset map.
+
+Together with the limit on the number of keys, this bounds the map to about 70 MiB. Most logs need
+much less.
+"""
 
 
 class LastOffsets:

@@ -34,7 +34,7 @@ class Wait:
 
 
 class WaitingSubscriber(Subscriber[Any]):
-    """A session, and its waiting fetch if it has one."""
+    """A fetch session, together with its delayed fetch request, if any."""
 
     __slots__ = ("wait",)
 

@@ -1,11 +1,13 @@
 """Group commit: notifies callers on the event loop when a shared sync makes their writes durable.
 
-A sync begins after the loop iteration, so it covers every request that was read in it. Further
-waiters gather during a sync. When it ends, the waiters that it covered are called in order, and one
-more sync is requested for the rest. So there is at most one request to the tree at a time.
+A sync begins at the end of an event loop iteration, so it covers every request received in that
+iteration. Further waiters gather during a sync. When it ends, the waiters that it covered are
+called in order, and one more sync is requested for the rest. So there is at most one request to the
+tree at a time.
 
-A busy iteration takes much longer than a sync, so `poll` completes a sync between two reads. It
-starts none: each sync takes the interpreter lock from the loop several times.
+A busy iteration takes much longer than a sync, so `poll` runs the callbacks of a finished sync
+between two socket reads. `poll` never starts a sync, because each sync takes the GIL from the event
+loop several times.
 """
 
 from __future__ import annotations
@@ -31,7 +33,7 @@ class DurabilityQueue:
     Args:
         tree: The tree whose writes are waited for.
         loop: The event loop that runs the callbacks.
-        on_round: Called after each round of calls; use it to flush their output.
+        on_round: Called after the callbacks of each sync have run; use it to flush their output.
     """
 
     def __init__(
@@ -59,7 +61,7 @@ class DurabilityQueue:
         return None if self._idle else self.syncs
 
     def recent_sync_s(self) -> float:
-        """How long the running sync or the last one took; 0 after a minute without any."""
+        """The duration of the current or most recent sync; 0 after a minute without a sync."""
         elapsed_s = self._loop.time() - self._requested_s
         if self._idle:
             return self._took_s if elapsed_s < _RECENT_S else 0.0

@@ -23,8 +23,8 @@ A batch's value is 16 bytes of running totals and the batch in wire format::
 Neither total ever decreases from one batch to the next. So size, retention and search by time are
 binary searches over a few batches, never a walk over the log.
 
-A start mark says where a log begins after its head was deleted; it matters most when nothing is
-left. Partition ids start at 1, so 0 is free for it.
+A start mark stores the log start offset after the oldest batches were deleted; it matters most when
+no batch is left. Partition ids start at 1, so the key prefix 0 is free for such state.
 """
 
 from __future__ import annotations

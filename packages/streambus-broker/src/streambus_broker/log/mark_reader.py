@@ -17,7 +17,10 @@ if TYPE_CHECKING:
 
 
 class MarkReader:
-    """Looks up marks, in memory after a `preload`. Reads raise `StorageError` as the tree does."""
+    """Reads the per-partition state entries (marks), such as log start offsets and leader epochs.
+
+    After `preload`, lookups are served from memory. A failed read raises `StorageError`.
+    """
 
     def __init__(self, tree: LSMTree) -> None:
         self._tree = tree
@@ -25,18 +28,18 @@ class MarkReader:
         self._sequence = -1  # of the tree, when the marks were read
 
     def preload(self) -> Iterable[bytes]:
-        """Read all marks, and return their keys."""
+        """Load all per-partition state entries into memory, and return their keys."""
         sequence = self._tree.last_sequence
         with self._tree.scan(partition_prefix(0), partition_prefix(1)) as found:
             self._marks, self._sequence = dict(found), sequence
         return self._marks.keys()
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the value of a mark, or None."""
+        """Return the value of a per-partition state entry, or None if it does not exist."""
         if self._sequence == self._tree.last_sequence:
             return self._marks.get(key)
         return self._tree.get(key)
 
     def release(self) -> None:
-        """Free the preloaded marks."""
+        """Free the state entries that `preload` cached."""
         self._marks, self._sequence = {}, -1

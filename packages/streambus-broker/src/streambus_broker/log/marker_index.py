@@ -2,8 +2,9 @@
 
 The log is divided into spans, each with its number of markers. Appends keep the index current, so
 nothing is read for a consumer near the end, or in a log without markers. Old spans are merged to
-bound the memory. A span is unknown if it precedes the broker's start, or if a query has cut through
-a merged span. The caller then reads its batch headers, and fills it in.
+bound the memory. A span's count is unknown if the span was written before the broker started, or if
+a query begins or ends inside a merged span. The caller then reads the span's batch headers, and
+stores the count with `fill`.
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ decrease while this broker leads the partition.
 Offsets may have gaps: a batch begins at or after the end of the previous batch.
 
 Retention and search by time use the running maximum of timestamps. A timestamp from the future must
-not block retention: it counts as the time at which its batch arrived.
+not block retention: it is replaced by the time at which its batch arrived.
 """
 
 from __future__ import annotations
@@ -52,12 +52,12 @@ class PartitionLog:
     Attributes:
         topic: Name of its topic.
         partition: Its number within the topic.
-        partition_id: Its number within the cluster, never reused; the key's first part.
+        partition_id: Its cluster-wide id, which is never reused. Storage keys begin with this id.
         leader_epoch: Epoch of the leader that writes it now.
         settings: The topic's current settings.
         log_start_offset: First offset that is kept.
-        deleted_to: Records before it were deleted on request. It may lie inside the first batch,
-            which is kept whole.
+        deleted_to: DeleteRecords has deleted the records before this offset. The offset may be
+            inside the first batch, which is kept whole.
         next_offset: Offset that the next record will have (Kafka's log end offset).
         high_watermark: First offset that consumers may not see yet.
         start_position: Position of the first batch that is kept, in bytes.
@@ -144,7 +144,7 @@ class PartitionLog:
         Args:
             header: The batch's header.
             batch: The batch.
-            base_offset: Its offset, if it has one; by default it begins at the log's end.
+            base_offset: A preassigned offset for the batch; by default the log end offset.
 
         Cost: one copy of the batch.
         """

@@ -4,8 +4,9 @@ The snapshot, or *mark* (`streambus_broker.log.keys`), holds the high watermark,
 and the transactions as they were at some offset. It is written periodically. The state beyond that
 offset is rebuilt from the batch headers. So an old or missing snapshot only slows recovery.
 
-Compaction removes batches, and with them the sequence numbers in their headers. The compaction mark
-after them in the log has those numbers. Pending compaction marks are in the log, too.
+Compaction removes batches, and with them the sequence numbers in their headers. The control batch
+that scheduled the compaction follows them in the log, and preserves those numbers. Pending
+compactions are also recovered from such control batches.
 """
 
 from __future__ import annotations
@@ -71,8 +72,8 @@ def load_mark(marks: MarkReader, log: PartitionLog) -> tuple[int, int] | None:
     """Load a log's producer snapshot.
 
     Returns:
-        The high watermark of that time, and the offset up to which the states are valid. None if
-        there is no snapshot; the states are then empty.
+        The high watermark when the snapshot was written, and the offset up to which the states are
+        valid. None if there is no snapshot; the states are then empty.
 
     Raises:
         ValueError: The snapshot cannot be decoded; the states are empty.

@@ -12,12 +12,12 @@ says whether it may be in the log:
   the producer never wrote here.
 - ``INVALID_PRODUCER_EPOCH``: the outcome is unknown; a newer epoch of this id has written since.
 
-Everything here follows from the headers of the batches in the log. So followers have it, too, and a
-new leader or a restarted broker needs only its own log.
+The producer state is derived entirely from the batch headers in the log. So followers have the same
+state, and a new leader or a restarted broker needs only its own log.
 
 Memory is bounded. A partition evicts its longest-idle producers when it exceeds its own limit, or
 when all partitions together exceed the broker's limit. An evicted producer continues with a new
-epoch. It has to give up only a batch that is in flight at that moment.
+epoch. Only a batch that is in flight during the eviction fails.
 
 Source: KIP-98, KIP-360.
 """
@@ -89,7 +89,7 @@ class IdleProducers:
         self._next_s = now_s + self._interval_s
 
     def due(self, now_s: float) -> int:
-        """Return how many idle checks expire a producer, or 0 if no check is due yet.
+        """Return after how many checks without a write a producer expires; 0 if no check is due.
 
         The result is the argument for `ProducerStates.expire`.
         """
@@ -129,7 +129,8 @@ class ProducerStates:
     """The producer state of one partition.
 
     Args:
-        limits: Shared by all partitions of a broker; without it, this partition has its own.
+        limits: Shared by all partitions of a broker; if omitted, this partition gets its own
+            limits.
 
     Attributes:
         kept: The ids of open transactions, which are never evicted.

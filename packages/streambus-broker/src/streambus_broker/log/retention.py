@@ -1,9 +1,9 @@
 """Decides which part of a log is past its topic's retention. Pure.
 
 Retention uses the running maximum of timestamps. So a batch with an old timestamp is not deleted
-from the middle of the log. A batch with a timestamp in the future keeps the batches after it, not
-those before it. A clock that jumps forward by more than the allowed step deletes nothing: see
-`RetentionClock`.
+from the middle of the log. A batch with a timestamp in the future delays the deletion of later
+batches, but not of earlier batches. A clock that jumps forward by more than the allowed step
+deletes nothing: see `RetentionClock`.
 """
 
 from __future__ import annotations
@@ -36,8 +36,8 @@ class Expiry(NamedTuple):
 def expired(log: PartitionLog, now_ms: int | None) -> Expiry | None:
     """Find the part of ``log`` that has expired at ``now_ms``; None if there is none.
 
-    If ``now_ms`` is None, only retention by size applies. An imported log follows only the
-    deletions of its source.
+    If ``now_ms`` is None, only retention by size applies. A log that is being imported never
+    expires: it deletes only the records that its source has deleted.
     """
     settings = log.settings
     if settings.importing:
@@ -57,12 +57,14 @@ def expired(log: PartitionLog, now_ms: int | None) -> Expiry | None:
 class RetentionClock:
     """The clock for retention, protected against jumps of the wall clock.
 
-    It follows the wall clock while that keeps step with the monotonic clock. After a jump forward
-    it continues by the monotonic clock. After a jump back it follows the wall clock until that is
+    This clock follows the wall clock as long as the wall clock and the monotonic clock advance
+    together. If the wall clock jumps forward, this clock ignores the jump and advances with the
+    monotonic clock. If the wall clock jumps back, this clock follows it until the wall clock is
     corrected, because an earlier time deletes nothing early.
 
-    The reading at the start is provisional until a majority of brokers confirms it, or confirms a
-    corrected wall clock instead. Otherwise a later jump to the same wrong time would be trusted.
+    The wall-clock reading at startup is provisional until a majority of brokers confirms it, or
+    confirms a corrected wall clock instead. Otherwise a later jump to the same wrong time would be
+    trusted.
 
     Args:
         wall_ms: The wall clock's reading, which cannot be verified at the start.

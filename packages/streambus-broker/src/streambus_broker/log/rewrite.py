@@ -1,9 +1,9 @@
 """The changes that a topic's settings require in a batch before it is appended.
 
-Usually nothing: a batch is stored as it was sent. ``message_timestamp_type = append_time`` writes
-the broker's clock into the header; ``compression`` other than ``producer`` decodes a batch that
-came with another codec, and recompresses it. A compacted topic accepts only records with a key, so
-its batches are decoded too. Other batches are never decoded.
+Usually a batch is stored as it was sent. ``message_timestamp_type = append_time`` writes the
+broker's clock into the header; ``compression`` other than ``producer`` decodes a batch that came
+with another codec, and recompresses it. A compacted topic accepts only records with a key, so its
+batches are decoded too. Other batches are never decoded.
 """
 
 from __future__ import annotations
@@ -43,9 +43,9 @@ class MissingKeyError(ProtocolError):
 def rewrite_for(settings: TopicSettings) -> Callable[[bytes, BatchHeader, int], bytes] | None:
     """Choose the rewriting that a topic needs: ``rewrite(batch, header, now_ms)``, or None.
 
-    It raises `MissingKeyError` if a compacted topic would get a record without a key. A topic that
-    validates schemas also gets a function, which changes nothing but keeps its batches off the fast
-    paths.
+    The returned function raises `MissingKeyError` if a compacted topic would get a record without a
+    key. A topic that validates schemas also gets a function, which changes nothing but keeps its
+    batches off the fast paths.
     """
     append_time = settings.message_timestamp_type == "append_time"
     codec = None if settings.compression == "producer" else Codec.parse(settings.compression)

@@ -72,7 +72,7 @@ class StoredBatch(NamedTuple):
 
 
 PARTITION_IDS_END = 1 << 63
-"""Keys from this id on hold state that other components derive from their logs."""
+"""The upper bound of partition ids; key prefixes from here on store state derived from logs."""
 _STEPS_MAX = 8
 """The number of one partition's batches that a scan iterates over before seeking past the rest.
 
@@ -142,8 +142,9 @@ class LogStore:
     def partition_ids(self, known: Container[int] = ()) -> list[int]:
         """The sorted ids of all partitions with stored batches, assigned here or not.
 
-        Cost: a few keys per partition, and a seek if it has more. Ids in ``known`` are left out,
-        and consecutive ones are skipped without a read.
+        Cost: a few keys per partition, plus a seek for a partition with many batches. Ids in
+        ``known`` are omitted from the result, and runs of consecutive known ids are skipped without
+        a read.
         """
         found: list[int] = []
         position: int | None = 1
@@ -229,10 +230,12 @@ class LogStore:
 
         Args:
             log: The log.
-            offset: From the log's start to below its high watermark.
-            bytes_max: Stop before a batch that would exceed it.
+            offset: The first offset to read; at least the log start offset, and below the high
+                watermark.
+            bytes_max: Stop before a batch that would exceed this total size.
             at_least_one: Return the first batch whatever its size.
-            stop_offset: Read up to here instead; followers read on to the log's end.
+            stop_offset: Read up to this offset instead of the high watermark. Followers read up to
+                the log end offset.
 
         Raises:
             StorageError: The tree cannot be read.
@@ -318,7 +321,7 @@ class LogStore:
 
         Args:
             log: The log.
-            stable_offset: Records from here on may still be undone.
+            stable_offset: The last stable offset; later records may still be aborted or truncated.
             now_ms: The time; records newer than `min_compaction_lag_ms` are excluded.
 
         Raises:
@@ -419,7 +422,7 @@ class LogStore:
             self.delete_before(log, min(offset, kept.base_offset), kept.position)
 
     def headers(self, log: PartitionLog, start: int, stop: int) -> Iterator[BatchHeader]:
-        """Return the headers of the batches between two offsets, readable or not.
+        """Return the headers of the batches between two offsets, even above the high watermark.
 
         The first header is from the batch that holds ``start``, if there is such a batch.
 

@@ -72,8 +72,9 @@ class TailCache:
         Args:
             partition_id: The partition.
             offset: The first offset wanted.
-            stop_offset: Batches that end after it are not returned, not even the first.
-            bytes_max: Stop before a batch that would exceed it, except for the first.
+            stop_offset: Batches that end after this offset are not returned, not even the first.
+            bytes_max: Stop before a batch that would exceed this total size. The first batch is
+                exempt.
 
         Returns:
             The batches as stored, each prefixed with its position and running maximum timestamp;

@@ -4,7 +4,7 @@ Rules:
     1. The state is derived from batch headers, so every replica has it and can rebuild it after a
        restart.
     2. A transaction is open from its first batch to its *marker*, a control batch that the leader
-       appends for the coordinator. The marker counts once it is committed itself.
+       appends for the coordinator. The marker takes effect once the high watermark has passed it.
     3. Readers of committed records get the records below the *stable offset*: the first offset of
        any transaction that has not ended. Aborted records are omitted.
 
@@ -50,7 +50,8 @@ class PartitionTransactions:
     """The open and the aborted transactions of one partition.
 
     Attributes:
-        open: Open transactions with their first offsets, the lowest first. Always the same object.
+        open: Open transactions with their first offsets, the lowest first. This dictionary is
+            updated in place, never replaced.
         matters: Whether read-committed fetches need filtering.
     """
 
@@ -159,7 +160,7 @@ def encode_marker(
         epoch: The producer epoch; 0 except for Kafka clients.
         timestamp_ms: The log's largest timestamp so far, so that the marker does not delay
             retention.
-        commit: Its outcome.
+        commit: True to commit the transaction, False to abort it.
         reused: Whether other transactions may follow under the same id.
     """
     outcome = _COMMITTED * commit | _REUSED * reused

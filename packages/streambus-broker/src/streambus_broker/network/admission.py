@@ -40,9 +40,10 @@ class Admission:
 
     Attributes:
         connections_max: The limit on all connections.
-        per_address_max: Limit from one address; also how many may come in one burst.
+        per_address_max: The limit on open connections from one address; also the largest burst of
+            new connections from that address.
         new_per_s_max: New connections per second from one address, in the long run.
-        open_count: Connections that have not left, except those in reserved slots.
+        open_count: The number of open connections, except those in reserved slots.
         peers: The address at which each other broker was last reached, by node id.
     """
 

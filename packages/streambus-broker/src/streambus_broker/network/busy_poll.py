@@ -3,16 +3,16 @@
 A client that sends one record at a time sends its next request within tens of microseconds of a
 response. If the loop sleeps by then, waking it and its core takes longer than the request itself.
 On two virtual cores, a busy poll cut a round trip from 75 µs to 43. It also used less CPU time,
-because sleeping and waking cost the kernel as much. Hypervisors do the same under the name of halt
-polling.
+because sleeping and waking cost the kernel as much as polling does. Hypervisors call this technique
+halt polling.
 
 Rules:
 
 - Bounded: the loop stays awake for `busy_poll_us` after the last request, by default 50.
 - Disabled if the process has only one core: a busy poll would keep the client from sending.
-- After a busy poll without a request, the next `BACKOFF_REQUESTS` requests get none. So an
-  occasional request costs a thirtieth of a busy poll.
-- Everything else on the loop, and every other thread, continues in between.
+- If a busy poll finds no request, polling is skipped after the next `BACKOFF_REQUESTS` requests. So
+  when requests are infrequent, only about one in thirty is followed by a poll.
+- Other event loop callbacks and other threads keep running during a busy poll.
 """
 
 from __future__ import annotations

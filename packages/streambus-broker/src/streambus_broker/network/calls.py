@@ -31,7 +31,10 @@ _REST_S = 0.001
 TURN_S = 0.005
 """A long-running handler yields to other requests after this time."""
 PAUSE_MS_MAX = 1_000
-"""The longest pause in reading from a throttled client; its group session must not expire."""
+"""The longest pause in reading from a throttled client.
+
+The pause must be short enough that the client's consumer group session does not expire.
+"""
 
 
 class HasTurnQueue(Protocol):
@@ -46,8 +49,8 @@ class Turn:
     Such requests queue for their next slices, so each loop iteration serves at most one of them.
 
     Args:
-        server: Holds the queue.
-        steady_s: A clock that runs while the loop is held.
+        server: Owns the queue in which requests wait for their next time slice.
+        steady_s: A clock that advances even while the event loop is blocked.
     """
 
     __slots__ = ("_ends_s", "_queue", "_steady_s")
@@ -63,7 +66,7 @@ class Turn:
         return self._steady_s() >= self._ends_s
 
     async def wait_if_over(self) -> None:
-        """Yield if the time slice is used up; call it before each entry."""
+        """Yield if the time slice is used up; call this before processing each request item."""
         if self.is_over:
             await self.wait()
 
@@ -127,7 +130,7 @@ async def in_thread(work: Callable[..., _ResultT], *arguments: Any) -> _ResultT:
 
 @cache
 def _worker(process_id: int) -> ThreadPoolExecutor:
-    """The thread of `in_thread`; a forked process needs its own."""
+    """Return the worker thread for `in_thread`; each forked process needs a separate thread."""
     return ThreadPoolExecutor(1, f"streambus-compute-{process_id}")
 
 

@@ -1,15 +1,16 @@
 """Serves heartbeats in batches while their rate is high.
 
 Heartbeats arrive one at a time, so each wakes the event loop and runs with cold CPU caches.
-Batching keeps the caches warm. Network cards do the same under the name of interrupt coalescing.
+Batching keeps the caches warm. Network cards call this technique interrupt coalescing.
 
 Rules:
 
-- Only requests that are not urgent wait, and only after a tick with more than `COALESCE_THRESHOLD`
-  of them.
+- Only non-urgent requests are delayed, and only if more than `COALESCE_THRESHOLD` of them arrived
+  during the previous server tick.
 - A request waits for `DELAY_S` at most, as bytes that are not decoded yet. So it is served exactly
   as if the network had delayed it.
-- Any other request on its connection ends the wait. No request overtakes it, or waits for it.
+- A delayed request is served as soon as any other request arrives on its connection. So later
+  requests neither overtake the delayed request nor share its delay.
 """
 
 from __future__ import annotations

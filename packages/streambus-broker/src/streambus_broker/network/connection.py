@@ -6,12 +6,13 @@ Rules:
 - A handler is a plain function. It returns the response's frame, or None if there is none or if it
   comes later through `Connection.respond`. Responses may be sent out of order; the correlation id
   tells them apart.
-- The first request is the handshake, then comes the login, if the broker wants one. Before both are
-  done, frames are limited to 64 KiB and nothing else is served.
-- A client that does not read its responses is not read from either: requests wait in the backlog.
-  So do the requests behind a request that waits for the disk (`Connection.hold_requests`).
-- One client cannot starve the others: it yields to the event loop after `_BURST_BYTES_MAX`, after
-  `_BURST_REQUESTS_MAX`, and after `_BURST_S_MAX`.
+- The first request is the handshake, followed by the login if the broker requires authentication.
+  Before both are done, frames are limited to 64 KiB and nothing else is served.
+- The broker stops reading from a client that does not read its responses, and queues that client's
+  requests in the backlog. Requests are also queued while an earlier request on the connection waits
+  for the disk (`Connection.hold_requests`).
+- One client cannot starve the others: its connection yields to the event loop after
+  `_BURST_BYTES_MAX`, after `_BURST_REQUESTS_MAX`, and after `_BURST_S_MAX`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The requests that a TLS client sent before it closed, and that the broker has not served yet.
+"""Serves the outstanding requests that a TLS client sent before it closed the connection.
 
 A plain transport reports the end of the stream only after all bytes, and not while it is paused. A
 TLS transport reads ahead. It reports the end at once, and drops the bytes that it has buffered. A

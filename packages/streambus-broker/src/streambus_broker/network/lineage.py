@@ -2,7 +2,7 @@
 
 `streambus recover` gives a cluster a new id, and its metadata quorum a new name. So handshakes keep
 brokers and clients of the former cluster out. Both names are ``ORIGINAL.rGENERATION-DIGEST``, which
-lets a broker tell a successor of its cluster from an unrelated one.
+lets a broker tell a successor of its cluster from an unrelated cluster.
 """
 
 from __future__ import annotations

@@ -243,7 +243,7 @@ class PeerConnection(asyncio.Protocol):
         """Check that the other side is a broker of this domain, before anything is sent to it.
 
         Raises:
-            PeerError: Its certificate names another owner.
+            PeerError: The peer's certificate does not belong to the expected broker or cluster.
         """
         found = principal_of(self._transport.get_extra_info("peercert"))
         if found is None or (found.domain, found.kind) != (domain, BROKER):
@@ -373,8 +373,8 @@ async def connect(
     Args:
         host: The broker's host name or address.
         port: The broker's data port.
-        cluster_id: The cluster that it must belong to; None while that is not known.
-        expect: The node id that it must have; None for any.
+        cluster_id: The cluster that the peer must belong to; None while that is not known.
+        expect: The node id that the peer must have; None for any.
         timeout_s: The timeout for each connection attempt, and for the handshake.
         credentials: This broker's certificates; None connects without TLS.
 

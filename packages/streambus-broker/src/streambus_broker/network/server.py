@@ -38,7 +38,7 @@ _REFUSALS_QUIET_TICKS = 60
 
 
 class Port(Protocol):
-    """A port that takes connections."""
+    """A listening port."""
 
     def close(self) -> None:
         """Stop accepting connections."""
@@ -60,7 +60,7 @@ class DataServer:
         audit: The audit log; None if callers are not authenticated.
         busy_poll: Keeps the loop awake for a moment after a request.
         coalescing: Serves heartbeats in batches while there are many.
-        steady_s: A clock that runs while the event loop is held.
+        steady_s: A clock that advances even while the event loop is blocked.
         after_read: Called when the requests of one read are served.
         when_closed: Called with each connection that has ended.
         fast_path_generation: A fast path (`requests.fast_path`) is valid only while this equals the
@@ -245,7 +245,8 @@ class DataServer:
         """Admit a connection or count its refusal; if True, `Admission.leave` must follow.
 
         Args:
-            arrival: The connection; it is marked if it gets a reserved slot.
+            arrival: The connection; its ``exceeds`` field is set if it gets a slot reserved for
+                brokers.
             serves_brokers: Whether other brokers connect to its port.
         """
         reason = self.admission.arrive(arrival.address, self._loop.time())
@@ -292,7 +293,7 @@ class DataServer:
     def closed(self, connection: Connection) -> None:
         """Remove a closed connection; it counts against the limits until its tasks have ended.
 
-        Otherwise a client could leave tasks behind, and begin more on each new connection.
+        Otherwise a client could accumulate unlimited request tasks by reconnecting repeatedly.
         """
         if connection.address:
             del self.connections[connection]
@@ -342,8 +343,9 @@ class DataServer:
     def hold(self, connection: Connection, size_bytes: int) -> None:
         """Account for a connection's unfinished frame; pause the connection if over budget.
 
-        The oldest frame is never paused: only a finished frame makes room. Other brokers are not
-        counted: a pause would let their registrations expire.
+        The connection with the oldest incomplete frame is never paused, because only completing a
+        frame frees memory. Connections from other brokers are exempt from the budget, because a
+        pause could let their registrations expire.
         """
         if connection.is_peer:
             return

@@ -1,8 +1,8 @@
 """Long computations that can be interrupted. Pure.
 
 Work that grows with the number of partitions or groups is a generator that yields wherever other
-requests may run. `calls.Turn` drives it, and decides by the clock which of these pauses to take.
-The broker's state may change in a pause, so iterate over a copy of any live collection.
+requests may run. `calls.Turn` runs the generator, and pauses at a yield only when the time slice is
+used up. The broker's state may change in a pause, so iterate over a copy of any live collection.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ def optimistically(
 ) -> Steps[_ResultT]:
     """Compute a result that is valid for the state at the moment of the return.
 
-    If ``version`` changes during the computation, it is repeated without pauses.
+    If ``version`` changes during the computation, the computation is repeated without yielding.
     """
     before = version()
     result = yield from compute()

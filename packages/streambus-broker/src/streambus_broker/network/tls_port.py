@@ -1,7 +1,8 @@
 """A port with TLS: admission and timeouts come before the first byte of the handshake.
 
-asyncio's own TLS servers make the protocol when the handshake is done; clients that never finish it
-would be outside of every limit. Here the connection is accepted, admitted and only then encrypted.
+asyncio's own TLS servers create the protocol object only after the handshake, so clients that never
+finish the handshake would escape every connection limit. Here the connection is accepted, admitted
+and only then encrypted.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
 """Tracks the transactions to which a leader has added its partition. Pure.
 
-A partition accepts a transaction's first batch only after the leader has *announced* it: the
-coordinator has added the partition to the transaction. Otherwise the transaction would hang there,
-and block readers permanently (KIP-890). The coordinator may end the transaction while the leader
-still waits for the response, or before the batch is appended. Then the marker arrives first, and
-the batch has to be refused.
+A partition accepts a transaction's first batch only after the coordinator has added the partition
+to the transaction, at the leader's request. The transaction is then *announced*. Otherwise the
+transaction would stay open in this partition, and block read-committed consumers permanently
+(KIP-890). The coordinator may end the transaction while the leader still waits for the response, or
+before the batch is appended. Then the marker arrives first, and the batch has to be refused.
 
 The state is reset with every leader epoch. Once a batch is appended, the log itself says that its
 transaction is open.
@@ -38,7 +38,7 @@ class Announced:
         """Record the coordinator's response, or a timeout.
 
         Returns:
-            Whether the partition may take records of the transaction now.
+            Whether the partition may accept records of the transaction now.
         """
         waiting = self._under_way.get(transaction_id, set())
         in_time = number in waiting  # no marker has come since

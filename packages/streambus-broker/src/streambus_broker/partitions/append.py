@@ -43,7 +43,8 @@ class Appended(NamedTuple):
 
     Attributes:
         base_offset: The offset of its first record.
-        end_offset: The offset after the batch; it is committed when the high watermark gets there.
+        end_offset: The offset after the batch; the batch is committed once the high watermark
+            reaches this offset.
         append_time_ms: The log append time given to the records; -1 if they keep the producer's
             timestamps.
         record_count: Records appended; 0 if the log had the batch already.
@@ -63,7 +64,7 @@ def append(node: Node, replica: Replica, batch: bytes | memoryview, acks: int) -
     Args:
         node: This broker.
         replica: The partition.
-        batch: As `streambus_protocol.encode_batch` makes it.
+        batch: The batch, encoded by `streambus_protocol.encode_batch`.
         acks: The acknowledgement level. ACKS_ALL requires enough live in-sync replicas.
 
     Raises:
@@ -109,7 +110,7 @@ def check_settings(node: Node, topic: TopicRecord, batch: bytes) -> None:
     """Validate a batch against the topic's settings as `append` does; works on any broker.
 
     Raises:
-        RefusedError: The topic takes no records from clients, or not with this schema.
+        RefusedError: The topic does not accept records from clients, or rejects their schema.
         ProtocolError: The batch is too large, or lacks a key for a compacted topic.
     """
     settings = node.topic_settings(topic)
@@ -123,7 +124,7 @@ def check_settings(node: Node, topic: TopicRecord, batch: bytes) -> None:
 
 
 def _refuse_importing(node: Node, topic: str, settings: TopicSettings) -> NoReturn:
-    """Refuse a client's records for a topic that is importing."""
+    """Reject a produce request to a topic that currently accepts only imported records."""
     refuse_copy(node.state, topic)
     if settings.moved_to:
         raise RefusedError(
@@ -184,7 +185,7 @@ def leading_of(node: Node, replica: Replica) -> tuple[LeaderReplication, Replica
     """Return the leader state that an append needs.
 
     Raises:
-        RefusedError: This broker does not take records for the partition now.
+        RefusedError: This broker does not accept records for the partition now.
     """
     leading, stored = replica.leading, replica.stored
     if leading is None or node.closing or (node.leads_until_s != math.inf and node.lapsed()):

@@ -27,11 +27,14 @@ if TYPE_CHECKING:
 
 _BUSY_S, _PAUSE_S = 0.000_1, 0.002
 _RECLAIM_SHARE = 0.1
-"""The fraction of a log that log compaction removes before an LSM compaction frees the space."""
+"""The fraction of a log's bytes that log compaction must remove to trigger an SSTable merge.
+
+The merge frees the disk space of the removed records.
+"""
 
 
 class Compactor:
-    """Orders and runs the compaction of this broker's logs.
+    """Schedules and runs the compaction of this broker's logs.
 
     Args:
         node: This broker.

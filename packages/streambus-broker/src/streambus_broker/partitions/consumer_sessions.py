@@ -1,8 +1,8 @@
 """The state of consumers' fetch sessions (KIP-227), for native and Kafka clients alike.
 
 A session belongs to one connection. Each of its partitions is *due* (to be read by the next fetch),
-*sent* (waiting for the consumer's new position), or idle. An idle partition is subscribed to its
-log, and costs a fetch nothing. `requests.session_fetch` reads the due partitions.
+*sent* (waiting for the consumer's new position), or idle. Fetches skip an idle partition until its
+log notifies the session of a change. `requests.session_fetch` reads the due partitions.
 """
 
 from __future__ import annotations
@@ -40,10 +40,11 @@ class Entry:
 
     Attributes:
         wanted: The partition, and the consumer's position in it.
-        slot: The number by which the protocol's encoder knows it.
-        log: The log that it is subscribed to; None before the first successful read.
-        offsets: The readable end, log start and high watermark at the last read; None if that
-            failed, or if there was none.
+        slot: The partition's index in the protocol's response encoder.
+        log: The log whose changes this entry is subscribed to; None before the first successful
+            read.
+        offsets: The readable end, log start and high watermark at the last read; None if that read
+            failed, or before the first read.
     """
 
     __slots__ = ("log", "offsets", "slot", "wanted")
@@ -66,11 +67,12 @@ class ConsumerSession(WaitingSubscriber):
         committed: Whether the consumer reads only committed transactions.
         epoch: The epoch of the next request.
         entries: Its partitions.
-        updates: Results without records whose offsets the consumer does not know yet.
-        poll: The request that is being read or waits: see `requests.session_fetch`.
+        updates: Results that carry no records, only changed offsets to report to the consumer.
+        poll: The fetch request that is being served or is waiting for records: see
+            `requests.session_fetch`.
         timer: Fires at `timer_s`, no later than the deadline of the waiting request.
         used_s: When its last request came.
-        paced_until_s: A request that may wait is not read before this time.
+        paced_until_s: The earliest time at which to read records for a long-polling fetch.
     """
 
     def __init__(
@@ -111,7 +113,7 @@ class ConsumerSession(WaitingSubscriber):
         raise NotImplementedError
 
     def begin_request(self, now_s: float) -> None:
-        """Count a request."""
+        """Advance the session epoch for a new request, and record when the session was used."""
         self.epoch = self.epoch % _EPOCH_MAX + 1
         self.used_s = now_s
 
@@ -158,8 +160,8 @@ class ConsumerSession(WaitingSubscriber):
 
         Call this method again at `recheck_s`.
 
-        Some changes are not announced: a follower loses contact with its leader, a closer replica
-        catches up, or retention moves the log start.
+        Polling is needed because some changes do not notify the session: a follower loses contact
+        with its leader, a closer replica catches up, or retention moves the log start.
         """
         self.recheck_s = now_s + _RECHECK_S
         if everything or not self._unchecked:
@@ -211,7 +213,8 @@ class SessionCache:
     def has_room(self, count: int, now_s: float) -> bool:
         """Whether ``count`` more partitions fit, after evicting unused sessions if necessary.
 
-        A session in use is never evicted: consumers would rebuild each other's sessions forever.
+        A session in use is never evicted: otherwise consumers would keep evicting each other's
+        sessions and recreating their own.
         """
         if self.partition_count + count > self.partitions_max and now_s >= self._evict_s:
             self._evict_s = now_s + 1.0

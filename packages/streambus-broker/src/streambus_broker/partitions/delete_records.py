@@ -19,7 +19,7 @@ _CHECK_S = 0.005
 
 
 def shorten(node: Node, log: PartitionLog, offset: int) -> None:
-    """Delete the batches before an offset, and hide the earlier records of the batch that holds it.
+    """Delete the batches before ``offset``, and hide earlier records in the batch containing it.
 
     Raises:
         StorageError: A write failed. The earlier batches may already be deleted while the records
@@ -37,7 +37,7 @@ async def shortened(node: Node, replica: Replica, stop_s: float) -> None:
 
     Args:
         node: This broker.
-        replica: A partition that it leads, and has shortened.
+        replica: A partition that this broker leads, and whose log start offset it has advanced.
         stop_s: The deadline, on the event loop's clock.
 
     Raises:

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.replica_log import ReplicaLog
 
 SLICE_BYTES = 64 * 1024
-"""Bytes read between yields to the event loop, at most: a fifth of a millisecond."""
+"""The maximum bytes read between yields to the event loop; reading them takes about 0.2 ms."""
 PIECE_BYTES = 1 << 20
 """The bytes that one digest request of the scrubber covers.
 
@@ -115,7 +115,8 @@ def _problem(code: ErrorCode, detail: str, offset: int = -1) -> ReplicaDigestRes
 def comparable_from(log: PartitionLog) -> int:
     """The first offset from which all replicas should hold identical batches.
 
-    Replicas compact independently. Others may have finished a compaction that is still due here.
+    Replicas compact independently. Other replicas may have finished a compaction that this replica
+    has yet to run.
     """
     if log.compaction.is_due(log.high_watermark):
         return max(log.log_start_offset, log.compaction.mark(log.high_watermark).clean_to)
@@ -140,7 +141,7 @@ def _comparable_epochs(stored: ReplicaLog) -> tuple[EpochStart, ...]:
     """Return the part of the leader epoch history that is identical on all replicas.
 
     If compaction has removed batches, a replica that copied the log later has not seen each epoch's
-    beginning. So the first epoch named is the epoch at the end of the compacted part.
+    beginning. So the returned history starts with the epoch at the end of the compacted part.
     """
     epochs, log = stored.epochs, stored.log
     known = list(map(EpochStart, epochs.epochs, epochs.starts))

@@ -1,10 +1,11 @@
-"""Refuses records that the disk would still accept, in two cases.
+"""Rejects new records when disk space is low or data files have disappeared.
 
-- Below a floor of free space. The rest is left to the metadata, to consumer groups and to the
-  writes that delete records. Followers copy down to half of the floor, so that the records which
-  their leaders have accepted are still committed.
-- While files of the data directory have vanished. The broker could write to the open files, but
-  the records would be gone after its next start.
+- Free space is below the configured minimum (the floor). The remaining space is reserved for
+  metadata, consumer groups and the writes that delete records. Followers keep replicating until
+  free space falls to half of the floor, so that the records which their leaders have accepted are
+  still committed.
+- Files have disappeared from the data directory. The broker could write to the open files, but the
+  records would be gone after its next start.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
 AUTOMATIC = -1
 _AUTOMATIC_BYTES_MAX = 256 * MIB
 _UNMEASURED_BYTES_MAX = 16 * MIB
-"""Free space is measured again after this many bytes at the latest: others use the disk, too."""
+"""The most bytes written between free space checks; other programs may also fill the disk."""
 
 
 def floor_bytes(setting: int, total_bytes: int) -> int:
@@ -77,7 +78,7 @@ class DiskGuard:
                 raise error
 
     def check(self, trees: Iterable[LSMTree]) -> None:
-        """Measure the free space, and check that the files of the trees still exist."""
+        """Measure the free space, and check that the files of the LSM trees still exist."""
         self._missing = next(filter(None, (tree.missing_file() for tree in trees)), None)
         self._measure_space(0)
 

@@ -2,8 +2,9 @@
 
 A list of (epoch, first offset), both ascending. A follower compares its last epoch with the
 leader's log. The leader may not know that epoch, or may end it at a lower offset. Then the follower
-holds records that were never committed, and truncates them (KIP-101: truncate by epoch). It may
-have to repeat that with an earlier epoch (KIP-279: logs that diverged twice).
+holds records that were never committed, and truncates them (KIP-101: truncate by epoch). The
+follower may have to repeat the comparison with an earlier epoch (KIP-279: logs that diverged
+twice).
 """
 
 from __future__ import annotations
@@ -57,7 +58,7 @@ class LeaderEpochs:
     def begin(self, epoch: int, start_offset: int) -> bool:
         """Record that ``epoch`` starts at ``start_offset``; return whether the epoch is new.
 
-        An epoch that wrote nothing leaves no trace: a later one from the same offset replaces it.
+        An epoch without records is replaced by a later epoch that starts at the same offset.
         """
         if epoch <= self.latest:
             return False
@@ -67,7 +68,10 @@ class LeaderEpochs:
         return True
 
     def end_of(self, epoch: int, log_end: int) -> EpochEnd:
-        """Where ``epoch``, or the largest one before it, ends in a log that ends at ``log_end``."""
+        """Return where ``epoch`` ends in a log whose end offset is ``log_end``.
+
+        If ``epoch`` is unknown, the latest known epoch before it is used instead.
+        """
         index = bisect_right(self.epochs, epoch)
         if not index:
             return NOWHERE
@@ -88,8 +92,8 @@ class LeaderEpochs:
             log_end: The end of this log, the leader's.
 
         Returns:
-            None if the follower's log is a prefix of this log. Otherwise the end of that epoch in
-            this log, or NOWHERE if no epoch that old is kept.
+            None if the follower's log is a prefix of this log. Otherwise the end of ``last_epoch``
+            in this log, or NOWHERE if no epoch that old is kept.
         """
         if last_epoch == NO_EPOCH:
             return None
@@ -110,7 +114,7 @@ class LeaderEpochs:
             self.epochs.pop()
 
     def with_gap(self, start: int, stop: int) -> LeaderEpochs:
-        """Return the epochs without the batches from ``start`` to ``stop``.
+        """Return the epoch history after removing the batches from ``start`` to ``stop``.
 
         A new follower would derive this epoch history from the remaining batches.
         """

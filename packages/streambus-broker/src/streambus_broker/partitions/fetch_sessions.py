@@ -1,9 +1,9 @@
 """The leader's side of replication: the followers' fetch sessions and long polls.
 
-Each follower has an incremental fetch session (KIP-227), which ends with its connection. It knows
-the position of every partition that the follower requested; ``due`` holds the partitions with data
-to send. After sending a partition's data, the leader skips that partition until the follower
-reports its new position.
+Each follower has an incremental fetch session (KIP-227), which ends with its connection. The
+session stores the position of every partition that the follower requested; ``due`` holds the
+partitions with data to send. After sending a partition's data, the leader skips that partition
+until the follower reports its new position.
 """
 
 from __future__ import annotations
@@ -248,7 +248,8 @@ class FetchSessions:
     def read_from(self, broker_id: int) -> None:
         """Record that a consumer was redirected to a follower.
 
-        The consumer asks the leader again before this entry expires.
+        For a limited time, the follower then receives high watermark updates promptly. The consumer
+        contacts the leader again before that time ends.
         """
         now_s = self._node.loop.time()
         updates = self._read_until_s.get(broker_id, 0.0) < now_s
@@ -259,10 +260,11 @@ class FetchSessions:
                     self._notify_soon(connection, session)
 
     def _notify_soon(self, connection: Connection, session: _Session) -> None:
-        """Send the high watermark to a follower that serves reads, unless records carry it first.
+        """Schedule a high watermark update for a follower that serves consumers.
 
         A separate response costs both brokers an event loop iteration (as in KIP-392, fetch from
-        followers). So it waits for a moment, in which a busy partition has records to send anyway.
+        followers). So the update is delayed briefly: on a busy partition, the next response with
+        records includes the high watermark anyway.
         """
         if session.notifying or session.waiting is None or not session.stale:
             return

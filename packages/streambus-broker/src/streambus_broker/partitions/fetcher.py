@@ -1,7 +1,8 @@
 """The follower's side of replication: one task and one connection for each leader.
 
-`FollowerFetchSession` decides, and this module carries its decisions out on the logs. After each
-sync it tells the leader the new durable position, on the same connection.
+`FollowerFetchSession` decides what to append or truncate, and this module applies those decisions
+to the logs. After each disk sync, the follower reports its new durable offset to the leader, on the
+same connection.
 """
 
 from __future__ import annotations
@@ -41,8 +42,10 @@ _SILENCE_TIMEOUT_S = (
     _WAIT_MS / 1000 + _TIMEOUT_S
 )  # disconnect from a leader that is silent for longer
 _SILENCE_S = 3 * _WAIT_MS / 1000
-"""After this much silence from the leader, consumers are redirected to it. A response may be one
-long poll late, and the next response takes another long poll.
+"""How long a follower keeps serving consumers without a response from its leader.
+
+After this time, consumers are redirected to the leader. The value allows for one response that is a
+long poll late, plus another long poll for the next response.
 """
 _LINGER_S = 10.0
 """How long an idle connection is kept: leadership often returns soon."""
@@ -50,7 +53,7 @@ _PIPELINED_MAX = 2  # a long poll, and the request that ends it
 
 
 class Fetcher:
-    """Follows all the partitions that one broker leads."""
+    """Replicates all partitions that this broker follows from one particular leader."""
 
     def __init__(self, node: Node, leader: int) -> None:
         self.leader = leader
@@ -283,10 +286,10 @@ class Fetcher:
             self._moved(replica)
 
     def _shorten(self, replica: Replica, log_start: int) -> None:
-        """Apply the leader's deletion, and report to the leader once it is durable.
+        """Adopt the leader's log start offset, and report to the leader once that is durable.
 
-        Each replica has its own retention. But explicitly deleted records must not come back with
-        the next leader.
+        Each replica applies retention independently. But records removed by DeleteRecords must not
+        reappear if this replica becomes the leader.
         """
         node, log = self._node, replica.stored.log
         known = self.session.partitions.get(replica.partition_id)

@@ -3,14 +3,17 @@
 The session belongs to a connection. Its first request names every partition with its position.
 Later requests name only partitions that were added or removed, or whose position changed. The
 response names only partitions with changes. An empty response to an unchanged session is a long
-poll that timed out. The leader responds to requests in order. After a partition is named again, the
-follower ignores responses to earlier requests: they describe the log as it was.
+poll that timed out. The leader responds to requests in order. Once a request has updated a
+partition's position, the follower ignores that partition in responses to earlier requests, because
+they refer to the old position.
 
 Each response becomes an action on the log: append, truncate or start over. After each action the
-shell reports the new end by `positioned`, and the next request names the partition again.
+caller passes the new log end offset to `positioned`, and the next request names the partition
+again.
 
 A partition is *in step* while its leader has its position, has sent the high watermark, and
-responds to recent requests. Consumers may read here only then.
+responds to recent requests. Consumers may read from this follower only while the partition is in
+step.
 """
 
 from __future__ import annotations
@@ -36,7 +39,7 @@ class FollowedPartition:
         last_epoch: The epoch of its last record, -1 for none.
         durable: The offset up to which it is synced; truncation lowers it.
         retry_s: When to retry the partition after an error; 0 for no error.
-        named_in: The number of the request that named it last.
+        named_in: The number of the last fetch request that included this partition.
         in_step: Whether the leader has accepted its position and sent the high watermark in this
             session.
         log_start: The leader's log start offset, as adopted in this session.
@@ -148,8 +151,8 @@ class FollowerFetchSession:
     def synced(self, partition_id: int, leader_epoch: int, durable: int) -> bool:
         """Record the log's durable offset; return whether to report it to the leader.
 
-        A sync that was asked for in an earlier leader epoch may cover records that were truncated
-        since: it does not count.
+        A sync requested in an earlier leader epoch is ignored, because it may cover records that
+        have since been truncated.
         """
         known = self.partitions.get(partition_id)
         if known is None or known.leader_epoch != leader_epoch:
@@ -195,8 +198,9 @@ class FollowerFetchSession:
         Args:
             responses: The partitions of the leader's response.
             now_s: The current time in seconds.
-            requested_s: When the request was sent; by default ``now_s``. The leader counts as heard
-                from at this time, because the response may have been delayed.
+            requested_s: When the request was sent; by default ``now_s``. This is recorded as the
+                time of the last contact with the leader, because the response may have been
+                delayed.
         """
         self._last_contact_s = max(
             self._last_contact_s, now_s if requested_s is None else requested_s

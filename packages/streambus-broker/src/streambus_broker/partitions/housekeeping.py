@@ -82,8 +82,8 @@ class Housekeeping:
     async def checkpoint(self) -> None:
         """Checkpoint the replicas, and expire idle producers.
 
-        The first time that the metadata here is up to date, remove the records of partitions that
-        are no longer assigned to this broker. Snapshot the metadata after many changes, so that the
+        Once this broker's metadata has first caught up, remove the records of partitions that are
+        no longer assigned to this broker. Snapshot the metadata after many changes, so that the
         next start has less to replay.
         """
         node = self._node
@@ -107,7 +107,8 @@ class Housekeeping:
     async def _checkpoint_replicas(self) -> None:
         """Write the changed replicas' checkpoints, spread over time.
 
-        A burst would keep the loop from sleeping, and so starve the thread that syncs the log.
+        Writing them all at once would keep the event loop busy, and so starve the thread that syncs
+        the log.
         """
         node = self._node
         replicas = list(node.replicas.values())

@@ -1,14 +1,14 @@
 """The import path: appends batches from another cluster's log, and preserves their offsets.
 
-The log's end is the importer's checkpoint, and so it is written together with the records. Each
-request states the log end offset before and after the import. So a lost or repeated request is
-noticed, and offsets without a record stay free:
+The importer resumes from the log end offset, so its progress is stored together with the records.
+Each request states the log end offset before and after the import. So a lost or repeated request is
+detected, and gaps in the source's offsets are preserved:
 
     start_offset        first batch   gap   second batch        end_offset
     └── the log's end now                                       └── its end afterwards
 
-If no record lies just before `end_offset`, an empty control batch fills that place. So every
-replica agrees on the end, and no offset of the source is reused.
+If the offset just before `end_offset` has no record, an empty control batch is written there. So
+every replica agrees on the log end offset, and no offset of the source is reused.
 """
 
 from __future__ import annotations
@@ -104,7 +104,7 @@ def missing_batches(
     *,
     verbatim: bool = False,
 ) -> Sequence[ImportedBatch]:
-    """Tell which batches of an import are still to be appended. Pure.
+    """Determine which batches of an import are still to be appended. Pure.
 
     Args:
         batches: All batches of the request.
@@ -142,8 +142,9 @@ def missing_batches(
 async def import_batches(node: Node, replica: Replica, request: ImportRequest) -> None:
     """Append the batches of a request, and return once they are committed.
 
-    Batches that the log already has are skipped. A request without ``sync`` waits for followers
-    only: the importer notices records lost in a power failure, because the log ends too early.
+    Batches that the log already has are skipped. A request without ``sync`` waits for the commit
+    only if the partition has followers. If a power failure loses records, the importer detects the
+    loss because the log end offset is lower than expected.
 
     Raises:
         RefusedError: This broker does not accept the batches now, or they conflict with the log.
@@ -186,8 +187,8 @@ async def append_imported(
 
     Args:
         node: This broker.
-        replica: A partition that it leads.
-        batches: In the order of their offsets.
+        replica: A partition that this broker leads.
+        batches: The batches to append, in offset order.
         end: Where the log ends afterwards.
         stop_s: The deadline for write stalls, on the event loop's clock.
         verbatim: Whether the batches keep their leader epochs.

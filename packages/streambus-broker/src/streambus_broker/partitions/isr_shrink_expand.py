@@ -1,7 +1,8 @@
 """ISR shrinking and expansion: the leader's requests to change its in-sync replica sets.
 
-A restarted broker rejoins thousands of sets at once, so one command carries many requests. A
-requested set counts from the moment of the request on (`LeaderReplication.asked`).
+A restarted broker rejoins thousands of ISRs at once, so one metadata command carries many requests.
+As soon as a change is requested, commits wait for the members of both the old and the requested ISR
+(`LeaderReplication.asked`).
 """
 
 from __future__ import annotations
@@ -21,11 +22,11 @@ if TYPE_CHECKING:
 
 CHECK_S = 0.1
 _IDLE_INTERVAL_S = 1.0
-"""The check interval while every replica is in sync: then only growing lag can change a set."""
+"""The check interval while all replicas are in sync, when only follower lag can change an ISR."""
 _CHECK_BATCH_MAX = 2_000
-"""Led partitions checked in one pass. A pass blocks the event loop for a few milliseconds."""
+"""The most partitions checked in one pass, which blocks the event loop for a few milliseconds."""
 _REQUEST_BATCH_MAX = 1_000
-"""In-sync sets in one command: some tens of kilobytes."""
+"""The most ISR changes in one metadata command, which is then some tens of kilobytes long."""
 _NOT_CAUGHT_UP = -1
 """The placeholder broker epoch of an ISR member that has not caught up since an unclean stop."""
 

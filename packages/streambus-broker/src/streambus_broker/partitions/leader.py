@@ -3,18 +3,18 @@
 Rules:
 
 - The high watermark is the smallest *durable* position of the in-sync set, the leader's own
-  included. Positions that are written and not yet synced do not count.
+  included. Records that are written but not yet synced to disk do not advance it.
 - While the in-sync set has fewer members than min_insync_replicas, the high watermark does not
   advance (KIP-966). Records that only the last surviving replica has are not committed.
-- A change of the in-sync set is a request to the controller. Until it is answered, the union of
-  both sets has to hold a record before it is committed (KIP-497). So the record is safe with either
-  outcome.
+- A change of the in-sync set is a request to the controller. Until it is answered, every member of
+  the old and the new set has to store a record before it is committed (KIP-497). So the record is
+  safe with either outcome.
 - The high watermark never goes back.
 
-A follower is in sync by position and by time. By position: it holds everything committed, and
-everything that the leader had when it was elected. By time: it has caught up with the leader's log
-end within the lag limit. A member that restarted after an unclean stop is *unproven*. It becomes
-proven when it meets the position condition.
+A follower is in sync if it meets two conditions. The position condition: it has all committed
+records, and all records that the leader had when it was elected. The time condition: it has caught
+up with the leader's log end within the lag limit. A member that restarted after an unclean stop is
+*unproven*. It becomes proven when it meets the position condition.
 """
 
 from __future__ import annotations
@@ -155,7 +155,7 @@ class LeaderReplication:
         return self._advance()
 
     def fetched(self, follower: int, offset: int, durable: int, now_s: float) -> int:
-        """Record a fetch by a follower whose log is a prefix of this one, up to ``offset``.
+        """Record a fetch by a follower whose log matches the leader's log up to ``offset``.
 
         Returns:
             The high watermark.
@@ -206,7 +206,8 @@ class LeaderReplication:
     def lost(self, follower: int) -> None:
         """Forget a follower's position until it fetches again: its fetch session has ended.
 
-        The follower may return with an empty disk, so even its synced records no longer count.
+        The follower may return with an empty disk, so even the durable offset that it reported can
+        no longer be trusted.
         """
         known = self.followers.get(follower)
         if known is not None:
@@ -236,8 +237,9 @@ class LeaderReplication:
 
         Args:
             now_s: The current time in seconds.
-            alive: Registered brokers. A dead member that was kept for min_insync_replicas leaves
-                as soon as another replica can replace it: it blocks every commit.
+            alive: Registered brokers. A dead broker that was kept in the ISR to satisfy
+                min_insync_replicas blocks every commit, so it is removed as soon as another replica
+                can replace it.
         """
         if self._requested is not None:
             return None

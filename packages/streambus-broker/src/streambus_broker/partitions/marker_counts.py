@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from streambus_protocol import CountMarkersRequest, MarkerQuery
 
 _REQUEST_BYTES = 32 << 20
-"""The most that one request reads. The next request continues where this one has stopped."""
+"""The maximum bytes read for one request. The next request resumes where the reading stopped."""
 _SLICE_BYTES = 1 << 20
 _BATCH_BYTES_MIN = 1 << 10
 """The minimum cost of a batch, in bytes: smaller batches take just as long to read."""

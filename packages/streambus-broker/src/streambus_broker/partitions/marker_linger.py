@@ -5,11 +5,12 @@ milliseconds. Replicated together, they cost each replica one sync instead of tw
 
 Rules:
 
-- A marker waits while a batch is being announced to its coordinator. It also waits `LINGER_S` for a
-  batch, if a batch followed the previous marker within that time.
+- A marker is delayed while a batch waits for its coordinator to add this partition to the next
+  transaction. A marker is also delayed by up to `LINGER_S` in expectation of a batch, if a batch
+  followed the previous marker within that time.
 - The total wait is at most `LINGER_S_MAX`. The coordinator sees it as network latency.
-- After two consecutive waits without a batch, the next `BACKOFF_MARKERS` do not wait. The producer
-  may need a reader's response before it goes on.
+- After two consecutive waits without a batch, the next `BACKOFF_MARKERS` markers are not delayed.
+  The producer may be waiting for a consumer to see the commit before it sends more records.
 """
 
 from __future__ import annotations

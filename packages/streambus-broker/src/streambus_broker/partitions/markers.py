@@ -27,11 +27,11 @@ async def write_markers(
 ) -> tuple[PartitionAnswer, ...]:
     """Append markers to partitions that this broker leads; report which are committed.
 
-    A marker for a transaction that is not open here changes nothing: it was written before, or no
-    record of the transaction has come. The response still waits for the whole log to be committed,
-    because an earlier marker may not be committed yet. A new leader also needs its followers to
-    have truncated. Otherwise the controller could elect a follower that still holds a batch of the
-    transaction.
+    A marker for a transaction that is not open here changes nothing: either the marker was already
+    written, or this partition received no record of the transaction. The response still waits for
+    the whole log to be committed, because an earlier marker may not be committed yet. A new leader
+    also requires its followers to have truncated their logs to match its own. Otherwise the
+    controller could elect a follower that still holds a batch of the transaction.
     """
     by_partition: dict[int, list[TransactionMarker]] = {}
     for marker in markers:

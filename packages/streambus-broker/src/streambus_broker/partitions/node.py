@@ -1,15 +1,16 @@
 """This broker's replicas, and how changes of the metadata make them leaders or followers.
 
 Changes of the metadata arrive by `adopt`, in the order of the metadata log. Each partition record
-says who leads, and this broker leads, follows or waits accordingly. It does neither before it has
-registered with its current incarnation: earlier records refer to a previous process.
+says who leads, and this broker leads, follows or waits accordingly. The broker neither leads nor
+follows until the current process has registered with the controller, because earlier partition
+records refer to a previous process.
 
 A record is committed once every in-sync replica has it on disk.
 
 Three things move a partition's high watermark, which limits what consumers may read:
 
 - The leader's own disk has synced. Concurrent writes share one sync.
-- A follower says how far it has synced (`fetch_sessions`).
+- A follower reports the offset up to which it has synced (`fetch_sessions`).
 - The controller has changed the in-sync set (`adopt`), or refused a change (`isr_shrink_expand`).
 
 A partition with one replica has no followers to wait for: its records are readable when they are
@@ -89,7 +90,7 @@ def _cannot_restart() -> None:
 
 
 def _has_same_roles(before: TopicRecord, topic: TopicRecord) -> bool:
-    """Whether a change of a topic leaves its replication as it is."""
+    """Whether a change to a topic's metadata has no effect on how the topic is replicated."""
     minimums = {each.overrides.get("min_insync_replicas") for each in (before, topic)}
     return len(minimums) == 1 and (before.partitions, before.copy) == (topic.partitions, topic.copy)
 
@@ -107,17 +108,17 @@ class Node:
 
     Attributes:
         flags: This broker's own defaults for topic settings.
-        defaults: The values that the cluster has decided for the keys of ``flags``.
+        defaults: The cluster-wide values in effect for the settings in ``flags``.
         topic_defaults: The topic settings among ``defaults``.
         conflicting_defaults: The ``defaults`` on which the brokers have never agreed.
         incarnation: Random bytes that identify this process.
         replicas: This broker's replicas, by partition id.
-        logs: The same partitions' logs, by topic and number.
+        logs: The logs of this broker's replicas, by topic and partition number.
         producer_limits: How many producers the partitions may remember.
         waits: Fetches that wait for records.
         consumer_sessions: The fetch sessions of consumers.
         schema_check: Checks the schema ids of produced records.
-        durability: Tells when the data tree is synced.
+        durability: Notifies callers when their writes to the data tree are synced to disk.
         storage: Whether the data tree accepts writes.
         disk: Refuses records on a nearly full disk, or in a vanished directory.
         stamps: Detects whether the data directory was replaced by an older copy.
@@ -131,22 +132,25 @@ class Node:
         common_time: The wall-clock time that a majority of brokers agrees on.
         fetch_sessions: The fetch sessions of this broker's followers.
         fetchers: The tasks that replicate from other leaders.
-        propose: Carries a command to the metadata quorum; set when that runs.
+        propose: Submits a command to the metadata quorum; set when the quorum starts.
         voter_count: Returns the number of voters; set when the quorum runs.
-        add_to_transaction: Announces transactions to their coordinators; set when coordinators
-            start.
+        add_to_transaction: Asks a transaction's coordinator to add a partition to the transaction;
+            set when coordinators start.
         restart: Shuts this process down cleanly and starts it again.
         release_offsets: Has a coordinator release the offsets that it holds for a transaction.
         grants_changed: Called when grants or quotas change.
         users_changed: Called when a user is removed or gets a new password.
         changed_count: How many partition changes this process has applied from the metadata log.
         wake_all: Wakes all background jobs. Called when the metadata changes or storage fails.
-        backlog: Opens the replicas of a large new topic. It is finished before the next change is
-            adopted, so to others this broker's metadata merely seems to lag.
+        backlog: Deferred work that opens the replicas of a large new topic. The work is completed
+            before the next metadata change is applied, so the delay looks like ordinary metadata
+            lag.
         unlearnt: Replicas that this broker leads, but whose producer state it cannot read. It
             refuses writes to them.
-        may_hold_unknown: Whether `remove_unknown` is due: after the start, or a refused removal.
-        rewind_failed: Whether a replica waits because it could not truncate its log for a link.
+        may_hold_unknown: Whether `remove_unknown` still has to delete unassigned partitions. True
+            after startup, and after storage refused such a deletion.
+        rewind_failed: Whether a replica is idle because a truncation required by a cluster link
+            failed.
         retention_deleted_bytes: Bytes that retention has deleted since the start.
         compaction_removed_bytes: Bytes that compaction has removed from logs since the start.
     """
@@ -234,8 +238,9 @@ class Node:
     def knows_latest(self) -> bool:
         """Whether the metadata here is at least as new as this process's registration.
 
-        A starting broker replays the metadata log, and so sees outdated states. Topics have old
-        settings, and partitions seem to have left that have since returned with records.
+        A starting broker replays the metadata log, and so sees outdated states. In those states,
+        topics have old settings, and a partition may appear unassigned although it was later
+        reassigned to this broker and has records here.
         """
         record = self.state.brokers.get(self.config.node_id)
         return record is not None and record.incarnation == self.incarnation
@@ -294,8 +299,8 @@ class Node:
     def default_replication_factor(self) -> int:
         """The replication factor of a topic that is created without one.
 
-        The first voters count as brokers before they register: a topic that is created while the
-        cluster forms does not end up with one replica.
+        The initial quorum voters are counted as brokers even before they register, so that a topic
+        created while the cluster forms does not end up with only one replica.
         """
         factor = int(self.defaults["default_replication_factor"])
         if factor != -1:
@@ -349,8 +354,9 @@ class Node:
     def _use_defaults(self) -> bool:
         """Take the topic defaults from the metadata; return whether they have changed.
 
-        This broker's flags count before their report is committed: a restart with a longer
-        retention must not apply the old retention meanwhile.
+        This broker's own configured defaults are taken into account even before they are committed
+        to the metadata. Otherwise a broker restarted with a longer retention would delete records
+        under the old retention in the meantime.
         """
         state, mine = self.state, self.config.node_id
         defaults = state.topic_defaults
@@ -627,9 +633,9 @@ class Node:
     def follows_in_step(self, replica: Replica) -> bool:
         """Whether consumers may read from a replica that follows (KIP-392).
 
-        They may while the local metadata lists the replica as in sync, and this broker has recently
-        heard from its leader and from the controller. Its high watermark may be old, but everything
-        below it is committed.
+        Reads are allowed while the local metadata lists the replica as in sync, and this broker has
+        recently heard from its leader and from the controller. The follower's high watermark may be
+        stale, but everything below it is committed.
         """
         me = self.me
         return (
@@ -735,7 +741,7 @@ def when_committed(
 
     Args:
         node: This broker.
-        replica: A partition that it leads.
+        replica: A partition that this broker leads.
         end: The offset that the high watermark has to reach.
         call: Called with None on commit, or with a reason if the outcome is unknown after at most
             `COMMIT_S`. It may be called at once.

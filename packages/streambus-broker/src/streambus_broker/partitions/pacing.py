@@ -1,8 +1,8 @@
 """The pace at which backups and scrubbing read logs on the event loop.
 
-A yield alone is not enough. A loop that always has work takes the interpreter lock back before a
-waiting thread wakes up. The thread that syncs the log then starves, and every acknowledgement with
-it. So the reader really sleeps after each slice.
+Yielding to the event loop is not enough. A busy event loop reacquires the GIL before a waiting
+thread wakes up. That starves the thread that syncs the log, and delays every acknowledgement. So
+the reader sleeps after each slice of data.
 """
 
 from __future__ import annotations
@@ -21,7 +21,8 @@ class Pace:
     """Spreads the reads of one request over time.
 
     Args:
-        is_urgent: Throughput matters more than the latency of others; slices are large then.
+        is_urgent: Whether to read large slices, favouring throughput over the latency of other
+            requests.
 
     Attributes:
         read_bytes: How much to ask for in one read.

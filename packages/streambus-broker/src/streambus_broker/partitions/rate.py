@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 
 WINDOW_S = 10.0
-"""The averaging window: long enough to be steady, short enough to follow a throttle."""
+"""The averaging window: long enough to be steady, short enough to reflect throttle changes."""
 
 
 class Rate:
@@ -29,7 +29,7 @@ class Rate:
             self._taken.append((now_s, size_bytes))
 
     def bytes_per_s(self, now_s: float) -> int:
-        """The mean over the window, or since the beginning if that is shorter."""
+        """The mean rate over the sliding window, or since measuring began if that is shorter."""
         self._forget(now_s)
         if not self._taken:
             return 0

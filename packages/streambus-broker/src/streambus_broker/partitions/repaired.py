@@ -1,9 +1,9 @@
-"""The logs that `streambus storage repair` has touched, until they are copied again.
+"""Tracks the logs changed by `streambus storage repair` until they are replicated afresh.
 
-A repair can leave a gap anywhere in a log, and can lose the state stored with the log. So each
-repaired log leaves its in-sync set, and its follower fetches as if the log were empty. The old
-records are dropped only when a leader has responded: until then an unclean election can still use
-them.
+A repair can leave a gap anywhere in a log, and can lose the state stored with the log. So a
+repaired replica leaves the in-sync set, and fetches from the leader as if its log were empty. The
+old records are dropped only when a leader has responded: until then an unclean election can still
+use them.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """One partition on this broker: its log, and this broker's current role for it.
 
-A replica leads, follows, or waits: its broker is not registered, or the partition has no leader.
-Requests wait here for their records to be committed. When leadership ends, all of them are
-notified.
+A replica leads, follows, or is idle. It is idle while its broker is not registered, or the
+partition has no leader. Requests wait here for their records to be committed. When leadership ends,
+all of them are notified.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class Replica:
         partition: The partition's number within the topic.
         stored: Its log.
         record: The partition's metadata.
-        changed_at: The index of the metadata at which this broker last saw that record change.
+        changed_at: The metadata log index at which this broker last saw ``record`` change.
         leading: The leader's replication state; None while it does not lead.
         follows: The broker that it follows, NOBODY for none.
         lingering: The transaction markers delayed until the next batch; None before the first

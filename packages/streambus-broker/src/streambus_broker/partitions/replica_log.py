@@ -1,8 +1,9 @@
 """One replica's log and its replication state: leader epochs, producers, durable offset.
 
-Leader epochs are written with an epoch's first batch, high watermark and producer states
-periodically (`streambus_broker.log.keys`). The high watermark on disk may be behind, never ahead.
-Producer states that are behind are brought up to date from the headers of the batches that follow.
+Leader epochs are written with an epoch's first batch. The high watermark and the producer states
+are written periodically (`streambus_broker.log.keys`). The high watermark on disk may be behind,
+never ahead. Producer states that are behind are brought up to date from the headers of the batches
+that follow.
 """
 
 from __future__ import annotations
@@ -61,9 +62,8 @@ class ReplicaLog:
         log: The log.
         epochs: The offsets that each leader epoch wrote.
         producers: The producer state.
-        knows_producers: Whether the producer state matches the log. It does not if a read failed
-            after a truncation. Appends must then be refused, because a retry would look like a new
-            batch.
+        knows_producers: Whether the producer state matches the log. False if a read failed after a
+            truncation. Appends must then be refused, because a retry would look like a new batch.
         durable: The offset up to which it is synced.
         erased_epoch: The ``first_epoch`` of the last `erase` since the log was opened; -1 for none.
     """
@@ -131,7 +131,7 @@ class ReplicaLog:
         Args:
             header: The batch's header.
             batch: The batch.
-            base_offset: Its offset, if it has one: at the log's end or beyond it.
+            base_offset: A preassigned offset for the batch, if any; at least the log end offset.
 
         Returns:
             Its base offset and the write's sequence number.
@@ -173,7 +173,8 @@ class ReplicaLog:
         To be called only while `knows_producers`.
 
         Raises:
-            CorruptBatchError: Its offset or its epoch is before the log's end.
+            CorruptBatchError: The batch's offset is below the log end offset, or its leader epoch
+                is older than the log's latest epoch.
             StorageError: Nothing was appended.
         """
         log = self.log
@@ -296,7 +297,8 @@ class ReplicaLog:
     def erase(self, ranges: Sequence[tuple[int, int]], first_epoch: int) -> None:
         """Delete the batches in ``ranges`` with leader epochs below ``first_epoch``; idempotent.
 
-        The batches must have no producer. A lagging replica that ends in a range is truncated.
+        The batches must have no producer id. If this replica lags and its log ends inside one of
+        the ranges, the log is truncated to the start of that range.
 
         Raises:
             StorageError: The call must be repeated.

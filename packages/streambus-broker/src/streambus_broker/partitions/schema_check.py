@@ -1,10 +1,10 @@
 """Validates the schema ids in records against the topic's settings.
 
-Serializers begin a key or value with a zero and the schema's id in four bytes. Only these five
+Serializers begin a key or value with a zero byte and the schema's id in four bytes. Only these five
 bytes are examined: the consumer validates the payload.
 
 A schema may have been registered at another broker a moment ago. So an id that is unknown here
-first gets a retriable error, and a final one only after `WAIT_S_MAX`.
+first gets a retriable error, and a non-retriable error only after `WAIT_S_MAX`.
 """
 
 from __future__ import annotations

@@ -1,13 +1,14 @@
 """Detects an older copy of a data directory, whose truncated records could win an election.
 
 Elections rank logs by their last leader epoch. A follower may truncate records of an epoch that its
-leader lacks, and then help to commit records of an earlier epoch. An older state of its directory
-would outrank the complete logs (figure 8 of the Raft paper).
+leader lacks, and then help to commit records of an earlier epoch. If an older copy of its directory
+were restored, the truncated records would reappear, and that log would outrank the complete logs
+(figure 8 of the Raft paper).
 
-So after such a truncation, and at each start, the broker writes an increasing stamp after its
-records, syncs it, and records it in the metadata. Only then does the replica fetch again. A
-directory with a lower stamp than the recorded one has lost records, and its broker leaves every
-in-sync set.
+So after such a truncation, and at each start, the broker writes an increasing version number (the
+*stamp*) to its data directory, after the records. It syncs the stamp, and also stores it in the
+cluster metadata. Only then does the replica fetch again. A directory with a lower stamp than the
+stamp in the metadata has lost records, and its broker leaves every in-sync set.
 """
 
 from __future__ import annotations

@@ -23,7 +23,7 @@ class StorageState:
         wake_all: Wakes the background jobs after a failure.
 
     Attributes:
-        error: The last error of a write; None once a trial has shown that writes work again.
+        error: The last error of a write; None once a test write has shown that writes work again.
         error_count: Writes and reads that storage refused.
     """
 

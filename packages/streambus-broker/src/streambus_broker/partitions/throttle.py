@@ -1,8 +1,8 @@
 """The replication throttle for out-of-sync replicas: a token bucket. Pure.
 
-Only partitions outside the in-sync set count: throttling a replica that acknowledgements wait for
-would throttle the producers. Neither does the limit apply to a partition below its minimum of
-in-sync replicas, which refuses writes until the copy is done.
+Only replicas outside the in-sync set are throttled. Acknowledgements wait for in-sync replicas, so
+throttling those would slow the producers. Neither does the limit apply to a partition below its
+minimum of in-sync replicas, which refuses writes until the copy is done.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Saves acknowledged records to a file before a replica truncates them.
 
-That happens in a link's reversal or forced promotion, and after an unclean election.
-`streambus produce -i jsonl` reads the files.
+Acknowledged records can be truncated when a cluster link is reversed or promoted by force, and
+after an unclean election. `streambus produce -i jsonl` reads the files.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Describes for the audit log the state that a request changes, before and after.
 
-One function for each API that changes something. It returns None for a read or a dry run. Pure.
+Each mutating API has one function here, which returns None for a read or a dry run. Pure.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ def _balance_changed(request: Any, state: ClusterState) -> dict[str, Any] | None
 
 
 def _member_changed(request: Any, state: ClusterState) -> dict[str, Any] | None:
-    """The broker that a request is about."""
+    """Describe the broker that a request changes, for the audit log."""
     return {"action": request.action} | _broker(request.broker_id, state)
 
 

@@ -1,6 +1,6 @@
 """Authorization: the checks of grants and ACLs that run before a request is served.
 
-A broker without rules allows every request. It then listens on loopback only, unless it is
+A broker without access rules allows every request. It then listens on loopback only, unless it is
 configured as insecure.
 """
 
@@ -73,7 +73,7 @@ CLUSTER = Resource("cluster", "")
 GRANTS = Resource("grants", "")
 ACLS = Resource("acls", "")
 LINK_SOURCES = Resource("link sources", "")
-"""The source clusters of links. Requires the ``admin`` grant."""
+"""The resource authorized when choosing a cluster link's source; needs the ``admin`` grant."""
 BACKUP_PLACE = Resource("the backup's place", "")
 """The backup repository, which receives all records and credentials. Requires ``admin``."""
 AUDIT = Resource("audit", "")

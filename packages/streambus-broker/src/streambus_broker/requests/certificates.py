@@ -1,7 +1,8 @@
 """Certificate renewal and revocation. A client renews by connecting with its current certificate.
 
-A broker that has the CA private key signs; the others ask it. The new certificate has the same
-owner as the caller's current certificate, regardless of the request.
+A broker that has the CA private key signs certificates; the other brokers request theirs from that
+broker. The new certificate has the same owner as the caller's current certificate, regardless of
+the request.
 """
 
 from __future__ import annotations
@@ -92,7 +93,7 @@ class Renewal:
 
     Args:
         node: This broker.
-        quorum: The metadata quorum, whose links reach the others.
+        quorum: The metadata quorum, which has the connections to the other brokers.
         credentials: This broker's certificates.
         logger: Logs new certificates and failed renewals.
     """

@@ -1,7 +1,8 @@
 """NEW_TOKEN and ENROL: how a new broker gets its certificate.
 
-A token is ``sb1.HASH.ID.SECRET``. The hash covers the CA certificates. With it, the new broker
-verifies the cluster before sending anything. Its key never leaves its machine.
+A token is ``sb1.HASH.ID.SECRET``. The hash covers the CA certificates. The new broker uses the hash
+to verify the cluster before sending anything. The new broker's private key never leaves its
+machine.
 """
 
 from __future__ import annotations

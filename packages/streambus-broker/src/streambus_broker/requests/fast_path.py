@@ -125,7 +125,7 @@ class FetchFastPath:
         generation: The server's fast path generation when this object was created.
         log: The partition.
         leader_epoch: The leader epoch that the consumer knows; -1 for any.
-        bytes_min: With fewer bytes the request waits for more.
+        bytes_min: The minimum response size; the fetch waits while fewer bytes are available.
         bytes_max: The size limit of the response; the first batch may exceed it.
         rack: The consumer's rack; None if it reads from leaders.
     """

@@ -4,13 +4,13 @@ Readers of committed records get the batches below the stable offset, except abo
 they have nothing to filter. The response gives the offset at which to continue after omitted
 records.
 
-A request without a session reads every partition that it names. For the others, see
-`requests.session_fetch`.
+A request without a session reads every partition that it names. For requests in a fetch session,
+see `requests.session_fetch`.
 
 A leader redirects consumers to the closest replica (KIP-392), and followers serve them. A follower
-serves only consumers that name their rack: these return to the leader by themselves. A follower
-serves only up to its own high watermark. A consumer that is ahead of that waits here until the
-leader reports a higher watermark.
+serves only consumers that name their rack, because only those consumers fall back to the leader
+automatically. A follower serves only up to its own high watermark. A consumer that is ahead of the
+follower's high watermark waits at the follower until the leader reports a higher watermark.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ class FetchApi:
 
     Attributes:
         bytes_max: The limit on the batches of one response.
-        turns: Gives the fetches of sessions their time slices.
+        turns: Schedules event loop time slices for the requests of fetch sessions.
         record_bytes: Bytes of batches sent.
         waited: Fetches that had to wait.
         sent_on: How often a consumer was sent from a leader here to a closer replica.

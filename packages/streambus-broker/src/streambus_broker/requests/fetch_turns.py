@@ -2,8 +2,9 @@
 
 One append may wake many consumers, and one fetch may read a long backlog. Meanwhile producers would
 wait, and so would the thread that syncs their records, which needs the interpreter lock. So all
-sessions together read for one short slice in each loop iteration, and queue for the next slice. A
-slice grows with the other work before it, so that producers cannot starve consumers either.
+sessions together read for one short slice in each loop iteration, and queue for the next slice. The
+more time other work took before a slice, the longer the slice is, so that producers cannot starve
+consumers either.
 """
 
 from __future__ import annotations

@@ -144,9 +144,10 @@ def without_hidden_topics(
 ) -> GroupDescription:
     """Remove the topics that a caller may not see from a group's members and partitions.
 
-    A member that is processing a hidden record reports no busy records, since the visible ones
-    would wrongly appear to cause the delay. Hidden unclaimed partitions are not counted, or a
-    member could probe for topics by including them in assignments.
+    If a member is processing a record of a hidden topic, none of its in-progress records are
+    reported, since the visible records would wrongly appear to cause the delay. Partitions of
+    hidden topics that are assigned only through Kafka's classic protocol are left out of the
+    counts. Otherwise a member could discover which topics exist by including them in assignments.
     """
     if not group.members and all(is_shown(one.topic) for one in group.partitions):
         return group

@@ -2,10 +2,11 @@
 
 Rules:
 
-- A session is bound to the keys that its login was checked against. When they change, or when the
-  user is removed, it ends at once. A change of another mechanism's keys does not end it.
+- A session is bound to the password-derived keys that its login was checked against. The session
+  ends at once when those keys change or the user is removed. Changing the keys of another SASL
+  mechanism does not end the session.
 - A session expires by the broker's clock, whatever the client does. A new login of the same user
-  prolongs it.
+  extends the session.
 - Nothing that a client sent is logged, except the name of an existing user.
 """
 
@@ -96,7 +97,7 @@ class Logins:
             message: The client's SASL message.
 
         Raises:
-            RefusedError: The login has failed; the next message begins another.
+            RefusedError: The login has failed; the client's next message starts a new login.
         """
         server = self._server
         if server.credentials is None:

@@ -114,12 +114,12 @@ class MetadataApi:
     ) -> MetadataResponse | Coroutine[Any, Any, MetadataResponse]:
         """Describe topics and the leaders of their partitions.
 
-        The response comes from this broker's copy. For unknown topics, and for a list of all
-        topics, the broker first tries to bring that copy up to date.
+        The response comes from this broker's copy of the metadata. For unknown topics, and for a
+        list of all topics, the broker first tries to bring that copy up to date.
 
         Raises:
             RefusedError: This broker has lost its lease, so its metadata may be stale; or the
-                request repeats its topics.
+                request lists too many duplicate topics.
         """
         if request.topics is None:
             known = not self._quorum.has_quorum

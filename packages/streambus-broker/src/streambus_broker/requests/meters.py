@@ -1,8 +1,8 @@
 """The callers' use of this broker, counted against their quotas. Pure.
 
-For each limit, a meter stores the time by which the allowed rate covers the usage so far. Usage
-beyond the rate is a debt, and the client is throttled until that time. A short burst is not
-throttled.
+For each limit, a meter stores the time at which the usage so far would be paid off at the allowed
+rate. Usage above that rate is a debt, and the client is throttled until the debt is paid off. A
+short burst is not throttled.
 
 A consumer that ignores the throttle time cannot be paused for long, or its group session would
 expire. It gets responses without records instead, once its debt is large.
@@ -34,7 +34,7 @@ class Meter:
     """One user's usage.
 
     Args:
-        limits: The limits in force; others are not counted.
+        limits: The user's quota limits. Usage without a limit is not tracked.
     """
 
     __slots__ = ("_limits", "_paid_s", "limits")
@@ -48,8 +48,8 @@ class Meter:
         """Count usage.
 
         Args:
-            limit: The limit that it counts against.
-            amount: Bytes, seconds of a core, or changes.
+            limit: The quota limit to charge.
+            amount: The usage, in the limit's unit: bytes, CPU seconds or number of changes.
             now_s: Monotonic time.
         """
         if limit in self._limits:

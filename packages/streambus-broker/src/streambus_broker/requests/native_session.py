@@ -35,7 +35,8 @@ def fetch_in_session(node: Node, reader: Reader, call: Call, request: FetchReque
     """Serve a request with a session epoch; return the response, or None if it is sent later.
 
     Raises:
-        RefusedError: The request's arrays do not match.
+        RefusedError: The request's parallel arrays differ in length, or its slot numbers are not
+            unique.
     """
     count = len(request.partitions)
     if not count == len(request.slots) == len(set(request.slots)):

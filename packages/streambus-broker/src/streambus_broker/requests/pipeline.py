@@ -2,13 +2,13 @@
 
     decode -> authenticate -> authorise -> quota -> trace -> handle -> encode
 
-`Connection` counts and times the requests around all of them.
+`Connection` counts the requests, and measures their total time over all stages.
 
 Rules:
 
 - A handler takes the `Call` and the decoded message. It returns the response's message, or a
-  coroutine that computes it. Or it makes a `Later`, keeps it, and returns None. It returns None,
-  too, if the request asks for no response.
+  coroutine that computes it. To defer the response, the handler creates and keeps a `Later`, and
+  returns None. It also returns None if the request asks for no response.
 - A handler's error fails only its own request. A `RefusedError` is answered with its code. Any
   other error is logged, and answered with INTERNAL.
 - The stages before the handler see every resource that a request names.
@@ -56,7 +56,7 @@ _TASKS_MAX = 1_000
 _PENDING_GUARANTEED = 16
 """A connection with fewer pending requests than this is exempt from the limit on tasks.
 
-This keeps other clients from locking it out.
+This keeps other clients from starving the connection by using up the limit.
 """
 
 
@@ -73,9 +73,11 @@ class Row(NamedTuple):
         shown: Filters a response down to the resources that the caller may see.
         fast_path: Wraps the pipeline's handler in a fast path.
         changes: Describes a request's change for the audit log (`requests.audit_diff`).
-        is_urgent: Whether a client's latency depends on it. Such a request is followed by a
-            `network.busy_poll`; any other may wait for a batch (`network.coalescing`).
-        narrow: Returns the part of ``operation`` that a request needs, if ACLs distinguish it.
+        is_urgent: Whether a client's latency depends on this API. The broker busy-polls after an
+            urgent request (`network.busy_poll`), and may delay other requests to serve them in
+            batches (`network.coalescing`).
+        narrow: Returns the more specific operation to authorize for a request, where ACLs are
+            finer-grained than ``operation``.
     """
 
     api: ApiKey
@@ -105,13 +107,14 @@ class Pipeline:
     """Takes every request through the stages, from decoding to encoding.
 
     Args:
-        server: The data port, whose routes lead here.
-        rows: One for each API that is served.
+        server: The server that dispatches requests to this pipeline.
+        rows: The API table, with one entry for each API that is served.
 
     Attributes:
         rows: How each API is served.
         stats: API name (lower case) → counters.
-        check_current: Called before each audited change; refuses it while the rules may be stale.
+        check_current: Called before each audited change; rejects the change while the access rules
+            may be stale.
     """
 
     def __init__(self, server: DataServer, rows: Iterable[Row]) -> None:
@@ -145,7 +148,7 @@ class Pipeline:
     def use_rules(self, rules: Rules | None) -> None:
         """Apply these rules from the next request on; None disables authorization.
 
-        Call this again whenever the permissions behind the same rules change.
+        Call this again whenever grants or ACLs change, even if ``rules`` is the same object.
         """
         self._rules = rules
         self._verdicts_changed()
@@ -280,7 +283,7 @@ class Pipeline:
 
         Args:
             call: The request in flight.
-            message: The native request that stands for this part.
+            message: The native request that is equivalent to this part of the request.
             work: Performs the change.
             tell: Describes the changed state, if there is no equivalent native request.
 

@@ -1,4 +1,4 @@
-"""PRODUCE: append each batch to its partition, acknowledge as asked."""
+"""PRODUCE: append each batch to its partition, and respond according to ``acks``."""
 
 from __future__ import annotations
 
@@ -275,8 +275,8 @@ class ProduceApi:
     def _append_all(self, pending: _Pending) -> bool:
         """Append a request's remaining batches; False if it must continue later.
 
-        There are two reasons to continue later. The storage is behind with flushing; or the request
-        is so large or costly that other requests get a turn in between.
+        Appending is deferred if storage has stalled writes to catch up on flushing, or if the
+        request is so large or costly that it must yield to other requests.
         """
         node, results, request = self._node, pending.results, pending.request
         turn_bytes, stop_s = 0, node.steady_s() + TURN_S

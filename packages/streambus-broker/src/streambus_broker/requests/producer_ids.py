@@ -2,8 +2,8 @@
 
 An id consists of a number that counts up and 32 random bits. The number makes it unique. The random
 bits make it hard to guess, so a batch with a forged id cannot block the producer that gets this id
-later. Brokers take the numbers in blocks. A block is durable before its first id is given out, and
-a broker that stops leaves the rest of its block unused.
+later. Brokers reserve the numbers in blocks. A reservation is durable before its first id is given
+out, and a broker that stops leaves the rest of its block unused.
 
 An epoch bump returns the epoch in the request plus one; the broker stores no
 state for it. Only the id's owner requests a bump, and the partitions learn the epoch
@@ -46,7 +46,8 @@ class ProducerIds:
     """A broker's producer id allocator.
 
     Args:
-        take_block: Reserves a count of numbers permanently, and returns the first.
+        take_block: Permanently reserves a block of id numbers of the given size, and returns the
+            block's first number.
         taken: Returns the first unreserved number, according to this broker's metadata.
         random: Makes ids that cannot be guessed.
     """
@@ -106,7 +107,7 @@ class ProducersApi:
 
     Args:
         node: This broker.
-        quorum: The metadata quorum, which counts the ids.
+        quorum: The metadata quorum, which records the reserved blocks of ids.
     """
 
     def __init__(self, node: Node, quorum: MetadataQuorum) -> None:

@@ -42,7 +42,8 @@ def _check_change(node: Node, quorum: MetadataQuorum, call: Call, message: Any) 
 
     A restart that the controller has authorised and forwarded is exempt.
 
-    A broker whose disk has failed has no lease, and gets one only by a restart.
+    The exemption is needed because a broker whose disk has failed loses its lease, and can only
+    regain the lease by restarting.
     """
     caller = call.connection.principal
     is_restart = isinstance(message, AlterMemberRequest) and message.action == "restart"

@@ -36,7 +36,10 @@ if TYPE_CHECKING:
 
 _NO_ROOM = -1  # not even for the first batch, which may exceed the limits
 _RESPONSE_BYTES = 4 * 1024 * 1024
-"""Limits a response, unless the consumer's minimum needs more: it is copied without yielding."""
+"""The maximum size of a fetch response, unless the consumer's minimum fetch size is larger.
+
+The limit exists because copying a response blocks the event loop.
+"""
 _SHARE_BYTES_MIN = 128 * 1024
 
 
@@ -109,7 +112,8 @@ class Poll:
         """Return the response's message; None if it is sent later.
 
         Args:
-            changes: Applies the request to the session, and returns True to forbid a wait.
+            changes: Applies the request to the session, and returns True if the response must be
+                sent without waiting for records.
         """
         self._changes = changes
         self._is_final = not self._request.wait_max_ms
@@ -123,7 +127,7 @@ class Poll:
         return response
 
     def wake(self) -> None:
-        """End the wait: enough has arrived, a partition has moved, or the time is up."""
+        """End the long poll because enough data arrived, a partition moved, or it timed out."""
         if self._session.poll is self and self._session.wait is not None:
             self._end_wait()
             self._continue(self._proceed)

@@ -100,7 +100,7 @@ class TopicsApi:
         """Describe the effective settings of topics.
 
         Raises:
-            RefusedError: The request repeats its topics.
+            RefusedError: The request lists too many duplicate topics.
         """
         del call
         refuse_repeats([name for name in request.topics if name in self._node.state.topics])

@@ -123,7 +123,7 @@ class TransactionsApi:
         """Write the transaction markers that a coordinator sends.
 
         Raises:
-            RefusedError: The metadata here does not name the sender as the coordinator.
+            RefusedError: This broker's metadata does not name the sender as the coordinator.
         """
         del call
         check_coordinator(self._node.state, request.broker_id, request.markers)

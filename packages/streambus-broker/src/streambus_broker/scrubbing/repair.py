@@ -134,7 +134,8 @@ class Repairer:
 
         Args:
             damage: The range.
-            source: The broker to copy from while it holds a replica; None for any in-sync one.
+            source: The broker to copy from, provided that it still has a replica; None for any
+                in-sync replica.
 
         Raises:
             NotRepairedError: Some data is still missing; the repaired batches stay.

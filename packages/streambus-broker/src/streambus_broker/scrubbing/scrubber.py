@@ -2,8 +2,9 @@
 
 A round has two parts. First every table is read from the disk and checked: that finds bit rot in
 data that nobody reads. Then each log is read through, and compared with another replica, batch for
-batch. If they differ, all replicas are asked (`voting`), and the wrong one copies the batches back
-in place (`repair`). Corruption that a reader encounters meanwhile is repaired at once.
+batch. If they differ, all replicas are compared (`voting`), and the incorrect replica replaces its
+batches with correct copies (`repair`). Corruption that a reader encounters meanwhile is repaired at
+once.
 """
 
 from __future__ import annotations
@@ -58,7 +59,7 @@ class Finding:
 
     Attributes:
         damage: The damaged file and key range.
-        parts: The ranges within it that are still to be repaired.
+        parts: The key ranges within ``damage`` that are still to be repaired.
         source: The broker whose batches are right; None for any in-sync replica.
         dispute: The offset range to compare again, if the replicas differ and no correct copy has
             been determined yet.
@@ -89,7 +90,8 @@ class Scrubber:
         read_bytes: Bytes read from the disk and checked since the start.
         found: Damaged places that were found since the start.
         mended: Damaged places that were repaired since the start.
-        done_ms: When the last round ended; before the first one, when this broker began to count.
+        done_ms: When the last round ended; before the first round, when this broker started timing
+            the scrub interval.
     """
 
     def __init__(
@@ -211,12 +213,15 @@ class Scrubber:
         )
 
     def _parts(self, damage: Damage) -> list[Damage]:
-        """Split damage into the ranges that its table holds, usually one for each partition."""
+        """Split damage into the key ranges present in its SSTable, usually one per partition."""
         ranges = self._node.store.tree.damaged_ranges(damage)
         return [damage._replace(start=start, stop=stop) for start, stop in ranges]
 
     async def _repair_parts(self, finding: Finding, source: int | None) -> None:
-        """Repair every part that has a healthy copy; then raise as `_repair_records`."""
+        """Repair each damaged range that has an intact copy; then raise if any repair failed.
+
+        The errors are those of `_repair_records`.
+        """
         repaired, reason = None, None
         for part in list(finding.parts):
             try:
@@ -233,7 +238,8 @@ class Scrubber:
     async def _repair_records(self, damage: Damage, source: int | None) -> Damage:
         """Repair a range together with any damage next to it; return the range that was repaired.
 
-        A repair reads the batches on both sides. So two adjacent places would block each other.
+        A repair reads the batches before and after the range. So two adjacent damaged ranges cannot
+        be repaired separately.
 
         Raises:
             NotRepairedError, StorageError: As for `Repairer.repair`.
@@ -301,8 +307,8 @@ class Scrubber:
     async def check(self) -> None:
         """Run a complete scrub if one is due.
 
-        A round waits while records cannot be written. Its flush would fail, and health would report
-        that failure for up to a minute after space is free again.
+        The scrub is postponed while records cannot be written. Its memtable flush would fail, and
+        the health check would report that failure for up to a minute after space is free again.
 
         Raises:
             StorageError: A file cannot be read.
@@ -376,7 +382,7 @@ class Scrubber:
         """The first offset after the corrupt range that a read encountered.
 
         Raises:
-            CorruptionError: The damage is in no table.
+            CorruptionError: The corruption is not in an SSTable.
         """
         damage = await self._aside(self._node.store.tree.locate_damage, error)
         if damage is None:

@@ -1,12 +1,14 @@
 """Decides which replica is correct when replicas differ in a range of a log. Pure.
 
 Rules:
-    1. More batches win: corruption can lose committed records, but never adds any.
-    2. With equal batch counts, the majority wins; then the leader.
+    1. The replica with more batches wins: corruption can lose committed records, but never adds
+       any.
+    2. With equal batch counts, the majority wins; the leader breaks a tie.
     3. In a compacted range, more batches prove nothing: a replica that has lost a key's last record
-       keeps an older one. There the majority wins.
-    4. Without a majority there, a follower yields to a leader that has as many batches or more,
-       once all replicas have voted. No replica gives batches up for a leader that has fewer.
+       keeps an older one. In such a range, the majority wins.
+    4. If a compacted range has no majority once all replicas have voted, a follower copies the
+       leader's version, provided that the leader has at least as many batches. Otherwise the
+       follower keeps its own batches.
 """
 
 from __future__ import annotations
