@@ -155,7 +155,7 @@ def check_function(argument: str, value: object, *, awaited: bool = False) -> No
     """Reject a callback whose body would never run.
 
     Args:
-        argument: its name, for the message.
+        argument: the argument's name, for the error message.
         value: the callback.
         awaited: whether the client awaits the callback's result.
 

@@ -33,7 +33,7 @@ class BackoffPolicy:
         first_s: the wait after the first failure, seconds, before jitter; positive.
         max_s: no wait is longer than this, jitter included; at least ``first_s``.
         factor: growth from one wait to the next; at least 1.
-        jitter: each wait is drawn from ``[1 - jitter, 1]`` of its nominal length; 0 to 1.
+        jitter: each wait is multiplied by a random factor in ``[1 - jitter, 1]``; 0 to 1.
     """
 
     first_s: float = 0.05
@@ -94,14 +94,14 @@ def wait_before_retry_s(
 
     Args:
         backoff: this operation's backoff; a failure is counted if a retry follows.
-        now: seconds, on the clock of the deadline.
-        deadline: seconds; no attempt begins after it.
+        now: the current time in seconds, on the same clock as ``deadline``.
+        deadline: the time after which no attempt may start, in seconds.
         attempts: how many attempts were made, at least 1.
         retries_max: how many attempts may follow the first; None means unlimited.
 
     Returns:
-        Seconds to wait, or None to give up. A wait never reaches past the deadline: the last
-        attempt may come early rather than not at all.
+        Seconds to wait, or None to give up. A wait that would pass the deadline is shortened, so
+        that one last attempt can be made.
     """
     if now >= deadline or (retries_max is not None and attempts > retries_max):
         return None

@@ -2,7 +2,8 @@
 
 *Closed*: requests are sent to the broker. After `FAILURES_MAX` failures in a row the circuit is
 *open*. Requests then fail at once, so the client tries other brokers. The circuit stays open longer
-each time. Then it is *half open*: one connection is tried, and a response closes the circuit.
+each time it opens. After that delay it is *half open*: one connection is tried, and a response
+closes the circuit.
 """
 
 from __future__ import annotations
@@ -61,7 +62,10 @@ class Circuits:
         return f"{circuit.reason} ({circuit.failures} times in a row; circuit breaker open)"
 
     def trial_cut_off(self, address: Address) -> None:
-        """Allow a new trial connection, after an error unrelated to the broker ended the last."""
+        """Allow a new trial connection for a half-open circuit.
+
+        Call this if the previous trial was ended by an error unrelated to the broker.
+        """
         circuit = self.troubled.get(address)
         if circuit is not None:
             circuit.trial_until = 0.0

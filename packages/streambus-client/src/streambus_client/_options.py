@@ -1,6 +1,6 @@
 """Client options, validated at construction: every wrong value has its own message.
 
-Durations are milliseconds in the options, because people write them, and seconds internally.
+Users give durations in milliseconds, which are converted to seconds for internal use.
 """
 
 from __future__ import annotations
@@ -41,7 +41,8 @@ EXIT_S = 10.0
 IN_FLIGHT_AGE_S_MAX = 1.0
 """The maximum age of metadata with ``acks=0``.
 
-It is short because a former leader drops such records without notifying the producer.
+It is short because a former leader drops records sent with ``acks=0`` without notifying the
+producer.
 """
 REQUEST_OVERHEAD_BYTES = 4096
 """The bytes reserved in a request for its header and topic names."""
@@ -60,7 +61,7 @@ class ClientOptions:
         metadata_age_s_max: metadata older than this is refreshed.
         random: the randomness for jitter, sticky partitions and the choice of a broker.
         tls: the client's TLS context; None connects without TLS.
-        security: the source of that context, and the login credentials.
+        security: the settings from which ``tls`` is built, and the login credentials.
     """
 
     addresses: tuple[Address, ...]
@@ -134,9 +135,9 @@ class ProducerOptions:
     """A producer's options in addition to ``ClientOptions``.
 
     Attributes:
-        acks: the value sent on the wire.
-        codec: the Codec number.
-        partitioner: a name or a function.
+        acks: the acknowledgement level, as encoded in produce requests.
+        codec: the numeric id of the compression codec.
+        partitioner: the name of a built-in partitioner, or a custom function.
         linger_s: how long a submitted record may wait for its batch to fill.
         batch_bytes_max: a batch does not grow beyond this, before compression.
         buffer_bytes_max: the size limit of submitted, unacknowledged records; at the limit,
@@ -145,7 +146,7 @@ class ProducerOptions:
         retries_max: attempts after the first; None means unlimited until the deadline.
         idempotent: whether batches carry sequence numbers, so that retries neither duplicate nor
             reorder.
-        tracing: whether to open spans.
+        tracing: whether to create OpenTelemetry spans.
         now_ms: the wall clock, for default timestamps and a transaction's age.
     """
 

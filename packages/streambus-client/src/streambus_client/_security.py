@@ -36,7 +36,8 @@ class Security:
     """The settings for a cluster with TLS: the trusted CA and the client's credentials.
 
     The client authenticates with a certificate and key (mTLS), a user name and password (SCRAM), or
-    an OAuth token. A running client loads renewed files for its next connection.
+    an OAuth token. A running client reloads changed certificate and key files when it next
+    connects.
 
     Attributes:
         authority: The PEM file with the cluster's CA certificate; broker certificates from other
@@ -166,7 +167,7 @@ class Security:
     ) -> Generator[AuthenticateRequest, AuthenticateResponse, int]:
         """Run the SASL exchange: yield requests and receive their responses.
 
-        A step may take milliseconds: keep it off an event loop.
+        A step may take milliseconds, so do not run it on an event loop.
 
         Args:
             certificate: The broker's certificate in DER, for channel binding.
@@ -175,9 +176,9 @@ class Security:
             Milliseconds until the client must reauthenticate; 0 for never.
 
         Raises:
-            SaslError: The broker does not prove that it knows the user.
+            SaslError: The broker fails to prove that it has the user's credentials.
             InvalidArgumentError: The file of the password or of the token cannot be read.
-            ConnectionLostError: The token's function has raised.
+            ConnectionLostError: The token callback raised an exception.
         """
         if self.token:
             from streambus_protocol.sasl import OAUTHBEARER, write_bearer
@@ -260,10 +261,10 @@ def _value(secret: str | os.PathLike[str]) -> str:
 
 
 def _read(path: Path) -> str:
-    """Read a file with one value; a line break at its end does not count.
+    """Read a file that contains a single value, and strip the trailing line break.
 
     Raises:
-        InvalidArgumentError: It cannot be read, or is empty.
+        InvalidArgumentError: The file cannot be read, or is empty.
     """
     try:
         return read_secret(path)

@@ -1,4 +1,4 @@
-"""OpenTelemetry: a span around each send, its context in the frame and in the record's headers.
+"""OpenTelemetry tracing: creates a span for each send, and propagates its trace context.
 
 Enabled by ``tracing=True``. The frame carries the context to the broker. The record header
 ``traceparent`` (W3C Trace Context) carries it to consumers.

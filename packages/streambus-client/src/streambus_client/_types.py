@@ -64,8 +64,8 @@ class Record(NamedTuple):
         partition: the partition that it was read from.
         offset: its position in the partition.
         timestamp_ms: milliseconds since 1970-01-01 UTC.
-        key: None is no key, which differs from an empty one.
-        value: None is no value (a tombstone), which differs from an empty one.
+        key: the record's key, or None if it has no key. None differs from an empty key.
+        value: the record's value, or None for a tombstone. None differs from an empty value.
         headers: name and value pairs, in the producer's order.
     """
 
@@ -84,7 +84,7 @@ class RecordColumns(NamedTuple):
     Attributes:
         topic: the topic that they were read from.
         partition: the partition that they were read from.
-        offsets: ascending; a range if they are consecutive.
+        offsets: the records' offsets, in ascending order; a range if they are consecutive.
         timestamps_ms: milliseconds since 1970-01-01 UTC.
         keys: each record's key, as in ``Record``.
         values: each record's value, as in ``Record``.
@@ -189,7 +189,8 @@ class ClientHealth:
 
     Attributes:
         brokers: the circuit breakers of the brokers that are failing.
-        waiting: the client's overdue waits with their reasons, the longest first.
+        waiting: what the client is still waiting for after a failed attempt or a late response, and
+            why. The longest wait comes first.
         buffered_bytes: bytes that a producer has submitted and that are not acknowledged yet.
     """
 
@@ -199,7 +200,7 @@ class ClientHealth:
 
     @property
     def ok(self) -> bool:
-        """Whether no broker is failing and no wait is overdue."""
+        """Whether no broker is failing, and no operation is reported as waiting."""
         return not self.brokers and not self.waiting
 
 
@@ -247,7 +248,7 @@ class PartitionInfo:
         partition: its number, from 0.
         leader: node id of the leader; -1 if there is none at the moment.
         leader_epoch: grows with every change of leader.
-        replicas: node ids that hold it.
+        replicas: node ids of the partition's replicas.
         in_sync: node ids of the in-sync replicas.
         earliest: offset of the first retained record.
         latest: offset that the next record will get.

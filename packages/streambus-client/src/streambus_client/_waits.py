@@ -1,4 +1,4 @@
-"""A client's overdue waits and their reasons, for the log and for ``health``. Pure."""
+"""Tracks what a client has long been waiting for, and why, for the log and ``health``. Pure."""
 
 from __future__ import annotations
 
@@ -56,7 +56,8 @@ class Waits:
         """Record a failed attempt or an overdue response for which the client keeps waiting.
 
         Args:
-            what: see ``Waiting``; calls with the same text are one wait.
+            what: the awaited resource, as in ``Waiting``. Calls with the same text update the same
+                entry.
             reason: the failure.
             began: when the first attempt began; now by default.
         """

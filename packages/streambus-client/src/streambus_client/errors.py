@@ -51,7 +51,7 @@ class InputError(InvalidArgumentError):
 
     Attributes:
         argument: the name of the file, or the quoted value.
-        problem: the cause, without that name.
+        problem: the description of what is wrong, without the ``argument`` prefix.
     """
 
     def __init__(self, argument: str, problem: str) -> None:
@@ -68,8 +68,8 @@ class OtherProcessError(ClientError):
 
     Blocking clients that were made before a fork work in the child too. Only the futures of records
     that were submitted before the fork fail with this error in the child: the parent sends those
-    records, so retrieve their results there. An async client that was used before the fork refuses
-    every call in the child: open another one there.
+    records, so retrieve their results in the parent. An async client that was used before the fork
+    refuses every call in the child, so the child must open its own client.
     """
 
 
@@ -234,7 +234,10 @@ class BrokerUnavailableError(BrokerError):
 
 
 class UnsupportedByBrokerError(BrokerError):
-    """The broker does not know the request, its version or the codec: upgrade the older side."""
+    """The broker does not support the request, its version or its compression codec.
+
+    Upgrade the client or the broker, whichever is older.
+    """
 
 
 class WrongClusterError(BrokerError):
@@ -378,10 +381,10 @@ def error_for(code: int, subject: str = "", detail: str = "") -> ClientError:
     """Create the exception for a protocol error code.
 
     Args:
-        code: not ``ErrorCode.NONE``; a number that this version does not know becomes
-            ``BrokerError`` with ``ErrorCode.INTERNAL``, not retriable.
+        code: any error code except ``ErrorCode.NONE``. A number that this version does not know
+            becomes ``BrokerError`` with ``ErrorCode.INTERNAL``, not retriable.
         subject: the affected resource, for the message.
-        detail: the broker's error message, for the message.
+        detail: the broker's error message, which is included in the exception's message.
     """
     try:
         known = ErrorCode(code)

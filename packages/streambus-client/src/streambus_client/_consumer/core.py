@@ -193,7 +193,7 @@ class ConsumerCore:
         self.fetcher.changes += 1
 
     def refresh_leaders(self, calls: Sequence[FetchCall]) -> Operation[None]:
-        """Refresh the leaders of these calls' partitions from brokers that are not overdue."""
+        """Refresh the leaders for these fetches, avoiding brokers with overdue responses."""
         session = self.session
         addresses = [session.cluster.brokers.get(call.node_id) for call in calls]
         topics = sorted(
@@ -291,7 +291,7 @@ def names_of(topics: str | Sequence[str]) -> tuple[str, ...]:
     """Validate and deduplicate topic names.
 
     Raises:
-        InvalidArgumentError: there are none.
+        InvalidArgumentError: no topic is named.
     """
     given: Any = topics  # callers without a type checker can pass anything
     single = isinstance(given, str) or not isinstance(given, Iterable)
@@ -320,7 +320,7 @@ def time_query(time: Start) -> int:
     """Convert a time, "earliest" or "latest" to a ListOffsets timestamp.
 
     Raises:
-        InvalidArgumentError: the value is neither.
+        InvalidArgumentError: the value is not a time, "earliest" or "latest".
     """
     check_start(time)
     query = query_for(time)
@@ -332,7 +332,7 @@ def time_query(time: Start) -> int:
 def offsets_for(
     session: Session, queries: dict[TopicPartition, int], deadline: float
 ) -> Operation[dict[TopicPartition, int]]:
-    """As ``list_offsets``, but return the log end offset if no record is late enough."""
+    """Like ``list_offsets``, but a timestamp after all records yields the log end offset."""
     found = yield from list_offsets(session, queries, deadline)
     late = [where for where, offset in found.items() if offset < 0]
     if late:

@@ -1,7 +1,7 @@
 """Delivers fetched records singly, in lists or as batches, rotating over partitions. Pure.
 
-A batch is opened, and its checksum verified, when its records are taken. Control batches hold no
-records: the position advances past them, so that it reaches the end of the log.
+A batch is decoded, and its checksum verified, when its records are dequeued for delivery. Control
+batches hold no records: the position advances past them, so that it reaches the end of the log.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class _Run(NamedTuple):
         reader: the reader of their partition.
         batch: the batch that holds the records.
         first: the index of the run's first record in the batch.
-        records: the run's records; records cut off the end are not delivered.
+        records: the run's records; truncating this list prevents delivery of the removed records.
         iterator: an iterator over ``records``, which tracks the number remaining.
     """
 
@@ -47,9 +47,9 @@ class FetchBuffer:
     """Delivers records from one consumer's readers, which `Fetcher` fills.
 
     Attributes:
-        lists: the readers that need attention.
+        lists: the partition readers that have pending work.
         undo: readers with their positions before the present call. If an exception interrupts the
-            call, its records are taken again.
+            call, these positions are restored, so that the records are redelivered.
         run: records that are being delivered one by one, if any.
     """
 
@@ -170,8 +170,8 @@ class FetchBuffer:
             first: whether the caller has no other records to deliver.
 
         Raises:
-            ProtocolViolationError: a batch is corrupt. If there are records to deliver before it,
-                the error is kept for `raise_failure` instead.
+            ProtocolViolationError: a batch is corrupt. If deliverable records precede the corrupt
+                batch, the error is kept for `raise_failure` instead.
         """
         self.undo.append((reader, reader.position))
         taken: list[Record] = []
@@ -210,7 +210,7 @@ class FetchBuffer:
         return None
 
     def _open_next(self, reader: PartitionReader) -> OpenBatch | None:
-        """Open a partition's next batch; None if that has no record to deliver."""
+        """Decode a partition's next batch; return None if the batch has no record to deliver."""
         if not reader.batches:
             self.lists.ready.pop(reader, None)
         elif columns := self._decode_next(reader):

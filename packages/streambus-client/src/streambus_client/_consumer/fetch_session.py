@@ -1,7 +1,8 @@
 """The client's side of an incremental fetch session (docs/formats/fetch-sessions.md). Pure.
 
-A partition gets a new slot each time it is added. So a result that was requested before a seek
-names an unknown slot, and is dropped. A broker without sessions gets a full request each time.
+A partition gets a new *slot*, its numeric id in the session, each time it is added. A seek re-adds
+the partition, so a result requested before the seek refers to an unknown slot and is dropped. A
+broker without sessions gets a full request each time.
 """
 
 from __future__ import annotations
@@ -25,9 +26,9 @@ class FetchSession(Generic[R]):
 
     Attributes:
         node_id: the broker.
-        rack: the rack that the requests name, or None.
+        rack: the consumer rack sent in fetch requests, or None.
         epoch: the epoch of the next request; 0 makes it a full request.
-        readers: the partitions, by slot.
+        readers: the partitions, by slot (a partition's numeric id in the session).
         moved: the new fetch offsets of the slots that the broker has suspended.
     """
 
@@ -42,7 +43,7 @@ class FetchSession(Generic[R]):
         self._slot = 0
 
     def add(self, reader: R) -> int:
-        """Add a partition, and return its slot."""
+        """Add a partition, and return its slot, which identifies it within the session."""
         slot = (self._slot + 1) & _SLOT_MASK
         while slot in self.readers:
             slot = (slot + 1) & _SLOT_MASK
@@ -60,7 +61,10 @@ class FetchSession(Generic[R]):
     def request(
         self, options: ConsumerOptions, wait_ms: int, describe: Callable[[R], FetchPartition]
     ) -> FetchRequest:
-        """Build the next request. Until a response sets `epoch`, further requests are full."""
+        """Build the next fetch request.
+
+        Later requests are full rather than incremental until a response sets `epoch`.
+        """
         epoch, added, moved, forgotten = self.epoch, self._added, self.moved, self._forgotten
         self.epoch, self._added, self.moved, self._forgotten = 0, {}, {}, []
         if not epoch:

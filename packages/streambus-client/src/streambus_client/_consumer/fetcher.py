@@ -5,16 +5,18 @@ Rules:
     2. A partition's *position* is the offset of the caller's next record. Its *fetch offset* is
        where the next request starts. The fetched batches lie between them.
     3. A partition is *routed* to the fetch session of one broker, and costs nothing while it is
-       idle. A seek, a pause or an error takes it out; a seek drops its results in flight. All
-       routes are checked only when the metadata changes or a backoff ends.
+       idle. A seek, a pause or an error removes the partition from the session. A seek also
+       discards its in-flight results. All routes are checked only when the metadata changes or a
+       backoff ends.
     4. A broker responds to a fetch within ``fetch_wait_ms``. An overdue broker may be paused or
        partitioned. The consumer asks other brokers for the leader, and abandons the fetch if the
        leader has changed (``has_moved``). Otherwise it keeps waiting for the response.
     5. A partition is read from its leader, or from the preferred replica (``read_replica``). One
        request per broker is in flight at a time. Paused partitions are not fetched. Their buffered
-       records stay, and take no room from other partitions.
-    6. A fetch names the leader epoch in which its offset was read. A later leader refuses it once,
-       and says whether the log has lost records since (KIP-320: consumers detect truncation).
+       records stay, and do not reduce the buffer space of other partitions.
+    6. A fetch includes the leader epoch in which its offset was read. A leader with a newer epoch
+       rejects the first such fetch, and reports whether the log has been truncated since the older
+       epoch (KIP-320: consumers detect truncation).
 """
 
 from __future__ import annotations
@@ -98,7 +100,7 @@ class Fetcher(FetchBuffer):
     """All assigned partitions of one consumer.
 
     Args:
-        session: for the cluster and the backoff.
+        session: provides the cluster metadata and the backoff policy.
         options: the consumer's options.
     """
 
@@ -172,7 +174,8 @@ class Fetcher(FetchBuffer):
     def withhold(self, reader: PartitionReader, buffers_max: int) -> None:
         """Neither fetch nor deliver a partition until `release`.
 
-        To bound memory, only the ``buffers_max`` partitions withheld last keep their batches.
+        To bound memory, only the ``buffers_max`` most recently suspended partitions keep their
+        prefetched batches.
         """
         self._withheld[reader] = None
         reader.withhold(withheld=True)
@@ -359,7 +362,10 @@ class Fetcher(FetchBuffer):
     def took_one(
         self, reader: PartitionReader, high_watermark: int, batches: bytes
     ) -> Record | None:
-        """Process a single-partition fetch response; return a sole plain record unbuffered."""
+        """Process a single-partition fetch response.
+
+        If the response contains exactly one plain record, return the record without buffering it.
+        """
         record = read_lone_record(batches)
         if record is None or record[0] < reader.fetch_offset:
             self.took(reader, high_watermark, batches)

@@ -10,8 +10,8 @@ Rules:
     4. A response applies only to the session that sent the request. An evicted member rejoins
        automatically with a new id.
 
-The I/O layers ask for ``request``, send it, and report ``answered``, ``excluded`` or
-``lost_touch``.
+The I/O layers build a heartbeat with ``request`` and send it. They then call ``answered`` for a
+response, ``excluded`` for an eviction, or ``lost_touch`` for a timeout or disconnect.
 """
 
 from __future__ import annotations
@@ -67,15 +67,16 @@ class Claim:
 
     Attributes:
         where: The partition.
-        epoch: The epoch of the ownership.
+        epoch: The epoch of the partition's assignment to this member.
         begins: The start offset from the coordinator; negative for none.
         leader_epoch: The leader epoch of the commit; -1 for unknown.
-        stage: The claim's lifecycle stage.
-        awaits_seek: Whether the member has paused it, because the log lacks the group's offset.
+        stage: Whether the partition is newly assigned, being read, or being revoked.
+        awaits_seek: Whether the partition is paused until a seek, because the group's offset is not
+            in the log.
         progress: The partition's finished records.
         working: How many of its records, or runs of records, are in progress.
         moved_s: When processing last started from idle, or finished a record.
-        taken_from: The first offset of the records that the program took last.
+        taken_from: The first offset of the records most recently delivered to the application.
         with_workers: When a worker began each record, by its offset; the oldest first.
         handled: With manual commits, the unfinished offsets whose handlers have returned.
     """
@@ -143,19 +144,22 @@ class Membership:
     """One member of one group. Not thread-safe: the I/O layers hold a lock.
 
     Args:
-        group: Its name.
+        group: The group's name.
         name: A static name of this member, or None.
         client_id: The client's name, shown in descriptions of the group.
         rack: The consumer's rack, or None.
         draw_id: Generates a new random id on each call.
         handler_timeout_s: How long the program may spend on one record.
-        leader_epoch_of: Returns the leader epoch in which a partition was read; commits name it.
+        leader_epoch_of: Returns the leader epoch in which a partition was read, for inclusion in
+            commits.
 
     Attributes:
         topics: The subscription: names, and patterns with ``*``.
-        claims: The member's claims, by partition.
-        changes: Counts gained, revoked and lost claims, so that the reader notices changes.
-        lost: Claims that other members may own by now; the reader removes them once handled.
+        claims: The ownership state of each assigned partition.
+        changes: Counts assigned, revoked and lost partitions, so that the consumer can detect
+            assignment changes.
+        lost: Partitions that other members may own by now. The consumer removes each entry after
+            handling the loss.
         problem: Why the member is inactive; None while it is active.
         unmatched: Topics and patterns that match no topic.
         matched: Topics and patterns that have matched a topic at some time.

@@ -32,12 +32,12 @@ def list_offsets(
     """Find offsets by time, EARLIEST or LATEST; partitions of one leader share a request.
 
     Returns:
-        For each partition its offset; -1 if no record is at or after that time. Also -1 for a
-        ``stalled`` partition whose new leader cannot tell its end: for other partitions that is
-        retried.
+        For each partition its offset; -1 if no record is at or after that time. If a new leader
+        cannot report its end offset yet, the result is -1 for partitions in ``stalled``, and the
+        request is retried for other partitions.
 
     Raises:
-        ClientError: as for ``at_leader``, of any of the partitions.
+        ClientError: the lookup failed for any partition; see ``at_leader``.
     """
     found: dict[TopicPartition, int] = {}
     open_queries = dict(queries)

@@ -20,10 +20,11 @@ class Worklists:
     Readers add themselves, so idle partitions are never scanned.
 
     Attributes:
-        ready: readers with records to deliver, in the order of their turns.
-        ready_bytes: the size of their unopened batches.
+        ready: readers with records to deliver, in round-robin order.
+        ready_bytes: the size of their undecoded batches.
         unrouted: readers that may have to join or leave a fetch session.
-        advanced: readers whose position has changed, for a group's progress.
+        advanced: readers whose position has changed, so the group's commit progress may need an
+            update.
     """
 
     __slots__ = ("advanced", "ready", "ready_bytes", "unrouted")
@@ -39,13 +40,14 @@ class PartitionReader:
     """One assigned partition.
 
     Attributes:
-        start: where to begin; None once there is a position.
+        start: the requested start position; None once it is resolved to an offset.
         position: offset of the next record for the caller.
         fetch_offset: the offset at which the next request starts.
         leader_epoch: the epoch in which a broker last accepted the fetch offset; -1 for none.
-        requested_epoch: the leader epoch that its fetch session names.
+        requested_epoch: the leader epoch sent for this partition in its fetch session.
         generation: counts seeks and resets.
-        active: whether it is fetched and delivered: neither paused nor withheld.
+        active: whether the partition is being read, that is, neither paused by the application nor
+            suspended by flow control.
         batches: the fetched batches that are not decoded yet, as (record count, batch) pairs.
         open: the batch that is partly delivered, if any.
         session: the fetch session that has the partition, if any.
@@ -54,7 +56,7 @@ class PartitionReader:
         blocked_until: the earliest time to fetch again after a failure, in seconds.
         place: the replica to fetch from.
         topic_id: the id of the topic that the position belongs to; empty while it is not known.
-        suspected: an out-of-range offset, kept while metadata shows whether the topic was
+        suspected: an out-of-range offset, kept until a metadata refresh shows whether the topic was
             re-created.
     """
 

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
 UNKNOWN = -1
-"""The position before the start of a partition was resolved to an offset."""
+"""The placeholder position of a partition whose start offset has not been resolved yet."""
 RANGES_MAX = 500
 """The maximum number of finished offset ranges in one commit.
 
@@ -38,8 +38,8 @@ class Progress:
         on_change: Called before each change that a commit may have to store.
 
     Attributes:
-        done_to: Everything below this is finished.
-        handed_to: Everything below this was delivered, or does not exist.
+        done_to: All records below this offset are finished.
+        handed_to: All existing records below this offset have been delivered.
         rewound: Whether the program has rewound to before an offset that may be committed.
     """
 
@@ -72,7 +72,7 @@ class Progress:
 
     @property
     def has_ranges(self) -> bool:
-        """Whether records beyond the next one are finished already."""
+        """Whether any records after the first unfinished record are already finished."""
         return bool(self._bounds)
 
     def _ranges(self) -> tuple[tuple[int, int], ...]:
@@ -100,7 +100,8 @@ class Progress:
     def hand(self, start: int, stop: int) -> None:
         """Mark the records from ``start`` to ``stop`` (exclusive) as delivered.
 
-        Offsets between the last record and this one do not exist, and count as finished.
+        Offsets between the previously delivered record and ``start`` have no records, and count as
+        finished.
         """
         self._on_change()
         if start > self.handed_to:

@@ -1,11 +1,11 @@
 """Chooses between a partition's leader and its preferred read replica. Pure.
 
 Rules (KIP-392):
-    1. A consumer that names its rack asks the leader first. It reads from the preferred replica
-       until the preference expires, the partition has another leader epoch, or that replica fails
-       or refuses. Then the leader is asked again.
-    2. After a failure the leader is asked for a while without the consumer's rack. Otherwise the
-       leader would send the consumer back at once.
+    1. A consumer with a configured rack fetches from the leader first. It reads from the preferred
+       replica until the preference expires, the partition has another leader epoch, or that replica
+       fails or rejects a fetch. The consumer then returns to the leader.
+    2. After a replica failure, fetches from the leader omit the consumer's rack for a while.
+       Otherwise the leader would immediately redirect the consumer to the failed replica.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ class ReadReplica:
     """The choice between one partition's leader and its preferred read replica.
 
     Args:
-        backoff: how long the leader serves after a failure.
+        backoff: how long to keep fetching from the leader after the preferred replica fails.
 
     Attributes:
         replica: node id of the preferred replica, or NO_NODE when reading from the leader.

@@ -1,8 +1,8 @@
 """The logic of a group member, which connects membership, progress and fetcher.
 
-Two sides share this state, and the I/O layers hold a lock around each step. The *program's* side
-takes records and learns of assignments and revocations. The *background* sends heartbeats and
-commits.
+The application and a background loop share this state, and the I/O layers hold a lock around each
+step. The application receives records, assignments and revocations. The background loop sends
+heartbeats and commits.
 
 A record is *in progress* from its delivery until it is finished. The program finishes it
 explicitly, or by asking for the next record. A revoked partition is released once none of its
@@ -76,10 +76,11 @@ class GroupCore:
         failure: an error to report to the program, once.
         session: the client's session.
         consumption: the records read in the open transaction; None outside a transaction.
-        delivers: true from taking records until the I/O layer reports that the program has them.
+        delivers: whether records have been dequeued but the I/O layer has not yet confirmed their
+            delivery to the application.
         revoked: revoked partitions not yet reported to the program.
         assigned: assigned partitions not yet reported to the program.
-        unchecked: assigned partitions that `check_begun` has not checked.
+        unchecked: assigned partitions that `check_begun` has not yet checked for log truncation.
     """
 
     def __init__(
@@ -249,11 +250,11 @@ class GroupCore:
         self._seen_changes = changes
 
     def _forget_lost_offsets(self) -> None:
-        """Reset the progress of partitions that were rewound because their logs end earlier.
+        """Reset the progress of partitions that were rewound because of log truncation.
 
-        Otherwise new records at those offsets would count as finished. A partition with unfinished
-        records is released first, so that finishing the old records cannot mark new records as
-        done.
+        Otherwise new records at the truncated offsets would count as finished. A partition with
+        unfinished records is released first, so that finishing the old records cannot mark new
+        records as done.
         """
         set_back = self._core.fetcher.set_back
         for claim in filter(None, map(self.membership.reads, set_back)):
@@ -295,8 +296,9 @@ class GroupCore:
     def begin_known(self) -> None:
         """Record start positions that were resolved by lookup, so that they are committed too.
 
-        Otherwise a member that dies before its first record would begin at another "latest".
-        Offsets without a record before the next record, such as transaction markers, count as done.
+        Otherwise, if a member died before its first record, "latest" would be resolved again to a
+        different offset. Offsets that precede the next record and have nothing to deliver, such as
+        transaction markers, count as done.
         """
         advanced, claims = self._core.fetcher.lists.advanced, self.membership.claims
         for reader in advanced:
@@ -355,7 +357,7 @@ class GroupCore:
 
     @property
     def loop(self) -> Loop | None:
-        """The program's running loop over the last poll; None if there is none."""
+        """The application's running iteration over the last poll's records, or None."""
         return None if self._polled is None else self._polled.loop
 
     def count_in_hand(self) -> int:
@@ -399,7 +401,7 @@ class GroupCore:
         """Handle the abort of a transaction that covered only some of the delivered records.
 
         The program may go on with the other records in progress, or may have left its loop. So the
-        unfinished records are redelivered only when it asks for more.
+        unfinished records are redelivered only when the program polls again.
         """
         self._aborted.update(claims, (span.claim for span in self._in_hand))
 
@@ -635,7 +637,8 @@ class GroupCore:
 
         Args:
             deadline: when to give up, in seconds.
-            in_call: another call has not returned, or was interrupted: its records are left out.
+            in_call: whether another consumer call is still running or was interrupted. The records
+                dequeued by that call are not committed.
 
         Raises:
             PartitionLostError: some partitions were reassigned; the others are committed.

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 ELSEWHERE = (PartitionLostError, TransactionUncertainError)
-"""After these errors the coordinator decides the partition's owner and any redelivery."""
+"""Errors after which the coordinator decides who owns the partition and what is redelivered."""
 
 
 class DeadLetterInput(Consumption):

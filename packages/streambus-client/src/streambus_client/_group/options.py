@@ -32,12 +32,13 @@ class GroupOptions:
     """The options of a group member.
 
     Attributes:
-        group: its name.
+        group: the consumer group's name.
         member_name: a static name, or None.
         manual: whether records must be marked as done explicitly.
         handler_timeout_s: how long the program may spend on one record.
         on_assigned: called before the first record of new partitions.
-        on_revoked: called before partitions are revoked; for lost ones, as soon as that is known.
+        on_revoked: called before partitions are revoked, or as soon as the member detects that it
+            has lost them.
     """
 
     group: str
@@ -139,14 +140,15 @@ class ConsumerHealth:
     """The health of a consumer.
 
     Attributes:
-        state: ``reading``; ``waiting`` (it has no partitions: others have them all); ``joining``;
+        state: ``reading``; ``waiting`` (all partitions are assigned to other members); ``joining``;
             ``stalled`` (the program has been processing one record for longer than a minute); or
-            ``cut off`` (the brokers do not respond, or refuse).
+            ``cut off`` (the brokers do not respond, or reject the consumer's requests).
         reason: a human-readable explanation; empty while reading.
         partitions: the partitions that the consumer reads.
         busy_s: how long the program has been processing one record, in seconds.
         brokers: the failing brokers, with the state of each circuit breaker.
-        waiting: the client's overdue waits with their reasons, the longest first.
+        waiting: what the client is still waiting for after a failed attempt or a late response, and
+            why. The longest wait comes first.
     """
 
     state: str

@@ -38,11 +38,11 @@ if TYPE_CHECKING:
 
 LATE_S = 1.5
 """The grace period for a heartbeat response, doubled after each failure.
-Otherwise a thousand members that arrive at a coordinator together would all retry.
+Without the doubling, a thousand members joining at once would all keep timing out and retrying.
 """
 _DOUBLED_MAX = 4
 LEAVE_S = 5.0
-"""The timeout for the final commit and leave; otherwise the session simply expires."""
+"""The timeout for the final commit and leave request, after which the session is left to expire."""
 _TURN_S = 0.005
 
 
@@ -105,9 +105,9 @@ def cut_below(
 
     Args:
         session: the client's session.
-        claims: the claims that have begun.
+        claims: the assigned partitions that the member has started reading.
         deadline: when to give up, in seconds.
-        found: receives, for each such claim, the offset up to which the log is unchanged.
+        found: receives, for each truncated partition, the offset up to which the log is unchanged.
 
     Raises:
         ClientError: as for ``at_leader``.

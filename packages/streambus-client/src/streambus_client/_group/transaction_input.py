@@ -32,7 +32,7 @@ _TURN_S = 0.005
 class Consumption:
     """Tracks the records that a member has read within one transaction.
 
-    From the beginning of a transaction to its end; the I/O layers hold a lock.
+    An instance lasts for one transaction. The I/O layers hold a lock around each call.
 
     Args:
         group: the consumer's group state.
@@ -100,7 +100,7 @@ class Consumption:
         return Consumed(membership.group, membership.member_id, claims)
 
     def hold_commits(self) -> Operation[None]:
-        """Wait until no other commit is in flight: a late commit must not rewind this one."""
+        """Wait for in-flight offset commits, which could overwrite the transaction's offsets."""
         membership = self._group.membership
         while membership.committing:
             yield Pause(_TURN_S)
@@ -112,7 +112,7 @@ class Consumption:
             self._group.membership.committing = self._commits = False
 
     def end(self, committed: bool | None, now: float) -> None:
-        """Apply the transaction's outcome; None if that is not known."""
+        """Apply the transaction's outcome; ``committed`` is None if the outcome is unknown."""
         if committed is None:
             self.give_up(now)
         elif committed:
@@ -137,10 +137,10 @@ class Consumption:
         self._end(now)
 
     def give_up(self, now: float) -> None:
-        """The outcome is unknown: let the coordinator decide where to resume.
+        """Let the coordinator decide where to resume after a transaction with an unknown outcome.
 
         The partitions are released, and reassigned at the committed offset. A commit request that
-        is still in flight is then fenced, because its claims have ended.
+        is still in flight is then fenced, because it refers to the previous assignment.
         """
         self.take()
         for claim, _, _ in self._spans:
@@ -209,7 +209,7 @@ class _Named(_Selection):
 
 
 class _InLoop(_Selection):
-    """A transaction inside a loop over a poll: it covers the records that the loop has reached."""
+    """A transaction begun while iterating over polled records; it covers those already yielded."""
 
     def __init__(self, group: GroupCore, loop: Loop) -> None:
         super().__init__(group)
@@ -251,7 +251,8 @@ def consumption_of(
     """Choose the records that a transaction commits, from the arguments of ``transaction``.
 
     Raises:
-        InvalidArgumentError: ``records`` holds something else, or comes without a consumer.
+        InvalidArgumentError: ``records`` is not a list of consumed records, or is passed without a
+            consumer.
     """
     if records is None:
         return _unnamed

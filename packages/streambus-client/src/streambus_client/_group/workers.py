@@ -1,12 +1,14 @@
 """Schedules records for workers: ordering, retries and dead letters. Pure.
 
 Rules:
-    1. Records with the same *ordering key* are handled sequentially. An ordering key covers a key
-       of a partition, or a whole partition, or a single record.
+    1. Records with the same *ordering key* are handled sequentially. Depending on ``order``, an
+       ordering key identifies a record key within a partition, a whole partition, or a single
+       record.
     2. A record that awaits a retry blocks later records with its ordering key; other keys continue.
-    3. Records are taken ahead until the *window* is full, and beyond that while a worker would be
-       idle. A partition may hold as many records as remain free of twice the window, and always one
-       for each worker. So blocked partitions never stop the others, and memory stays bounded.
+    3. Records are queued up to a target count, the *window*, and beyond it while a worker would
+       otherwise be idle. Each partition's limit is twice the window minus the total number of
+       queued records, but at least one record per worker. So blocked partitions never stop the
+       others, and memory stays bounded.
 """
 
 from __future__ import annotations
@@ -36,7 +38,7 @@ class Task:
 
     Attributes:
         record: The record.
-        claim: The claim on its partition.
+        claim: The member's ownership state for the record's partition.
         ordering_key: Records with the same ordering key are handled in order.
         failures: How often its handler has raised.
         following: The next record with the same ordering key, if any.
@@ -65,13 +67,14 @@ class Workers:
 
     Args:
         count: The number of workers.
-        order: Which records wait for each other.
+        order: The scope of sequential processing: per key, per partition, or none.
         retry: How often, and after how long, a record is retried; None for never.
 
     Attributes:
         count: The number of workers.
         ready: The records that a worker may begin now.
-        has_backlog: Whether fetched records wait for room; an idle worker then wakes the feeder.
+        has_backlog: Whether fetched records are waiting for queue space. If so, an idle worker
+            wakes the loop that refills the queue.
     """
 
     def __init__(self, count: int, order: Order, retry: Retry | None) -> None:

@@ -1,5 +1,5 @@
 """Cluster health: can clients write, can they read, and can the cluster lose one broker?
 
-``assessment`` is the one pure function that decides. ``survey`` gathers its facts for a client;
-brokers gather them over their own connections, for the console and the metrics.
+``assessment`` answers these questions with one pure function. Clients gather its inputs with
+``survey``. Brokers gather them over their own connections, for the console and the metrics.
 """

@@ -1,10 +1,12 @@
 """Assesses the health of a cluster from gathered facts. Pure.
 
 Rules:
-    1. A broker counts only if it has responded. The metadata alone may be stale: without a quorum,
-       no broker is fenced.
-    2. A verdict is "no" exactly if a finding prevents it. So every "no" comes with a remedy.
-    3. A lack of redundancy is a warning, because it may be intended. Its causes can be problems.
+    1. A broker is considered available only if it has responded. The metadata alone may be stale:
+       without a quorum, no broker is fenced.
+    2. ``can_write``, ``can_read`` and ``can_lose_broker`` are each false exactly when a finding
+       rules that capability out. So every negative result comes with a remedy.
+    3. A lack of redundancy is a warning, because it may be intended. Its cause, such as a broker
+       that is down, can still be reported as a problem.
 """
 
 from __future__ import annotations
@@ -53,7 +55,10 @@ _EXPLAINED_COMPONENTS = {
     "directory_vanished": ("storage", "cluster"),
     "certificate_expiring": ("security",),
 }
-"""For each broker condition, the components whose less specific findings it suppresses."""
+"""Maps a broker condition to the components whose failures it explains.
+
+While the condition is reported, the less specific findings for these components are omitted.
+"""
 _OF_EVERY_TOPIC = ("second_cluster", "no_quorum", "no_controller", "link_failing")
 
 

@@ -1,6 +1,7 @@
 """Assembles a broker's status without the BROKER_STATUS request.
 
-That is needed for brokers of earlier releases, and for users who may not describe the cluster.
+This fallback is needed for brokers of earlier releases, and for users who may not describe the
+cluster.
 """
 
 from __future__ import annotations

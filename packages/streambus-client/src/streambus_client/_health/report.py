@@ -24,7 +24,8 @@ class ClusterFacts:
 
     Attributes:
         layout: the newest metadata that a broker gave.
-        statuses: the responses by node id; a `HealthResponse` from a broker of an earlier release.
+        statuses: each broker's status response, by node id. Brokers of earlier releases supply a
+            `HealthResponse` instead.
         silent: why a broker did not respond, by node id.
         foreign: known addresses at which another cluster responds.
         links: the cluster's links; None if their state could not be fetched.
@@ -49,8 +50,10 @@ class HealthProblem:
         code: its kind, such as ``partition_offline``; stable across releases.
         message: a human-readable description.
         remedy: what to do about it. Commands are enclosed in backticks.
-        prevents: which of ``write``, ``read`` and ``lose_broker`` it rules out.
-        brokers: the node ids concerned; for an offline partition, those that its election awaits.
+        prevents: the capabilities that this problem removes, among ``write``, ``read`` and
+            ``lose_broker`` (tolerating the loss of one broker).
+        brokers: the node ids concerned; for an offline partition, the brokers that its leader
+            election is waiting for.
         partitions: the partitions concerned.
     """
 
@@ -69,10 +72,11 @@ class ClusterHealth:
     Attributes:
         can_write: whether every partition accepts records with ``acks="all"``.
         can_read: whether every acknowledged record can be read, by consumer groups too.
-        can_lose_broker: whether both would still hold after the loss of any one broker.
+        can_lose_broker: whether ``can_write`` and ``can_read`` would still be true after the loss
+            of any one broker.
         problems: faults that need an operator, the worst first.
         warnings: findings that may be intended or transient, such as a single broker.
-        brokers: the components of each broker, except fenced brokers that do not respond.
+        brokers: the component health of each broker, except fenced brokers that do not respond.
         troubles: the replicas of each partition that needs attention or is being reassigned.
         partition_count: how many partitions were assessed.
         ca_key_holders: the responding brokers that have ``ca.key``; None if no broker is known to

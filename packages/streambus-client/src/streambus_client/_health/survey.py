@@ -1,7 +1,8 @@
 """The operation that gathers the facts about a cluster's health.
 
-All brokers are asked at the same time, and no request needs a controller or a leader. So a broken
-cluster costs one timeout for the known addresses, and one for the brokers discovered through them.
+All brokers are asked at the same time, and no request needs a controller or a leader. So even in a
+broken cluster, the operation waits for one timeout for the known addresses, and a second timeout
+for the brokers discovered through them.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ if TYPE_CHECKING:
     from streambus_protocol import BrokerStatusResponse, ClusterLayout, LinkDescription
 
 RESPONSE_S = 3.0
-"""A broker that takes longer to respond counts as down."""
+"""The status request timeout, after which a broker is reported as down."""
 _SETTLE_S, _PAUSE_S = 2.0, 0.5
 _SETTLING = ("no_controller", "broker_not_ready")
 """Problem codes that an election or a broker registration can cause briefly.

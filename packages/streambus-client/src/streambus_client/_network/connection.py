@@ -1,9 +1,10 @@
 """Connection state without I/O: handshake, version negotiation and response correlation.
 
 Rules:
-    1. Bytes in, responses out; the I/O layers move the bytes.
+    1. This module encodes requests and decodes responses. The I/O layers read and write the socket.
     2. The first request is the handshake; other requests wait for its response.
-    3. Correlation ids count up and wrap at 32 bits; a response with an unknown one is a violation.
+    3. Correlation ids count up and wrap at 32 bits; a response with an unknown id is a protocol
+       violation.
     4. After any error that this module raises the stream is out of sync: close the connection.
 """
 
@@ -81,7 +82,8 @@ class ConnectionCore:
     Args:
         address: the broker's address, for error messages.
         client_id: sent in the handshake.
-        cluster_id: refuse a broker of another cluster; None accepts any.
+        cluster_id: the expected cluster id. A broker of another cluster is rejected; None accepts
+            any cluster.
     """
 
     def __init__(self, address: str, client_id: str, cluster_id: str | None) -> None:
@@ -123,7 +125,7 @@ class ConnectionCore:
         return self._last_id
 
     def handshake(self) -> bytes:
-        """The bytes that open the connection."""
+        """Encode the handshake request, which must be sent first on a new connection."""
         request = HandshakeRequest(
             f"{CLIENT_NAME}/{self._client_id}", __version__, self._cluster_id
         )
@@ -144,9 +146,11 @@ class ConnectionCore:
             Its correlation id, and the bytes to send.
 
         Raises:
-            ProtocolViolationError: the broker speaks no common version of it.
-            RecordTooLargeError: a produce request exceeds the broker's limit. The broker would
-                close the connection while it is written, which looks like a reason to retry.
+            ProtocolViolationError: the client and the broker have no common version of this
+                request.
+            RecordTooLargeError: a produce request exceeds the broker's limit. If it were sent, the
+                broker would close the connection, which the client would mistake for a retriable
+                failure.
         """
         api = api_of(type(message))
         version = self.version(api.key)

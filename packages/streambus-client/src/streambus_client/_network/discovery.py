@@ -26,10 +26,11 @@ def discover_brokers(session: Session, changes: int) -> Operation[None]:
 
     Args:
         session: the client's session.
-        changes: `ClusterView.changes` at the start of the interval.
+        changes: `ClusterView.changes` at the start of the discovery interval, used to detect a
+            refresh since then.
 
     Raises:
-        ClientError: a retry would fail too, as with a wrong password.
+        ClientError: the request failed with a non-retriable error, such as a wrong password.
     """
     cluster = session.cluster
     if cluster.changes != changes:

@@ -26,7 +26,7 @@ class Endpoints:
         return sorted(found, key=lambda each: silent.index(each[4]) + 1 if each[4] in silent else 0)
 
     def silent(self, sockaddr: Any) -> None:
-        """Record that no broker responded at this address, whether or not it connected."""
+        """Record that this address failed to connect, or connected but did not respond."""
         self._silent.pop(sockaddr, None)
         self._silent[sockaddr] = None
 

@@ -21,7 +21,7 @@ _RENEWED_AFTER = 0.8
 class LoginSteps:
     """One login: call `begin`, then `answered` with each response until it returns None.
 
-    Each step may take milliseconds: keep it off an event loop.
+    Each step may take milliseconds, so do not run it on an event loop.
 
     Args:
         core: The connection's core, after its handshake.
@@ -29,7 +29,7 @@ class LoginSteps:
         certificate: The broker's certificate, in DER.
 
     Attributes:
-        lasts_s: After how many seconds the client should log in again; set at the end.
+        lasts_s: After how many seconds the client should log in again; set once the login succeeds.
     """
 
     def __init__(self, core: ConnectionCore, login: Security, certificate: bytes) -> None:
@@ -41,7 +41,7 @@ class LoginSteps:
         """Return the first request.
 
         Raises:
-            NotAllowedError: The login cannot be bound to this connection.
+            NotAllowedError: TLS channel binding is not possible on this connection.
         """
         return self._go_on(None)
 

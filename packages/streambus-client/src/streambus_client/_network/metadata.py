@@ -30,9 +30,10 @@ class TopicRoute:
 
     Attributes:
         topic_id: the topic's id; a re-created topic has a different one.
-        partitions: by number; a gap cannot occur.
+        partitions: each partition's metadata, indexed by partition number, without gaps.
         fetched_at: when the metadata arrived, in seconds.
-        stale: a response has contradicted the entry; refresh before use.
+        stale: whether a response has shown this entry to be outdated, so that it must be refreshed
+            before use.
     """
 
     topic_id: bytes
@@ -47,11 +48,11 @@ SMALL_CLUSTER_AGE_S_MAX = 5.0
 
 
 class ClusterView:
-    """Brokers by node id, topics by name.
+    """The client's cached cluster metadata: brokers by node id, and topics by name.
 
     Args:
-        bootstrap: addresses to begin with, and to fall back to.
-        random: spreads clients over the brokers.
+        bootstrap: the bootstrap servers, used at first and when no known broker responds.
+        random: randomizes the choice of broker, to spread clients over the brokers.
     """
 
     def __init__(self, bootstrap: tuple[Address, ...], random: Random) -> None:
@@ -77,13 +78,14 @@ class ClusterView:
         """Apply a metadata response.
 
         Args:
-            response: from a broker.
-            requested: the topics it was asked about; None for all.
+            response: a broker's metadata response.
+            requested: the topics whose metadata was requested; None for all.
             source: the broker that responded; it is asked first next time.
             now: the current time, in seconds.
 
-        A partition whose leader epoch is lower than the known one keeps the known entry: the broker
-        that responded lags behind. Epochs of different topics are not comparable.
+        If the response has a lower leader epoch for a partition than the cache, the responding
+        broker is lagging, and the cached entry is kept. Epochs of different topics are not
+        comparable.
         """
         self._changed()
         # a broker that is still bootstrapping has no cluster id
@@ -181,9 +183,10 @@ class ClusterView:
         return [address for address in found if address not in failing] + failing
 
     def prefer_controller(self) -> bool:
-        """Query the controller first; False if it is unknown or was the last to respond.
+        """Send the next metadata request to the controller first.
 
-        Other brokers learn of a change a moment after it is acknowledged.
+        Other brokers learn of a metadata change only shortly after it is acknowledged. Returns
+        False if the controller is unknown, or already supplied the last response.
         """
         address = self.brokers.get(self.controller)
         if address is None or address == self._preferred:

@@ -43,19 +43,22 @@ if TYPE_CHECKING:
 
 
 RESPONSE_TIMEOUT_S = 1.0
-"""A broker that takes longer for a quick request may be paused or partitioned. The client asks
-other brokers, and doubles this limit the next time.
+"""The initial response timeout for requests that a broker normally answers immediately.
+
+A broker that exceeds it may be paused or partitioned, so the client tries other brokers. The
+timeout doubles for the next attempt.
 """
 OVERDUE_S = 0.3
-"""A response this late is overdue, and the client checks with other brokers for a new leader. A
-check costs one metadata request. Abandoning a request costs a resend to a broker that may only
-be slow, so a check always comes first.
+"""The delay after which a response is overdue, and the client asks other brokers for the leader.
+
+This check costs only one metadata request, so it always comes before abandoning the original
+request, which could mean resending to a broker that is merely slow.
 """
 LEADER_CHECK_PAUSE_S = 0.25
 NO_RESPONSE = (ConnectionLostError, RequestTimedOutError)
-"""Errors that concern the broker, not the request."""
+"""Errors that mean that the broker did not respond, rather than that it rejected the request."""
 _LAST_CHECK_S = 0.05
-"""If a final attempt had less time than this, the previous attempt's error is more informative."""
+"""If the final attempt had less time than this, the previous attempt's error is reported."""
 _QUICK_CONNECTS = 4
 _CONNECT_S = FAILOVER_S / _QUICK_CONNECTS
 
@@ -73,9 +76,9 @@ def connect_timeout_s(failures: int) -> float:
 def response_timeout_s(options: ClientOptions, failures: int, *, repeatable: bool) -> float:
     """The timeout for a leader's response, in seconds, given the failures so far.
 
-    The timeout never exceeds the client's option. It starts shorter if the request is safe to
-    repeat, because a silent leader is soon replaced. It doubles with each attempt, for a leader
-    that is only slow.
+    The timeout never exceeds the configured request timeout. It starts shorter if the request is
+    safe to repeat, because a silent leader is soon replaced. It doubles with each attempt, for a
+    leader that is only slow.
     """
     timeout_s: float = options.request_timeout_s
     return min(timeout_s, FAILOVER_S * 2 ** min(failures, 10)) if repeatable else timeout_s
@@ -84,8 +87,9 @@ def response_timeout_s(options: ClientOptions, failures: int, *, repeatable: boo
 class LeaderCheckSchedule:
     """The schedule of leader checks while a response is overdue.
 
-    Checks are frequent during the failover time, and rarer afterwards: a silent broker that still
-    leads may only be slow, and so may the other brokers.
+    Checks are frequent for as long as a failover can take, and rarer afterwards. If the
+    unresponsive broker is still the leader by then, it may only be slow, and the brokers that
+    answer the checks may be slow too.
 
     Args:
         overdue_at: when the first check is due, in seconds.
@@ -106,14 +110,15 @@ class Call(NamedTuple):
     """Send ``request`` to ``address`` and return the response message.
 
     The I/O layer raises ``ConnectionLostError``, ``RequestTimedOutError``,
-    ``ProtocolViolationError``, or the broker's request-level error. Without ``answered`` nothing is
-    waited for and None is returned (a produce request with ``acks=0``). If there is no connection
-    yet, connecting may take ``connect_s`` at most, and never longer than the client's option.
+    ``ProtocolViolationError``, or the broker's request-level error. If ``answered`` is false, the
+    I/O layer returns None without waiting for a response (a produce request with ``acks=0``). If
+    there is no connection yet, connecting may take ``connect_s`` at most, and never longer than the
+    configured connect timeout.
 
     While the response is overdue, the I/O layer runs ``leader_check`` on the schedule of
-    ``LeaderCheckSchedule``. If that returns True, the I/O layer stops waiting and closes the
-    connection. The response is overdue a moment after ``holds_s``, for which the broker may hold
-    the request.
+    ``LeaderCheckSchedule``. If the check returns True, the I/O layer stops waiting and closes the
+    connection. ``holds_s`` is how long the broker may intentionally delay the response, as in a
+    long poll. The response becomes overdue shortly after that time.
     """
 
     address: Address
@@ -191,18 +196,18 @@ class Session:
 
     Args:
         options: the client's options.
-        clock: seconds, monotonic.
+        clock: returns the monotonic time, in seconds.
         warn: called with each warning for the user.
 
     Attributes:
         cluster: the cached metadata of brokers and topics.
-        waits: the client's overdue waits.
+        waits: tracks what the client is still waiting for after failures or late responses.
         circuits: the brokers' circuit breakers.
-        endpoints: which addresses of a name do not respond.
+        endpoints: tracks which resolved addresses of a host name do not respond.
         committed: whether the client reads only up to the last stable offset.
         creates: whether metadata requests may auto-create topics, if brokers allow it.
-        attempt_s: seconds that connecting and one response may need; doubles while no broker
-            responds.
+        attempt_s: the timeout for connecting and receiving one response, in seconds; doubles while
+            no broker responds.
     """
 
     def __init__(
@@ -240,14 +245,15 @@ def request_any(
 ) -> Operation[Any]:
     """Send a request to each broker in turn until one responds.
 
-    An attempt that has begun gets ``attempt_s_min`` seconds at least, also beyond the deadline.
+    An attempt that has begun may run for at least ``attempt_s_min`` seconds, even past the
+    deadline.
 
     Returns:
         The response and the address that gave it.
 
     Raises:
-        BrokerUnreachableError: none responded before the deadline. A client that has never reached
-            its cluster has tried every address then.
+        BrokerUnreachableError: no broker responded before the deadline. A client that has never
+            reached its cluster tries every address before raising this error.
         CertificateRefusedError: certificate verification failed with every reachable broker.
         ClientError: a broker refused the request with an error that any broker would return.
     """
@@ -289,7 +295,8 @@ def request_one(
 ) -> Operation[Any]:
     """Send a read-only request to one broker, with a timeout of ``timeout_s`` seconds.
 
-    After a lost connection the client asks once more: that connection may have died long before.
+    If the connection is lost, the request is retried once, because the connection may already have
+    been dead before the request.
 
     Raises:
         ClientError: as for ``Call``.
@@ -375,11 +382,11 @@ def leader_check_for(
 
 
 class _FindLost:
-    """Detects a dead connection under a request that is not safe to retry.
+    """Detects a dead connection while a request that is not safe to retry is in flight.
 
     A paused or slow broker responds on no connection, so the client keeps waiting. If the broker
-    responds on another connection, and still not on this one by the next check, this connection is
-    dead.
+    responds on another connection, and still not on the request's connection by the next check, the
+    request's connection is dead.
     """
 
     __slots__ = ("_address", "_lost_at", "_partitions", "_responses", "_session")
@@ -413,7 +420,7 @@ def partition_count(session: Session, topic: str, deadline: float) -> Operation[
     """How many partitions a topic has, from the cache or from a broker.
 
     Raises:
-        TopicNotFoundError: the brokers do not know it.
+        TopicNotFoundError: the brokers do not know the topic.
     """
     check_topic(topic)
     count = session.cluster.partition_count(topic)
@@ -433,7 +440,7 @@ def leader(session: Session, where: TopicPartition, deadline: float) -> Operatio
 
     Raises:
         TopicNotFoundError: the topic is unknown.
-        PartitionNotFoundError: it has no such partition.
+        PartitionNotFoundError: the topic has no such partition.
         NotLeaderError: there was no leader until the deadline.
     """
     node = session.cluster.leader(where)
@@ -478,7 +485,7 @@ def at_leader(
         on_failure: called after each attempt that failed and may be repeated.
 
     Returns:
-        The response, whose code is 0.
+        The response, whose error code is 0.
 
     Raises:
         TopicNotFoundError, PartitionNotFoundError: there is no such topic or partition.

@@ -1,7 +1,7 @@
 """Socket options that detect dead connections, and descriptions of socket and TLS errors.
 
 A firewall, a NAT or a load balancer silently drops idle connections. Keepalive probes prevent that,
-and detect dead connections. Unacknowledged bytes close a connection after
+and detect dead connections. A connection is closed if sent data remains unacknowledged for
 `UNACKNOWLEDGED_S`.
 """
 
@@ -40,8 +40,9 @@ NO_TLS = "the broker closed it during the TLS handshake: it may not use TLS, or 
 class SelfClosingSocket(socket.socket):
     """A socket that closes without a warning when it is garbage collected.
 
-    An interrupted request or a dropped client leaves an unreferenced connection. Its owner's
-    finalizer cannot do this: in a garbage cycle the socket's own may run first.
+    An interrupted request or a dropped client leaves an unreferenced connection. The connection's
+    finalizer cannot prevent the warning, because in a reference cycle the socket's finalizer may
+    run first.
     """
 
     __slots__ = ()
@@ -79,7 +80,7 @@ def reason_of(error: OSError) -> str:
 
 
 def tls_reason(error: OSError) -> str:
-    """Why TLS failed; takes an ``ssl.SSLError``."""
+    """Describe an ``ssl.SSLError`` for use in an error message."""
     reason = str(getattr(error, "reason", "") or error)
     return _refusal(error) or f"TLS failed: {reason.lower().replace('_', ' ')}"
 

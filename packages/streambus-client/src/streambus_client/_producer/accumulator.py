@@ -4,13 +4,13 @@ Rules:
     1. Pure: no clock, no thread, no socket. Times come in as seconds of one monotonic clock.
     2. Per partition, batches are sent in the order in which their first records came, and one at a
        time. A batch is sent after its predecessor was acknowledged or has failed permanently. A
-       retry therefore never overtakes.
+       retry therefore never reorders batches.
     3. Every batch that was begun ends in exactly one call of its outcome's ``resolve`` or ``fail``.
     4. The bytes of every incomplete batch count against ``buffer_bytes_max``. One record larger
        than the bound is admitted alone, because otherwise it could never be sent.
     5. An exception from a signal handler may come between any two steps, and the handler itself may
-       add records. So a record joins its batch in the last step, which raises ``count``. A batch
-       that was interrupted before that step takes no further record.
+       add records. So a record joins its batch in the last step, which increments the batch's
+       ``count``. A batch that was interrupted before that step accepts no further records.
 
 Not thread-safe: the I/O layers hold a lock around every call.
 """
@@ -36,9 +36,10 @@ class Accumulator:
         linger_s: how long an open batch waits for more records, seconds.
         batch_bytes_max: a batch is closed before it grows beyond this.
         buffer_bytes_max: the limit on the bytes of all unfinished batches (rule 4).
-        delivery_timeout_s: from a record's arrival to its batch's deadline, seconds.
-        on_closed: called with the topic and partition of each batch that takes no more records.
-        on_failed: called with each batch that fails, before its outcome shows it.
+        delivery_timeout_s: the time from a record's submission to its batch's delivery deadline, in
+            seconds.
+        on_closed: called with the topic and partition of each batch that is closed to new records.
+        on_failed: called with each batch that fails, before its futures report the failure.
     """
 
     def __init__(
@@ -101,7 +102,7 @@ class Accumulator:
         """Add one record; the caller has checked ``has_room``.
 
         Returns:
-            Its batch, and its index there.
+            The batch, and the record's index in the batch.
         """
         batch = self._batch_for(where, size_bytes, timestamp_ms, now)
         before = batch.size_bytes
@@ -121,7 +122,7 @@ class Accumulator:
         """Add records that fit one batch (see ``slices``); the caller has checked ``has_room``.
 
         Returns:
-            Their batch, and the index of the first there.
+            The batch, and the index of the first added record in the batch.
         """
         batch = self._batch_for(where, size_bytes, timestamp_ms, now)
         before = batch.size_bytes
@@ -208,7 +209,7 @@ class Accumulator:
     def divide(self, batch: PendingBatch) -> None:
         """Replace an in-flight batch that is too large for its topic with its two halves.
 
-        Later batches of the topic are made no larger than a half.
+        Later batches of the topic are limited to the size of one of these halves.
         """
         first, second = batch.halves()
         self.replace(batch, first, second)
@@ -281,7 +282,7 @@ class Accumulator:
     def _take_in(self, where: TopicPartition, batch: PendingBatch, before: int) -> None:
         """Add a batch's growth to the buffer usage, and queue it; ``before`` is its old size.
 
-        A signal handler may have submitted meanwhile: its records are counted, too.
+        Records that a signal handler has submitted in the meantime are also counted.
         """
         if not before:
             fresh = [batch]

@@ -28,18 +28,19 @@ class PendingBatch:
         burst: fast path records that are not in the columns yet.
         bytes_max: the size at which the batch is full.
         count: how many records it has; columns may be longer after an interrupted add.
-        keys: None while no record has a key.
-        headers: None while no record has any.
-        timestamp_deltas: milliseconds after ``timestamp_ms``; None while all are 0.
+        keys: the record keys; None while no record has a key.
+        headers: each record's headers; None while no record has any.
+        timestamp_deltas: each record's timestamp, in milliseconds after ``timestamp_ms``; None
+            while all are 0.
         timestamp_ms: the timestamp of the first record.
-        size_bytes: an estimate of the encoded size, compression aside.
+        size_bytes: an estimate of the encoded size before compression.
         pinned: index ranges of the records whose partition the caller chose.
         opened_at: when the first record arrived, in seconds.
         deadline: when the batch fails unless acknowledged, in seconds.
         attempts: how often it was sent.
         due_at: when its linger time or retry backoff ends, in seconds.
-        in_flight: whether it is taken for a request whose result is not reported yet.
-        encoded: the wire form, once made; kept for retries.
+        in_flight: whether the batch is part of a request whose result is not reported yet.
+        encoded: the serialized batch, once it has been encoded; kept for retries.
         stamp: the producer id, epoch and sequence number, if idempotent; kept for retries.
         flags: the batch header flags, which mark a transactional batch.
         topic_id: the topic's id when the sequence number was assigned.
@@ -238,7 +239,10 @@ class PendingBatch:
         return self.keys is not None and 0 < self.keys[: self.count].count(None) < self.count
 
     def without_keyless(self) -> tuple[PendingBatch, Outcome]:
-        """Split off the keyless records; return the keyed batch and the keyless outcome."""
+        """Split off the records that have no key.
+
+        Returns a batch of the keyed records, and the `Outcome` for the keyless records.
+        """
         keys = self.keys or [None] * self.count
         outcomes = {True: Outcome(), False: Outcome()}
         indexes: dict[bool, list[int]] = {True: [], False: []}
@@ -278,8 +282,9 @@ def slices(
 ) -> Iterable[tuple[int, int, int]]:
     """Split values and keys into batch-sized runs of records, without a Python loop per record.
 
-    Runs are cut by average size, and halved if they exceed the limit. So a run may end early, but
-    only a single record can be too large.
+    A run's length is estimated from the average record size, and halved if the run exceeds
+    ``batch_bytes_max``. Runs may therefore be shorter than necessary. Only a run of one record can
+    exceed the limit.
 
     Yields:
         (start, stop, size in bytes) of each run, in order.

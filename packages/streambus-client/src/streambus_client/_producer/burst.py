@@ -1,15 +1,16 @@
 """The lock-free fast path for plain records submitted within the same millisecond.
 
-The lock and the checks of the general path cost several times what such a record needs. So the
-general path opens a burst for a batch that fills quickly. Any thread can then add the further
-records of that millisecond here, without a lock.
+The lock and the checks of the general path cost several times as much as appending such a record.
+So the general path opens a *burst*, a temporary list of records, for a batch that fills quickly.
+Any thread can then add the further records of that millisecond to the burst, without a lock.
 
 Rules:
     1. A record is appended to the list atomically, with respect to both threads and signal
-       handlers. Its future has its index in the batch when the batch takes the list over.
-    2. Closing a burst and taking its list over happen under the client's lock, and in this order. A
-       thread that has added a record checks afterwards whether the burst is open. If it is not, the
-       record may have come too late: then it is not in the batch, and takes the general path.
+       handlers. The record's index in the batch is assigned when the list is merged into the batch.
+    2. A burst is first closed and then merged, both under the client's lock. A thread that has
+       added a record checks afterwards whether the burst is open. If the burst closed before the
+       record was appended, the record is not in the batch, and is resubmitted through the general
+       path.
     3. Every unusual record takes the general path.
 """
 
@@ -44,9 +45,9 @@ class Burst(Generic[Future]):
 
     Args:
         first: the future of the preceding record, a template for the burst's futures.
-        start: how many records the batch has.
+        start: the number of records already in the batch.
         until: when the millisecond is over, in seconds of ``clock``.
-        clock: monotonic, in seconds.
+        clock: returns the monotonic time, in seconds.
         bytes_max: the size limit, which each thread may exceed by one record.
         lock: the client's lock.
 
@@ -91,7 +92,7 @@ class Burst(Generic[Future]):
         self._end: int | None = None
 
     def add(self, value: object, key: object, headers: Any) -> Future | None:
-        """Add a record; None if it must take the general path."""
+        """Add a record and return its future; None if the caller must use the locked path."""
         clock = self._clock
         if type(value) is not bytes or clock() >= self._until:
             return None
@@ -165,7 +166,8 @@ def plain_headers(headers: Any) -> tuple[FlatHeaders | None, int]:
 class BurstColumns(NamedTuple):
     """The records of a fast path buffer as columns; a column is None if no record has that field.
 
-    ``size_bytes`` is their estimated size. It may include records that came too late.
+    ``size_bytes`` is their estimated size. It may include records that were appended after the
+    buffer closed.
     """
 
     futures: list[Submitted]
@@ -197,7 +199,7 @@ class Bursts(Generic[Future]):
         self.keyed: dict[int, Burst[Future]] = {}
 
     def add(self, value: object, key: object, headers: Any) -> Future | None:
-        """Add a record; None if it must take the general path."""
+        """Add a record and return its future; None if the caller must use the locked path."""
         if key is None:
             burst = self.keyless
         elif type(key) is bytes:

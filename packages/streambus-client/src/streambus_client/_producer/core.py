@@ -76,9 +76,9 @@ class Run(NamedTuple):
 
     Attributes:
         where: the partition.
-        keys: a column, or None.
-        values: a column.
-        size_bytes: as estimated.
+        keys: the record keys, or None if there are no keys.
+        values: the record values.
+        size_bytes: the estimated encoded size of the records.
         pinned: whether the caller chose the partition.
     """
 
@@ -101,7 +101,8 @@ class ProducerCore:
         options: the producer's options.
 
     Attributes:
-        bursts: the fast path into open batches, by topic; see ``_producer.burst``.
+        bursts: the lock-free buffers for appending to open batches, by topic; see
+            ``_producer.burst``.
         new_sequencer: obtains a sequencer for submitted batches, within a deadline.
     """
 
@@ -135,8 +136,8 @@ class ProducerCore:
     def get_sequencer(self, deadline: float, attempt_s_min: float) -> Operation[None]:
         """Obtain a producer id and its sequencer for the sender; timeouts as in `request_any`.
 
-        The sequencer is installed within the operation's last step, because another transaction may
-        be open afterwards.
+        This operation installs the sequencer itself instead of returning it, because a different
+        transaction may be open by the time the caller resumes.
         """
         self.sender.sequencer = yield from self.new_sequencer(deadline, attempt_s_min)
 
@@ -169,13 +170,13 @@ class ProducerCore:
         size_bytes: int,
         count: int,
     ) -> tuple[PendingBatch, int] | None:
-        """Choose a validated record's partition, and add it there.
+        """Choose a validated record's partition, and append the record to that partition's batch.
 
         ``count`` is the partition count that the caller has looked up; 0 uses the cached count.
 
         Returns:
-            Its batch and its index there. None if the caller must first look up the count and wait
-            for room in the buffer.
+            The batch, and the record's index in the batch. None if the caller must first look up
+            the partition count and wait for room in the buffer.
 
         Raises:
             PartitionNotFoundError: an explicit partition does not exist.
@@ -256,8 +257,8 @@ class ProducerCore:
             batch: the batch of the record just added; it has over `BURST_AFTER` records.
             first: that record's future.
             key: that record's key.
-            end_of: returns when a timestamp's millisecond is over, in seconds of the clock.
-            clock: monotonic, in seconds.
+            end_of: maps a timestamp to the ``clock`` time at which its millisecond ends.
+            clock: returns the monotonic time, in seconds.
             lock: the client's lock.
         """
         deltas = batch.timestamp_deltas
@@ -312,7 +313,8 @@ class ProducerCore:
     ) -> list[Run]:
         """Assign records to partitions, and split them into runs that each fit one batch.
 
-        Without keys whole slices go to one partition, without work per record.
+        If there are no keys, each run is assigned to a partition as a whole, with no per-record
+        work.
 
         Raises:
             RecordTooLargeError: a record exceeds the request size limit.
@@ -350,7 +352,10 @@ class ProducerCore:
         return runs
 
     def unseen(self) -> tuple[int, Exception | None]:
-        """Return and clear the failures not retrieved from any future: record count and cause."""
+        """Return and clear the failures that the application has not retrieved from any future.
+
+        The result gives the number of failed records and the cause.
+        """
         failed = [batch for batch in self._unseen if not batch.outcome.observed]
         self._unseen.clear()
         for batch in failed:
@@ -417,11 +422,11 @@ def take_record(
     """Validate one record, and copy its headers.
 
     Returns:
-        Its encoded size, in bytes and estimated, and its headers.
+        The record's estimated encoded size in bytes, and the copied headers.
 
     Raises:
         InvalidArgumentError: topic, value, key or headers are of a wrong type.
-        RecordTooLargeError: no broker could accept it in one request.
+        RecordTooLargeError: the record exceeds the request size limit.
     """
     if type(topic) is not str or not topic:
         check_topic(topic)  # hot path: call only if the topic is invalid
@@ -449,10 +454,11 @@ def take_record(
 def take_columns(
     topic: str, values: Sequence[bytes | None], keys: Sequence[bytes | None] | None
 ) -> tuple[Sequence[bytes | None], Sequence[bytes | None] | None]:
-    """Validate and copy the columns; return values and keys.
+    """Validate a bulk send's values and keys, and return copies of both.
 
     Raises:
-        InvalidArgumentError: a wrong type somewhere, or columns of different lengths.
+        InvalidArgumentError: an argument or element has the wrong type, or the numbers of keys and
+            values differ.
     """
     check_topic(topic)
     taken_values = column_of("values", values)
@@ -483,7 +489,7 @@ class OneRecord(NamedTuple):
         where: its partition.
         encode: encodes the record's batch, with the given producer id, epoch and sequence number if
             idempotent.
-        acks: as on the wire.
+        acks: the acknowledgement level, as encoded in the produce request.
         timeout_ms: the acknowledgement timeout.
         deadline: when to give up, in seconds of the session's clock.
         retries_max: attempts after the first; None means unlimited.
@@ -516,12 +522,14 @@ def send_numbered(
     Args:
         session: the client's session.
         record: the record to send.
-        sequencer: for this send alone. A caller that gives the record up must restart it.
+        sequencer: assigns sequence numbers, and must not be shared with a concurrent send. A caller
+            that abandons the record must call the sequencer's ``restart``.
         stamp: the producer id, epoch and sequence number of an earlier attempt with an unknown
             outcome; None for a first attempt.
 
     Returns:
-        Its offset; -1 if it is written and the brokers do not remember its offset.
+        The record's offset; -1 if the record was written but the brokers do not remember its
+        offset.
     """
     uncertain = stamp is not None
 
@@ -584,7 +592,8 @@ def new_sequencer(
     """Request a producer id from the cluster; the timeouts are as in `request_any`.
 
     Raises:
-        ClientError: no broker gave one before the deadline, or it was refused permanently.
+        ClientError: no broker assigned an id before the deadline, or the request failed with a
+            non-retriable error.
     """
     request = InitProducerIdRequest(NO_PRODUCER.producer_id, NO_PRODUCER.producer_epoch)
     with RetryDeadline(session, "a producer id", deadline) as retry:
@@ -599,7 +608,7 @@ def new_sequencer(
 
 
 def produced_code(response: ProduceResponse) -> tuple[int, str | None]:
-    """The code and detail in the response about one partition."""
+    """Return the error code and error detail of a single-partition produce response."""
     if len(response.partitions) != 1:
         return int(ErrorCode.MALFORMED_REQUEST), "the response is for other partitions"
     return response.partitions[0].error, response.partitions[0].detail

@@ -112,8 +112,8 @@ class _Shape:
 
     Attributes:
         checked: Packs the checksummed part of the batch.
-        head: Its bytes before the timestamps.
-        mark: Its bytes between the header and the value.
+        head: The checksummed bytes that precede the timestamps.
+        mark: The bytes between the batch header and the value.
         frame: Packs the bytes that precede the checksummed part.
         length: The length that the frame declares.
         prefix: The request's bytes up to the batch.
@@ -144,12 +144,13 @@ class ProduceTemplate:
     Args:
         topic: the target topic.
         partition: the target partition.
-        acks: as on the wire.
+        acks: the acknowledgement level, as encoded in the produce request.
         timeout_ms: the acknowledgement timeout.
         version: the negotiated version of PRODUCE.
 
     Attributes:
-        read_offset: ``PlainProduced.read`` of that version.
+        read_offset: reads the offset from a response (``PlainProduced.read`` for the negotiated
+            version).
     """
 
     __slots__ = ("_prefix", "_prefix_bytes", "_shapes", "_version", "read_offset")

@@ -6,14 +6,16 @@ batches. A duplicate batch is acknowledged with its original offset.
 Rules:
     1. Pure, and not thread-safe: a sequencer has one user at a time.
     2. Each producer id has at most one batch per partition in flight. A batch is resent with the
-       same sequence number and bytes until its outcome is known or it times out. So the background
-       sender has its own sequencer, as does each concurrent ``send``.
-    3. A batch that is abandoned may be in the log or not. Later batches would wait forever, or be
-       refused. So the partition continues in the next epoch of the id, from number 0. If the old
-       batch arrives later, the broker refuses its stale epoch.
+       same sequence number and bytes until its outcome is known or it times out. The background
+       sender and each concurrent ``send`` therefore use separate producer ids, each with its own
+       `Sequencer`.
+    3. An abandoned batch may or may not be in the log, so the next expected sequence number is
+       unknown, and later batches could wait forever or be rejected. The producer therefore bumps
+       its epoch for that partition, and restarts at sequence number 0. If the old batch arrives
+       later, the broker refuses its stale epoch.
 
-An epoch belongs to a partition here: brokers track it separately for each partition, and no other
-producer has the id. So the producer raises the epoch without asking a broker.
+Brokers track the producer epoch separately for each partition, and producer ids are never shared.
+The producer can therefore bump an epoch without contacting a broker.
 
 Source: KIP-98 (idempotent producer), KIP-360 (epoch bump after errors).
 """
@@ -49,12 +51,12 @@ class Sequencer:
 
     Args:
         producer_id: the unique id that the cluster assigned.
-        epoch: the first that may be used.
+        epoch: the first producer epoch that may be used.
         flags: the batch flags; set for transactional batches.
 
     Attributes:
-        exhausted: no epoch is left for some partition, or another producer has written under this
-            id. The caller must take a sequencer with a new id.
+        exhausted: whether some partition has used up all epochs, or another producer has written
+            under this id. The caller must then obtain a sequencer with a new producer id.
     """
 
     __slots__ = ("_epoch", "_marks", "exhausted", "flags", "producer_id")
@@ -103,10 +105,10 @@ class Sequencer:
             self._marks[where] = (epoch, base)
 
     def refused(self, where: TopicPartition, code: int) -> None:
-        """Continue in the next epoch, after a batch was refused with ``code``.
+        """Bump a partition's producer epoch after a batch was rejected with ``code``.
 
-        A newer epoch that this producer never used must be forged. The producer then abandons the
-        id instead of trying every epoch up to it.
+        If the broker has a newer epoch than this producer ever used, another client must have
+        forged it. The producer then abandons its producer id instead of trying successive epochs.
         """
         self.restart(where)
         if code == ErrorCode.INVALID_PRODUCER_EPOCH:

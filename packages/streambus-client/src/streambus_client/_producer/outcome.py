@@ -19,8 +19,8 @@ class Part(NamedTuple):
 
     Attributes:
         outcome: the outcome of the batch that has them now.
-        start: the index of the first one there.
-        length: how many there are, at least 1.
+        start: the index of the first moved record in the new batch.
+        length: the number of moved records, at least 1.
     """
 
     outcome: Outcome
@@ -31,9 +31,9 @@ class Part(NamedTuple):
 class Outcome:
     """A batch's result, shared by the futures of its records.
 
-    A batch that a broker found too large is divided (KIP-126). A batch whose partition is gone is
-    spread over others. Such a batch completes when all its parts have, and each record gets the
-    offset or error of its part.
+    A batch that a broker found too large is divided (KIP-126). A batch whose partition no longer
+    exists is redistributed over the remaining partitions. Such a batch completes when all its parts
+    have, and each record gets the offset or error of its part.
 
     Attributes:
         done: whether the batch has completed.
@@ -45,7 +45,8 @@ class Outcome:
             ``flush``.
         batch: the incomplete batch, if ``on_failure`` is set.
         on_failure: called with the batch under the I/O layer's lock, before any thread can see that
-            it has failed. A callback would come too late for a ``flush`` that is waiting.
+            it has failed. An ordinary completion callback would run too late for a ``flush`` that
+            is waiting.
     """
 
     __slots__ = (
@@ -113,7 +114,11 @@ class Outcome:
             outcome._wholes += (self,)
 
     def spans(self, index: int, count: int = 1) -> Iterator[tuple[Outcome, int, int]]:
-        """The outcomes that cover a run of records, each with its first index and count."""
+        """Locate a range of this batch's records, which may have moved to other batches.
+
+        For each batch that holds some of the records, the result gives its outcome, the index of
+        the first such record, and the record count.
+        """
         if not self._parts:
             yield self, index, count
             return
@@ -131,7 +136,7 @@ class Outcome:
         """The partition and offset of a record, after completion.
 
         Args:
-            index: in the batch.
+            index: the record's index in the batch.
             partition: the partition that the record was submitted to.
 
         Returns:
@@ -175,8 +180,8 @@ def ranges_of(runs: Iterable[tuple[Outcome, int, TopicPartition, int]]) -> list[
     """The ranges of consecutive offsets for completed runs of records, in order.
 
     Args:
-        runs: for each run, its outcome, its first index there, its original partition, and its
-            record count.
+        runs: for each run, its batch's outcome, the index of its first record in the batch, its
+            original partition, and its record count.
     """
     return [
         RecordRange(where.topic, part._partition(where.partition), part._offset(start), length)
@@ -193,7 +198,7 @@ class Submitted:
     """The per-record state shared by the blocking and async future classes.
 
     Most futures are never inspected. So they are cheap to make: there is no ``__init__``, and all
-    futures of a burst share one origin.
+    futures of one fast path buffer (`Burst`) share one `Origin` tuple.
 
     Attributes:
         _origin: see `Origin`.

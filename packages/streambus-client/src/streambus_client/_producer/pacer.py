@@ -2,15 +2,17 @@
 
 A sender that always sends at once uses all the CPU time that it can get, at any record rate. Many
 such threads take the GIL from the program, and flood brokers and consumers with tiny batches. So a
-thread passes through one shared queue after each request. Records that arrive while it rests there
-make its next request larger.
+thread passes through one shared queue after each request. Records that arrive while the thread
+waits in the queue make its next request larger.
 
 Rules:
-    1. The first thread may leave once the earlier requests are paid for, in time. Under light load
-       the queue is empty and nothing is owed, so no thread sleeps.
-    2. The next thread is woken only when the first has left, for which that one needs the GIL. So
-       the queue slows down while threads compete for the GIL, however fast the machine is.
-    3. No lock is needed: each queue operation is atomic, and a lost update forgives one charge.
+    1. Each request adds a small delay. The thread at the head of the queue may leave once the
+       delays of earlier requests have elapsed. Under light load the queue is empty and no delay
+       remains, so no thread sleeps.
+    2. The next thread is woken only after the head thread has left, and leaving requires the GIL.
+       So the queue slows down while threads compete for the GIL, however fast the machine is.
+    3. No lock is needed: each queue operation is atomic, and a lost update only omits one request's
+       delay.
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ REQUEST_S = 0.0003
 BATCH_S = 0.00008
 """The additional delay charged for each batch in a request, in seconds."""
 CREDIT_S = 0.002
-"""The maximum credit that builds up while idle, in seconds.
+"""The maximum idle time that the rate limiter deducts from later delays, in seconds.
 
 It allows for bursts, because responses that waited for the same fsync arrive together.
 """
@@ -54,7 +56,7 @@ class Pacer(Generic[Waiter]):
         return self._paid_at if self._queue[0] is waiter else math.inf
 
     def leave(self, waiter: Waiter, batch_count: int, now: float) -> Waiter | None:
-        """Remove a thread and charge its request. Returns the thread to wake, if any."""
+        """Dequeue a thread and add its request's delay; return the next thread to wake, if any."""
         paid_at = max(self._paid_at, now - CREDIT_S) + REQUEST_S + BATCH_S * batch_count
         self._paid_at = min(paid_at, now + DEBT_S_MAX)
         self._queue.remove(waiter)

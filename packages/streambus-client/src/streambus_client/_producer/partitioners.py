@@ -4,11 +4,12 @@ Rules:
     1. A partitioner is a function of (topic, key, partition count) and of its own small state; all
        randomness comes from an injected ``random.Random``.
     2. An explicit partition given by the caller is never overridden: it bypasses the partitioner.
-    3. ``None`` and ``b""`` are different keys, except where the imitated client says otherwise.
+    3. ``None`` and ``b""`` are different keys, except where the emulated Kafka client treats them
+       as equal.
     4. The result is always in ``range(partition_count)``.
 
 The three hashing partitioners place keys exactly as the clients that they are named after. So
-producers of both kinds can feed one topic during a migration.
+StreamBus and Kafka producers can write to the same topic during a migration.
 """
 
 from __future__ import annotations
@@ -97,9 +98,9 @@ class XxhashPartitioner(_Sticky):
 
 
 class Murmur2Partitioner(_Sticky):
-    """The choice of the Java Kafka client: positive murmur2 of the key; without a key, sticky.
+    """The Java client's partitioner: positive murmur2 of the key; sticky for keyless records.
 
-    An empty key is a key: it hashes to 275646681, as in Java.
+    An empty key is hashed like any other key, giving 275646681, as in Java.
     """
 
     __slots__ = ()
@@ -112,11 +113,11 @@ class Murmur2Partitioner(_Sticky):
 
 
 class Crc32Partitioner:
-    """The choice of librdkafka's default, ``consistent_random``.
+    """Partitions records like librdkafka's default partitioner, ``consistent_random``.
 
-    crc32 of the key modulo the partition count. A missing key *and an empty one* get a random
-    partition, record by record. Source: ``rd_kafka_msg_partitioner_consistent_random``; vectors of
-    librdkafka's ``0048-partitioner.c``.
+    The partition is the CRC-32 of the key modulo the partition count. A missing key *and an empty
+    one* get a random partition, record by record. Source:
+    ``rd_kafka_msg_partitioner_consistent_random``; vectors of librdkafka's ``0048-partitioner.c``.
     """
 
     __slots__ = ("_random",)
@@ -144,7 +145,7 @@ class RoundRobinPartitioner:
         self._next: dict[str, int] = {}
 
     def partition(self, topic: str, _key: bytes | None, partition_count: int, /) -> int:
-        """Choose the partition after the last one, from 0."""
+        """Choose the topic's next partition in rotation, starting at 0."""
         chosen = self._next.get(topic, 0) % partition_count
         self._next[topic] = chosen + 1
         return chosen

@@ -30,10 +30,10 @@ def move(
     """Redistribute a batch's records over the existing partitions.
 
     Args:
-        batch: withdrawn from the accumulator, and not ended.
+        batch: an incomplete batch that has been removed from the accumulator.
         accumulator: receives the records; they keep their deadline.
         choose: returns the partition for a key.
-        gone: the error for records that are pinned to the missing partition.
+        gone: the error for records that the application explicitly sent to the missing partition.
 
     Returns:
         Callbacks to call without the lock.

@@ -7,8 +7,9 @@ Rules:
        due and led by that broker. Records that arrive meanwhile join the next request, so batches
        grow with the load.
     3. The result of each dispatched batch is reported exactly once, by ``succeeded`` or ``failed``.
-    4. A batch ends with its offset, with the first error that is not retriable, or with
-       ``DeliveryTimedOutError`` at its deadline. Nothing else ends it, so no future is lost.
+    4. A batch completes with its offset, with the first error that is not retriable, or with
+       ``DeliveryTimedOutError`` at its deadline. The sender removes a batch in no other way, so
+       every future completes.
     5. A batch that is too large for its topic is divided and sent again (KIP-126). A single
        oversized record fails alone.
 """
@@ -75,8 +76,9 @@ class ProduceCall:
 
     Attributes:
         node_id: the broker.
-        batches: in the order of the request; encoded by the I/O layer before ``request``.
-        failures: the most earlier attempts of any batch.
+        batches: the batches, in request order. The I/O layer encodes them before it calls
+            ``request``.
+        failures: the highest number of previous attempts among the batches.
         deadline: the latest delivery deadline of any batch, in seconds.
         metadata_changes: the count of metadata changes when the broker was chosen.
     """
@@ -100,14 +102,15 @@ class Sender:
     """Builds produce requests from the accumulator's batches, and handles the responses.
 
     Args:
-        session: for the cluster, the backoff and the options.
+        session: provides the cluster metadata, the backoff and the options.
         accumulator: the producer's accumulator.
         options: the producer's options.
         choose: returns the partition for a topic, a key and the number of partitions.
 
     Attributes:
-        sequencer: numbers the batches of an idempotent producer, once the I/O layer has got it.
-        wakeups: the I/O layer's loops.
+        sequencer: assigns an idempotent producer's sequence numbers; set once the I/O layer has
+            obtained a producer id.
+        wakeups: schedules the wakeups of the I/O layer's background loops.
     """
 
     def __init__(
@@ -149,7 +152,7 @@ class Sender:
         return {node for node in nodes if node is not None} - self._busy - backing_off
 
     def topics_without_leader(self, now: float) -> list[str]:
-        """Topics with due batches whose leader is not known: ask for metadata."""
+        """Return the topics that need metadata because a ready batch has no known leader."""
         return sorted(
             {
                 where.topic
@@ -177,7 +180,8 @@ class Sender:
     def pause_s(self, now: float, loop: Loop = UPKEEP) -> float | None:
         """Set an idle loop's wakeup time; return how long it may sleep, or None for no limit.
 
-        Overdue work waits for another loop, and is checked again soon.
+        A batch that is already overdue is blocked on another loop, so it is rechecked after a short
+        delay.
         """
         waiting = self._accumulator.waiting()
         times = [batch.due_at for batch in waiting if self._loop_of(batch.where) == loop]
@@ -200,8 +204,8 @@ class Sender:
     def lookup_timeouts(self, now: float) -> tuple[float, float]:
         """Return the deadline and per-attempt timeout for a metadata or producer id request.
 
-        Retries end soon, because other batches may be due. An attempt that has begun lasts long
-        enough for a distant broker, unless a batch expires first.
+        The retry deadline is short, because other batches may be ready to send. The per-attempt
+        timeout is long enough for a high-latency broker, unless a batch expires first.
         """
         attempt_s = min(self._session.attempt_s, self._accumulator.next_expiry() - now)
         return now + _LEADER_REFRESH_S, max(attempt_s, _LEADER_REFRESH_S)
@@ -257,9 +261,10 @@ class Sender:
         return connect_timeout_s(call.failures)
 
     def leader_check(self, call: ProduceCall) -> LeaderCheck | None:
-        """The leader check that decides whether to abandon this call once it is overdue.
+        """Create the check that decides whether to stop waiting for an overdue produce response.
 
-        None if only the response can reveal the batches' outcome.
+        Returns None if the request must not be abandoned, because only its response can show
+        whether the batches were written.
         """
         address = self._cluster.brokers.get(call.node_id)
         if address is None or self._options.retries_max == 0:

@@ -2,14 +2,15 @@
 
 Rules:
     1. Records are buffered, and sent when a batch is full or the transaction ends. So a short
-       transaction is open at the brokers for a moment only. A transaction that is abandoned early
-       costs nothing there.
+       transaction is open at the brokers only briefly, and a transaction abandoned before its first
+       batch is sent causes no broker work.
     2. A transaction has an id of its own, which all its batches carry. A late batch cannot end up
        in another transaction.
-    3. It is committed only when every record is acknowledged by all replicas. A record that fails
-       aborts it.
-    4. Offsets of a group are committed with it, by the coordinator of both. While a transaction is
-       open, nothing that its consumer delivers is committed in another way.
+    3. A transaction is committed only when every record is acknowledged by all replicas. A failed
+       record aborts the transaction.
+    4. Consumer group offsets are committed with the transaction, by one broker that coordinates
+       both the group and the transaction. While a transaction is open, its consumer's offsets are
+       committed only through that transaction.
 """
 
 from __future__ import annotations
@@ -70,9 +71,9 @@ class Consumed(NamedTuple):
     """The offsets that a group member has consumed within a transaction.
 
     Attributes:
-        group: its name; empty without one.
+        group: the consumer group's name; empty if there is no group.
         member_id: the member's id.
-        claims: an offset for each partition.
+        claims: the offset to commit for each partition.
     """
 
     group: str = ""
@@ -103,7 +104,8 @@ class TransactionCore:
     Args:
         session: the session of the client that sends the records.
         core: that client's producer core.
-        delivery_timeout_s: from the end of a transaction to its failure, retries included.
+        delivery_timeout_s: how long delivery may take after the transaction block ends, including
+            retries, before the transaction fails.
 
     Attributes:
         is_open: whether a transaction is open.
@@ -129,10 +131,10 @@ class TransactionCore:
         """Begin a transaction.
 
         Args:
-            group: whose offsets are committed with it; empty for none.
+            group: the consumer group whose offsets the transaction commits; empty for none.
 
         Raises:
-            TransactionStateError: another one is open.
+            TransactionStateError: a transaction is already open.
         """
         if self.is_open:
             raise TransactionStateError(
@@ -161,8 +163,9 @@ class TransactionCore:
     def _new_sequencer(self, deadline: float, attempt_s_min: float = 0.0) -> Operation[Sequencer]:
         """Get the sequencer of the open transaction.
 
-        The background may have asked for a transaction that was aborted meanwhile. A later
-        transaction keeps any id that it already has, because its records carry that id.
+        The transaction may be aborted, and a new transaction begun, while the background sender
+        waits for this operation. If the new transaction already has an id, that id is kept, because
+        its records carry it.
 
         Raises:
             ClientError: no broker has assigned an id, or the coordinator is not known.
@@ -192,12 +195,12 @@ class TransactionCore:
         """Commit the transaction; all its records must already be acknowledged.
 
         Raises:
-            TransactionAbortedError: it was aborted meanwhile.
+            TransactionAbortedError: the transaction has already been aborted.
             PartitionLostError: an input partition was reassigned.
             TransactionUncertainError: the coordinator did not respond, or responded too late for
                 the outcome to be known.
-            ClientError: the commit was rejected. Only after ``TransactionUncertainError`` can the
-                transaction be committed.
+            ClientError: the commit was rejected. ``TransactionUncertainError`` is the only error
+                after which the commit may have succeeded.
         """
         if not self._has_written and not consumed.claims:
             return
@@ -228,7 +231,7 @@ class TransactionCore:
         return max(self._session.clock() - then[0], (self._now_ms() - then[1]) / 1000)
 
     def may_be_committed(self, error: BaseException | None) -> bool:
-        """Whether the coordinator may have committed, although the block ended with this error."""
+        """Whether the commit may have succeeded although the transaction raised ``error``."""
         refused = isinstance(error, ClientError) and not isinstance(
             error, TransactionUncertainError
         )

@@ -1,11 +1,13 @@
 """Decides which of a producer's background loops to wake. Pure.
 
-A producer has a loop for each leader, and one for upkeep: metadata, the producer id and delivery
-deadlines. Waking a loop costs more than encoding a batch, so each loop has an alarm.
+A producer has a sender loop for each leader, and a maintenance loop that handles metadata, the
+producer id and delivery deadlines. Waking a loop costs more than encoding a batch, so each loop has
+an *alarm*, which is its scheduled wakeup time.
 
 Rules:
-    1. A loop looks for work at its alarm, or earlier. An alarm in the past means that it is awake.
-    2. New work wakes a loop only if it is due before the alarm.
+    1. A loop looks for work at its alarm, or earlier. An alarm in the past means that the loop is
+       awake.
+    2. New work wakes a loop only if the work is due before the alarm.
     3. An alarm stays set until its time, even if its work is done. So one alarm covers the
        deadlines of all the batches that follow.
     4. Rare events wake all loops: a failure, a change of metadata, a flush.
@@ -28,7 +30,7 @@ class Wakeups:
     """The running loops of one producer.
 
     Attributes:
-        alarms: the alarm of each running loop, in seconds.
+        alarms: the scheduled wakeup time of each running loop, in seconds.
     """
 
     __slots__ = ("_wake", "alarms")
@@ -48,7 +50,7 @@ class Wakeups:
         self._wake.pop(loop, None)
 
     def wake_by(self, loop: Loop, due_at: float) -> None:
-        """Make a running loop look for work at this time, or earlier (rule 2)."""
+        """Ensure that a running loop checks for work no later than ``due_at`` (rule 2)."""
         if due_at < self.alarms.get(loop, due_at):
             self._wake[loop]()
             self.alarms[loop] = due_at
