@@ -35,11 +35,11 @@ class Checkpoint:
 
     Attributes:
         cut: The offset at which both logs ended at the cutover.
-        position: The target's records before this offset are in Kafka.
+        position: The target offset up to which records have been copied back to Kafka, exclusive.
         source_end: Kafka's end offset after the records before ``position``.
         producer_id: The idempotent producer that writes to Kafka; -1 before the first batch.
         sent_count: Records in the pending batch; 0 if no batch is pending.
-        sent_position: The value of ``position`` once the pending batch has arrived.
+        sent_position: The value of ``position`` once Kafka has appended the pending batch.
         sent_hash: Hash of the pending batch's keys, values and headers.
     """
 

@@ -4,8 +4,8 @@ Batches that have the same bytes have the same records: their hashes are compare
 decoded. If batches differ, as after a compaction, they are decoded, and each record is compared:
 its offset, timestamp, key, value and headers.
 
-The clusters compact independently, so a record may be missing on a side that compacts. It must then
-be a tombstone, or be followed by another record with its key.
+The clusters compact independently, so a record may be missing on a side that compacts. The missing
+record must be a tombstone, or be superseded by a later record with an equal key.
 """
 
 from __future__ import annotations
@@ -103,7 +103,7 @@ class _Side:
     """The records read from one side that are not compared yet.
 
     Args:
-        problem: Describes a record that only this side has.
+        problem: The message to report for a record that the other log lacks.
         other_compacts: Whether the other side may have removed superseded records.
     """
 

@@ -36,7 +36,7 @@ class UnreadableFileError(MigrateError):
 
 
 class NotPropertiesError(MigrateError):
-    """Content that Kafka would not read either: binary, too large, a broken escape."""
+    """A configuration file cannot be parsed: it is binary, too large, or malformed."""
 
     def __init__(self, path: str, problem: str, line: int | None = None) -> None:
         self.path = path

@@ -3,9 +3,10 @@
 A slice is ``(keys, values)``: two parallel lists in ascending key order. A source yields slices in
 ascending order, or (for a reverse scan) in descending order of slices, each slice ascending within.
 
-Merging works on whole slices. All keys are known up to the smallest of the sources' last keys. A
-dict joins those parts (newest last, so it wins), and one sort orders them. If only one source has
-keys, its slice passes through untouched. That is 10 to 100 ns per key, where a heap takes 300.
+Merging works on whole slices. Each step consumes the current slices up to the smallest of their
+last keys. The entries are put into a dict, oldest source first so that the newest value wins, and
+then sorted. If only one source has keys, its slice passes through untouched. Merging costs 10 to
+100 ns per key, compared with 300 ns for a heap.
 """
 
 from __future__ import annotations
@@ -113,7 +114,7 @@ def _upper(ranked: tuple[int, Source]) -> bytes:
 def _edge(heads: list[_Head], *, reverse: bool) -> bytes | None:
     """Return the key up to which the current slices can be merged: their smallest last key.
 
-    In reverse, the greatest of their first keys. None if there are no heads.
+    In reverse, return their greatest first key. Return None if no source is open.
     """
     if reverse:
         return max([head.keys[head.low] for head in heads], default=None)

@@ -72,8 +72,8 @@ class Options:
     """The settings of a tree. Immutable; any setting may change between opens.
 
     Attributes:
-        memtable_bytes: Size at which the memtable is frozen and flushed, ≥ 1 KiB. Keys and values
-            count, plus Python's overhead for each entry.
+        memtable_bytes: Size at which the memtable is frozen and flushed, ≥ 1 KiB. The size includes
+            keys, values and Python's overhead for each entry.
         memtables_max: Frozen memtables that may wait for their flush before writers stall, ≥ 1.
         block_bytes: Target size of a table's block, ≥ 64. Larger blocks scan faster and make a
             cold point read slower.
@@ -88,8 +88,8 @@ class Options:
         table_bytes: Target size of a table file, ≥ 1 KiB.
         partition_bytes: Minimum size at which a partition gets its own table files, ≥ 1. Smaller
             adjacent partitions share files.
-        level0_trigger: Overlap depth of level 0 at which it is merged, ≥ 1. Depth, not
-            number of files: disjoint files cost a reader nothing.
+        level0_trigger: Overlap depth of level 0 at which it is merged, ≥ 1. The depth is the
+            largest number of tables that overlap at one key; disjoint tables do not slow reads.
         level0_slow: Overlap depth at which writers are throttled: 64 MiB/s at first, and less with
             each further table, so that compaction keeps up. See `Pressure`.
         level0_stop: Overlap depth at which writes wait.

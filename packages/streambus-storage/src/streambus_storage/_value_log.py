@@ -1,7 +1,7 @@
 """The value log: WAL segments that are retained because tables refer to values in them.
 
 With `Options.raw_values_in_log` a flush copies small entries into tables, and leaves large values
-where they were written first. Rules:
+in their WAL segment. Rules:
 
 - A table has values in one segment at most: the segment of the memtable which it was flushed from.
   A merge writes its values into the new tables, so a segment is deleted once its tables were merged
@@ -33,8 +33,9 @@ class LogPart(NamedTuple):
 
     Attributes:
         segment: Number of the segment.
-        length: The segment's length, in bytes, used to compute its live fraction. Power loss may
-            remove an unsynced durability mark after the last value.
+        length: The segment's length, in bytes, used to compute its live fraction. After power loss
+            the file may be shorter, because a trailing record that stores only the durable sequence
+            number may not have been synced.
         bytes: The size of the table's values in the segment.
     """
 
@@ -106,7 +107,7 @@ class ValueLogSegment:
         self.file()
 
     def check_name(self) -> None:
-        """Raise `CorruptionError` if the file was removed: an open handle would hide that."""
+        """Raise `CorruptionError` if the file was deleted, even if an open handle still works."""
         if not self._held and not self._file_system.exists(self.path):
             raise CorruptionError(self.path, 0, MISSING_SEGMENT)
 

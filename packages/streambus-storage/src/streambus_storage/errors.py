@@ -94,9 +94,9 @@ class ConflictError(StorageError):
     Retry the whole transaction, as `LSMTree.transact` does.
 
     Attributes:
-        key: A key that was written concurrently, or the first of a range that was deleted. None if
-            the conflict cannot be checked, because the transaction lasted too long or overlapped a
-            bulk load.
+        key: A key that was written concurrently, or the start key of a range that was deleted. None
+            if the conflict cannot be checked, because the transaction lasted too long or overlapped
+            a bulk load.
     """
 
     def __init__(self, key: bytes | None) -> None:
@@ -239,6 +239,7 @@ class WriteStallError(StorageError):
 class WaitTimeoutError(StorageError, TimeoutError):
     """A wait timed out.
 
-    After `wait_durable`: the write stays, and may become durable later. After opening with
-    ``read_only=True``: the writer changed the tree during each attempt; try again.
+    If raised by `wait_durable`, the write remains applied and may become durable later. If raised
+    while opening with ``read_only=True``, the writer changed the tree during every attempt; retry
+    the open.
     """

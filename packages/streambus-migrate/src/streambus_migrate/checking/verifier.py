@@ -48,7 +48,7 @@ class PartitionProof:
         source_end: The source's end offset when the comparison began.
         copy_end: The end offset of the copy.
         records: Records that are the same on both sides.
-        compacted: Superseded records that only one side has removed so far.
+        compacted: The number of superseded records that compaction has removed on one side only.
         source_hash: The hash of the records of the source, from ``start`` to ``stop``.
         copy_hash: The hash of the copy's records in the same range.
         differences: The first records that differ.

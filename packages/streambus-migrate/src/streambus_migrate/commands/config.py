@@ -2,9 +2,9 @@
 
 Exit codes:
 
-- 0: everything has a counterpart. 7: something has none.
-- 1: Kafka would not read the file either. 2: wrong usage.
-- 4: not allowed. 5: a file does not exist. 6: the output exists.
+- 0: success. 7: at least one Kafka setting has no StreamBus equivalent.
+- 1: the file is malformed. 2: wrong usage.
+- 4: permission denied. 5: a file does not exist. 6: the output exists.
 """
 
 from __future__ import annotations

@@ -2,11 +2,11 @@
 
 Rules:
 
-- If two lines have the same key, the last counts, as in Java; the other is reported as overridden.
-- If two keys feed one setting, the rule's rank decides, as in Kafka (``log.retention.ms`` before
-  ``log.retention.minutes`` before ``log.retention.hours``).
-- If Kafka's default behaves differently from StreamBus's, it is converted as if the file had stated
-  it. Its finding has line 0.
+- If two lines have the same key, the last wins, as in Java; the other is reported as overridden.
+- If two keys map to one setting, the key with the lower `Rule.rank` wins, as in Kafka
+  (``log.retention.ms`` before ``log.retention.minutes`` before ``log.retention.hours``).
+- If Kafka's default behaves differently from StreamBus's, Kafka's default is converted as if the
+  file contained it, and is reported with line number 0.
 - No setting is written that would expose a listener that Kafka protected.
 - A value that may be secret is never reported, nor is the value of an unknown key.
 """

@@ -2,10 +2,10 @@ r"""Read Kafka configuration: Java ``.properties``, or what ``kafka-configs --de
 
 Rules:
 
-- Every entry is kept, in order, with its line; duplicates too. The converter decides between them.
+- Every entry is kept, in order, with its line; duplicates too. The converter resolves duplicates.
 - ``.properties`` is read as Java reads it (and so Kafka): ISO-8859-1, ``=``, ``:`` or white space
-  after the key, lines continued by a backslash, ``\\uXXXX``. A broken ``\\u`` is an error in Java,
-  and is one here.
+  after the key, lines continued by a backslash, ``\\uXXXX``. A malformed Unicode escape is an
+  error, as in Java.
 - Sizes are bounded before anything is parsed.
 
 Source: java.util.Properties.load(InputStream), which Kafka's start scripts reach through
@@ -88,8 +88,8 @@ def read_bytes(path: str) -> bytes:
     reports that.
 
     Raises:
-        UnreadableFileError: It does not exist, is a directory, or may not be read.
-        NotPropertiesError: It is larger than `FILE_BYTES_MAX`.
+        UnreadableFileError: The file does not exist, is a directory, or may not be read.
+        NotPropertiesError: The file is larger than `FILE_BYTES_MAX`.
     """
     try:
         content = paths.read_bytes(path, FILE_BYTES_MAX)
@@ -114,7 +114,7 @@ def parse(path: str, content: bytes) -> list[Section]:
         content: The bytes of the file.
 
     Raises:
-        NotPropertiesError: It is binary or UTF-16, or has a broken ``\\u`` escape.
+        NotPropertiesError: The content is binary or UTF-16, or has a broken ``\\u`` escape.
     """
     if b"\0" in content:
         problem = "is not a properties file: it holds NUL bytes (UTF-16?); save it as ISO-8859-1"

@@ -16,7 +16,7 @@ from streambus_migrate.config.values import Value, text
 
 
 class Disposition(enum.StrEnum):
-    """The outcome for one line of the file."""
+    """The conversion outcome for one line of a Kafka configuration file."""
 
     SAME = "same"
     CONVERTED = "converted"
@@ -28,7 +28,7 @@ class Disposition(enum.StrEnum):
 
     @property
     def lost(self) -> bool:
-        """Whether a requested setting has no counterpart."""
+        """Whether this outcome means that the Kafka setting could not be carried over."""
         return self in {Disposition.NOT_SUPPORTED, Disposition.UNKNOWN, Disposition.INVALID}
 
 

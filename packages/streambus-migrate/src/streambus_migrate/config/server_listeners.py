@@ -1,9 +1,9 @@
 """Converts the client listener's address, unless that would expose a protected listener.
 
 A Kafka listener has a name and a security protocol. The protocol follows from the name, or from
-``listener.security.protocol.map``. TLS, SASL and ACLs are not carried over. So a protected
-listener yields no ``listen`` and no ``advertise``. The broker listens on loopback only, until an
-operator decides otherwise.
+``listener.security.protocol.map``. TLS, SASL and ACLs are not carried over. The ``listen`` and
+``advertise`` settings are therefore omitted for a listener that uses any of them. The broker then
+listens only on loopback until an operator configures an address.
 
 Source: KafkaConfig.effectiveListenerSecurityProtocolMap of Kafka 3.9.
 """

@@ -2,7 +2,7 @@
 
 The Apache and Confluent images spell ``num.partitions`` as ``KAFKA_NUM_PARTITIONS``, with ``__``
 for ``_`` and ``___`` for ``-``. Bitnami's images use the prefix ``KAFKA_CFG_``. Other variables are
-skipped. References such as ``$HOST`` are not expanded: they are reported as having no value here.
+skipped. References such as ``$HOST`` are not expanded: they are reported as unresolved.
 """
 
 from __future__ import annotations
@@ -52,10 +52,10 @@ def parse_variables(path: str, content: bytes) -> list[Section] | None:
     """Parse an env file into one section, or a Compose file into one for each broker service.
 
     Returns:
-        None if the content is neither.
+        None if the content is neither an env file nor a Compose file.
 
     Raises:
-        NotPropertiesError: It is not valid text or YAML, or no service has Kafka settings.
+        NotPropertiesError: The content is not valid text or YAML, or no service has Kafka settings.
     """
     content = b"".join(with_lf((content,)))
     is_compose = _COMPOSE_FILE.search(content)

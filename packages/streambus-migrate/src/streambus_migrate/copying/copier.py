@@ -221,7 +221,7 @@ class Copier:
         await asyncio.gather(*map(begin, topics))
 
     async def _is_copy(self, name: str) -> bool:
-        """Whether a target topic accepts imports; stop the topic if it unexpectedly does not."""
+        """Whether a target topic accepts imports; stop copying it if it unexpectedly does not."""
         state = await state_of(self._clusters.admin, self._plan, self._topics[name])
         if state is State.SWITCHED and (name, 0) not in self.partitions:
             self._warn(f"{name} is left out: {state.obstacle}")
@@ -270,7 +270,8 @@ class Copier:
         """Return the partitions whose tail was verified against the source on this connection.
 
         A broker of Kafka 3 can lose its unsynced records in a restart, and keep its leader epoch.
-        New records then get offsets that were copied already, and only a comparison shows that.
+        New records then reuse offsets that were already copied, which can be detected only by
+        comparing the last copied records with the source.
         """
         due = [one for one in chosen if self._compared.get(one.where) is not connection]
         for one in [one for one in due if not one.chunks][:_REQUEST_BATCH_MAX]:

@@ -1,8 +1,8 @@
 """The copy state of one partition: read position, write position and stop reason. Pure.
 
-The copy's log is the checkpoint: it gives the next offset, and the leader epoch that its last
-record had in the source. So a killed copier resumes at the exact offset. The epoch reveals whether
-the source still has the same log there.
+No separate checkpoint is needed. The target partition stores the next offset and the source's
+leader epoch of the last copied record, so a killed copier resumes at the exact offset. The epoch is
+used to detect whether the source's log has diverged since then.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class PartitionCopy:
 
     Args:
         where: The topic and partition number, which are equal on both clusters.
-        begun: The position of the copy's log at the start.
+        begun: The target partition's log position when copying starts.
         source_start: The first offset of the source.
         source_end: The source's last stable offset when copying starts.
 
@@ -142,7 +142,8 @@ class PartitionCopy:
     def _chunks(self, batches: list[bytes | memoryview], end: int, epoch: int) -> Iterator[Chunk]:
         """Divide batches into requests; the last request ends at the read position.
 
-        A request without batches propagates record deletion from an idle source.
+        If the source has deleted old records but has no new ones, a request without batches
+        advances the copy's log start offset.
         """
         pieces: list[bytes] = []
         size_bytes = count = 0

@@ -12,7 +12,7 @@ class Throttle:
         bytes_per_s: The rate limit; 0 for unlimited.
 
     Attributes:
-        free_s: The loop's time from which the next read is allowed.
+        free_s: The event loop time at which the next read is allowed.
     """
 
     def __init__(self, bytes_per_s: int) -> None:

@@ -69,7 +69,8 @@ class Router:
     async def produce(self, request: ProduceRequest, client: int) -> asyncio.Task[ProduceResponse]:
         """Forward a request, and return a task that produces the response.
 
-        The batches are in flight when this returns: requests of one client stay in their order.
+        The batches are in flight when this method returns, which preserves the order of each
+        client's requests.
 
         Args:
             request: A non-transactional produce request that names its topics.
@@ -149,7 +150,7 @@ async def _refresh_leaders(cluster: KafkaCluster, parts: Parts) -> None:
 
 
 def _take_foreign_ids(parts: Parts) -> Responses:
-    """Move producer ids out of StreamBus's own range; remove and refuse invalid batches."""
+    """Remap producer ids so they cannot collide with StreamBus's; reject invalid batches."""
     refused: Responses = {}
     for name in list(parts):
         good = []

@@ -58,12 +58,13 @@ async def writing_to_both(
     Args:
         plan: The migration plan. `migrate topics` has created its topics.
         target: The client of StreamBus's Kafka listener.
-        listen: Host and port; port 0 takes a free one.
+        listen: The host and port to bind; port 0 selects a free port.
         advertised: The address advertised to producers, if it differs.
         tell: Called with each message for the operator.
 
     Raises:
-        StoppedError: A topic is not a copy made by this plan, or was cut over while this ran.
+        StoppedError: A topic is not a copy made by this plan, or was cut over while the gateway was
+            running.
         SourceError, ClientError: One of the clusters does not respond, or refuses the caller.
         OSError: The address cannot be bound.
     """

@@ -169,7 +169,10 @@ def copy_schemas(source: Registry, target: Registry) -> tuple[int, int]:
 
 
 def _restore_mode(target: Registry, subject: str, before: Any) -> None:
-    """Restore a subject's previous mode; ``IMPORT`` is a leftover of an interrupted run."""
+    """Restore a subject's previous mode, unless that mode was ``IMPORT``.
+
+    A previous mode of ``IMPORT`` was left by an interrupted run, and is cleared instead.
+    """
     if before in (None, {"mode": "IMPORT"}):
         target.reset_mode(subject)
     else:

@@ -24,7 +24,8 @@ class Registry:
     """A client of a schema registry's REST API.
 
     Args:
-        url: ``http://HOST:PORT`` or ``https://…``; ``USER:PASSWORD@`` before the host logs in.
+        url: ``http://HOST:PORT`` or ``https://…``; put ``USER:PASSWORD@`` before the host to
+            authenticate.
 
     Raises:
         RegistryError: The URL is invalid.
@@ -60,7 +61,8 @@ class Registry:
         """Fetch a resource that must exist.
 
         Raises:
-            RegistryError: The registry does not respond, refuses, or does not have it.
+            RegistryError: The registry does not respond, rejects the request, or lacks the
+                resource.
         """
         return self._ask("GET", path, query, None)
 

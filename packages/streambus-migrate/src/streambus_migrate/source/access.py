@@ -34,7 +34,7 @@ class Access:
         checks_name: Whether the broker's name has to be in its certificate.
         mechanism: ``PLAIN``, ``SCRAM-SHA-256``, ``SCRAM-SHA-512``; empty for no login.
         user: The user name to log in with.
-        password: Never shown, and never written into a plan.
+        password: The SASL password, which is never shown or written into a plan.
     """
 
     tls: bool = False
@@ -73,7 +73,7 @@ class Access:
 
 
 def read_access(path: str) -> Access:
-    """Read a client's properties, as ``--command-config`` of Kafka's tools takes them.
+    """Read security settings from a Kafka client properties (``--command-config``) file.
 
     Raises:
         AccessError: The properties require an unsupported feature.

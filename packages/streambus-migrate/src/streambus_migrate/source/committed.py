@@ -85,7 +85,7 @@ def committed(
 
 
 def _whole(records: bytes | bytearray | memoryview) -> Iterator[memoryview]:
-    """Divide fetched bytes into batches; a broker may cut the last one short."""
+    """Split fetched bytes into complete batches, ignoring a truncated last batch."""
     view, at = memoryview(records), 0
     while len(view) - at > _MAGIC_AT:
         stop = at + _LENGTH_FROM + int.from_bytes(view[at + 8 : at + _LENGTH_FROM], "big")

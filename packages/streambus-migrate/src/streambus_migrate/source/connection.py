@@ -1,6 +1,7 @@
 """One connection to a Kafka broker: frames, versions, login.
 
-A frame is received into its own buffer, without a copy: most of them are megabytes of records.
+A frame is received into its own buffer, without copying, because most frames contain megabytes of
+records.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Switch consumer groups or producers to the target, once `verify` passes.
 
-A topic becomes writable last. Before that, its source must have stopped receiving writes, the copy
-must have every record unchanged, and its groups must have moved. Otherwise the topic stays
-read-only.
+Making the target topic writable is the last step. First, the source topic must have stopped
+receiving writes, the copy must have every record unchanged, and its groups must have moved.
+Otherwise the topic stays read-only.
 """
 
 from __future__ import annotations

@@ -116,7 +116,7 @@ class ReverseCopy:
         Cost: reads both logs, and holds the keys of Kafka's partition in memory.
 
         Raises:
-            StoppedError: Deleted keys would come back.
+            StoppedError: Keys that were deleted on the target would reappear after the rollback.
             SourceError, ClientError: One of the clusters does not respond.
         """
         if self.log.next_offset == self.checkpoint.cut:  # the log was never compacted
@@ -156,7 +156,8 @@ class ReverseCopy:
             accept_loss: Skip offsets that the target has deleted, instead of stopping.
 
         Raises:
-            StoppedError: Another producer writes to Kafka, or a record is deleted or refused.
+            StoppedError: Another producer writes to Kafka, the target has deleted a record that
+                Kafka lacks, or Kafka rejects a record.
             SourceError, ClientError: One of the clusters does not respond; call `open` to resume.
         """
         self.log = await self._clusters.importer.position(self.where)

@@ -139,7 +139,8 @@ class Rollback:
     async def _fence(self, where: TopicPartition) -> None:
         """Wait until the partition's leader on the target rejects writes from producers.
 
-        This is probed with an empty import request, which succeeds only in that state.
+        The check sends an empty import request, which the leader accepts only once the topic is
+        read-only for producers.
         """
         importer = self._clusters.importer
         for _ in range(_FENCE_ATTEMPTS):

@@ -34,7 +34,8 @@ class Changes:
 
     Attributes:
         values: The newest value of each changed key, or None if the key was deleted.
-        deleted: Ranges, sorted and disjoint. Keys of `values` in these ranges were written later.
+        deleted: The deleted key ranges, sorted and disjoint. A key of `values` inside such a range
+            was written after the range was deleted.
     """
 
     def __init__(self) -> None:

@@ -176,8 +176,8 @@ class LSMTree(Mapping, Prefixable["TreeView"], Durable, TreeAliases):
             ClosedError, ReadOnlyError: The tree is not open for writing; nothing was written.
             DiskFullError: The disk is full; nothing was written.
             WriteStallError: Flush and compaction are too far behind; nothing was written.
-            TreeFailedError: Nothing was written; or, with sync, the write is in the log, but may
-                not survive.
+            TreeFailedError: The tree has failed and nothing was written. With ``sync``, the write
+                may instead have been appended to the WAL without becoming durable.
 
         After any other exception, such as KeyboardInterrupt, the write may or may not be applied.
         """
@@ -490,7 +490,7 @@ class LSMTree(Mapping, Prefixable["TreeView"], Durable, TreeAliases):
         self._compactor.compact(first, end)
 
     def purge(self) -> None:
-        """Flush, and start to free the space of deleted entries without awaiting `purge_seconds`.
+        """Flush, then start reclaiming the space of deleted entries, ignoring `purge_seconds`.
 
         The tables are rewritten in the background, a few at a time, so this suits a nearly full
         disk. A leveled tree is only flushed. Raises as `flush`.

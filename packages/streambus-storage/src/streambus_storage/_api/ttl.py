@@ -73,7 +73,7 @@ class Expiring:
         """Store ``value`` under ``key``, with an optional TTL; raises as `LSMTree.put`.
 
         Args:
-            key: Up to ten bytes less than `KEY_BYTES_MAX`.
+            key: The key, at most `KEY_BYTES_MAX` minus 10 bytes long.
             value: Any bytes.
             ttl_seconds: The time to live, > 0; None for no expiry.
             sync: Return only when the write is durable.
@@ -172,7 +172,7 @@ class Expiring:
         return removed, following <= now
 
     def _remove(self, stop: bytes) -> int:
-        """Remove the entries indexed before ``stop``; return how many still existed.
+        """Remove entries whose expiry index key is below ``stop``; return how many existed.
 
         Raises:
             ConflictError: An entry was overwritten concurrently, or a deadline was added in that

@@ -1,8 +1,8 @@
 """Background jobs that write tables: the flush of a memtable, and the merge of tables.
 
 The same code runs in a worker thread of the tree, or a helper process (`_engine.worker_process`). A
-helper gets a job by value and reads its input from the files. A frozen memtable need not be sent:
-its log segment holds the same writes.
+helper process receives a pickled copy of the job and reads its input from the files. A frozen
+memtable need not be sent: its log segment holds the same writes.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ def write_memtable(
         memtable: The memtable to write. Older snapshots keep reading the memtable.
         moment: A snapshot of the key order, taken after the memtable was frozen.
         builder: The table builder that receives the entries.
-        tick: Called between slices.
+        tick: Called between slices of keys, so that the caller can pause or cancel the job.
         deleted: Key ranges that newer, durable range deletes cover; their keys are left out.
         part: The memtable's WAL segment, if large values remain there instead of being copied.
 
@@ -259,7 +259,7 @@ class FlushJob:
 
     @property
     def clean(self) -> int:
-        """Range deletes up to this sequence number are applied in the new tables."""
+        """The sequence number up to which range deletes are already applied to the output."""
         return self.last_sequence
 
 
@@ -271,7 +271,7 @@ class MergeJob:
         directory: The tree's directory.
         options: The tree's options, except the process-local ones.
         plan: The tables to merge.
-        version: The part of the plan's version that the merge needs.
+        version: The tree's set of tables, reduced to those that the merge needs.
     """
 
     directory: str
@@ -303,7 +303,7 @@ class MergeJob:
 
     @property
     def clean(self) -> int:
-        """Range deletes up to this sequence number are applied in the new tables."""
+        """The sequence number up to which range deletes are already applied to the output."""
         return self.version.sequence
 
 

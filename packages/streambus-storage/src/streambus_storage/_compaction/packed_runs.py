@@ -1,9 +1,9 @@
 """Sorts the writes of a WAL segment for a flush, keeping few entries decoded at a time.
 
 Theory of operation: this is an external merge sort, with the processor's cache as its memory.
-Every `RUN_KEYS` writes are sorted and packed again, in chunks. The merge then decodes each chunk
-when it reaches it. A whole memtable of decoded entries takes twice the memory, and sorting it
-misses the cache several times for each entry.
+Each group of `RUN_KEYS` writes is sorted and re-encoded in chunks. The merge decodes a chunk only
+when it needs the chunk's keys. A whole memtable of decoded entries takes twice the memory, and
+sorting it misses the cache several times for each entry.
 
 Range deletes and large values are left to `MemTable`; tests/storage/compaction/test_packed_runs.py
 checks that both produce the same result.

@@ -133,8 +133,8 @@ def place(version: Version, table: TableMeta, busy: tuple[bytes, bytes] | None) 
     Args:
         version: The current version.
         table: The flushed table.
-        busy: The key range of the compaction that is running: its outputs may be placed
-            anywhere in it.
+        busy: The key range of the running compaction, which may write tables anywhere in that
+            range.
     """
     if busy is not None and table.overlaps(*busy):
         return 0
@@ -235,7 +235,7 @@ def closure(
 ) -> list[tuple[int, TableMeta]]:
     """Return all tables of ``levels`` that overlap [lower, upper), directly or transitively.
 
-    Newest first. The tables that stay in these levels then share no key with the chosen ones.
+    The result is ordered newest first. No other table of these levels overlaps a returned table.
     """
     found: list[tuple[int, TableMeta]] = []
     while True:

@@ -33,9 +33,9 @@ class Engine:
         directory: The tree's directory.
         has_threads: True if workers are threads, False if a simulated scheduler runs them.
         ended: Set when everything is closed, and the lock is released.
-        store: The state that the parts share.
-        writer: Puts writes into log and memtable.
-        flusher: Puts memtables into tables.
+        store: The state shared by the components.
+        writer: Appends writes to the WAL and inserts them into the memtable.
+        flusher: Flushes memtables to table files.
         compactor: Merges tables.
         secondary: Follows another process's writes; None if the tree is open for writing.
     """

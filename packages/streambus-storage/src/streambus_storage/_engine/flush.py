@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger("streambus_storage")
 
 KEPT_SHARE = 0.5
-"""A WAL segment becomes a value log if values fill this fraction of it; the rest is wasted."""
+"""The fraction of a WAL segment that values must fill for it to be kept as a value log."""
 
 SMALL_ENTRY_BYTES = 512
 """A flush sorts with `PackedRuns` if the mean entry size in the WAL is at most this value.
@@ -50,7 +50,7 @@ class Flusher:
     """The flush worker of a tree."""
 
     def __init__(self, store: Store, after: Callable[[], None]) -> None:
-        """``after`` is called when a flush has changed the version."""
+        """Create the worker; ``after`` is called when a flush has changed the set of tables."""
         self._store = store
         self._after = after
         self._failures = 0
@@ -65,7 +65,7 @@ class Flusher:
         self.worker.wake()
 
     def expect(self, memtable: MemTable) -> None:
-        """Start the helper early, once per memtable, while large batches are filling it.
+        """Start the helper process early, once per memtable that large batches are filling.
 
         Does nothing while the WAL is short: closing the tree would not flush the memtable, so the
         helper process might never be needed.
@@ -207,7 +207,7 @@ class Flusher:
         return TieredBuilder(store.options, layout, store.new_table_path, pacer.tick)
 
     def _begin_next(self) -> None:
-        """Let the helper read the next frozen memtable while the oldest one is installed.
+        """Start the helper process on the next memtable while the previous flush is installed.
 
         Skipped if range tombstones or value log entries affect the job, as both need a sync first.
         """

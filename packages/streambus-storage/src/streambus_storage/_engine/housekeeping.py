@@ -173,8 +173,8 @@ class Housekeeper:
     def _covered(self, version: Version, newest: int) -> list[TableMeta]:
         """Return the tables that are fully covered by range deletes, those of memtables included.
 
-        Every table is older than every memtable, so a range delete in a memtable hides all of it.
-        The result is exact only under the manifest lock.
+        Every table is older than every memtable, so a range delete in a memtable applies to every
+        table entry in its range. The result is exact only under the manifest lock.
         """
         deleted: list[Range] = []
         for memtable in self._store.present().memtables:
@@ -193,7 +193,7 @@ class Housekeeper:
         return list(dict.fromkeys(found))
 
     def _edit(self, version: Version, newest: int) -> VersionEdit:
-        """Return the edit that drops the covered tables; under the manifest lock."""
+        """Return the manifest edit that drops fully deleted tables. Requires the manifest lock."""
         store = self._store
         inputs = store.compacting.inputs if store.compacting is not None else frozenset()
         gone = [t.number for t in self._covered(version, newest) if t.number not in inputs]

@@ -2,9 +2,9 @@
 
 Steps when opening for writing:
 
-1. Lock. Read CURRENT and the manifest; replay the WAL (`_wal.reader`).
-2. Sync every segment that holds writes and was not sealed, before anything read from it is served:
-   a reader may act on what it saw (KAFKA-10101).
+1. Lock the directory. Read CURRENT and the manifest; replay the WAL (`_wal.reader`).
+2. Sync every segment that holds writes and was not sealed, before serving its data. Otherwise a
+   reader could act on data that a power loss later removes (KAFKA-10101).
 3. Create a new segment; write a new manifest that seals the old segments at their valid ends
    and leaves out the empty and the torn ones. One sync of the directory makes both names durable.
    Switch to the new manifest.

@@ -6,8 +6,8 @@ Rules:
   meanwhile can still be read. If a file is gone already, the manifest has changed, and is read
   again.
 - A failure counts as corruption only if the writer has changed nothing since the last attempt.
-- `Secondary.catch_up` reads the records appended to the log since, into memtables of its own, and
-  opens the new tables. Each record becomes visible atomically, in the log's order.
+- `Secondary.catch_up` reads the WAL records appended since its last call into its own memtables,
+  and opens the new tables. Each record becomes visible atomically, in the log's order.
 """
 
 from __future__ import annotations

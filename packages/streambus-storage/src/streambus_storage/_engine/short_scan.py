@@ -1,8 +1,8 @@
 """Fast paths for short scans, `first` and `last`, which read eagerly without creating a view.
 
 Creating a view costs more than such a read, and none is needed: memtables are read under the write
-lock, and tables are immutable. Each source supplies its nearest ``count`` entries, which together
-include the nearest ``count`` overall.
+lock, and tables are immutable. Each memtable or table supplies its first (or last) ``count``
+entries, and the result is selected from those.
 
 Range tombstones and many deleted keys fall back to the general scan, as do scans of large values
 and of tiered trees.

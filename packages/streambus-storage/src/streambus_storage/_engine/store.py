@@ -3,7 +3,8 @@
 Locks, in the order in which they may be taken:
 
 0. ``hold_lock``: one ingest at a time. Then ``order_lock``: held by a flush or an ingest from
-   numbering its tables to installing them, so that a tiered merge can reserve numbers in between.
+   numbering its tables to installing them, so that a tiered merge reserves its file numbers only
+   while neither is in progress.
 1. ``rotate_lock``: one rotation of memtable and log at a time.
 2. ``manifest_lock``: the manifest, `compacting`, and the allocation of file numbers.
 3. the group commit's sync lock.
@@ -525,8 +526,8 @@ class Store:
 
         Args:
             make_edit: Returns the edit; called under the manifest lock with the current version.
-            flushed: The memtable whose content the edit puts into tables.
-            release_compacting: The running merge ends with this edit.
+            flushed: The memtable that was flushed to the edit's new tables, if any.
+            release_compacting: Whether this edit completes the running merge.
 
         Raises:
             DiskFullError, StorageIOError: Nothing has changed.

@@ -2,13 +2,14 @@
 
 Rules:
 
-- In level 0 a greater number means newer data. A merge reserves the numbers of its output when it
-  is planned, while no flush is running. Every later flush is therefore newer than that output.
-- A large merge takes many flushes' time. It runs small merges of other tables between its slices,
-  so that updates do not pile up and stall writers.
+- In level 0 a higher file number means newer data. A merge reserves the file numbers of its output
+  when it is planned, while no flush is running. Every later flush is therefore newer than that
+  output.
+- Many flushes can occur during one large merge. The large merge therefore pauses between slices to
+  run small merges of other tables, so that updates do not pile up and stall writers.
 - A corrupt or unreadable table is left out for a while, so that it does not block other merges.
-- On a full disk, merges shrink to one table, and grow again as they succeed. Until they have their
-  full size, the merge with the smallest output runs first.
+- On a full disk, merges shrink to one table, and grow again as they succeed. Until the normal merge
+  size is restored, the merge with the smallest output runs first.
 """
 
 from __future__ import annotations
@@ -54,8 +55,9 @@ class TieredCompactor:
     """The compaction steps of a tiered tree.
 
     Attributes:
-        damaged: When each corrupt or unreadable table is tried again, by number.
-        is_purge_requested: Set by any thread to make all present garbage due.
+        damaged: The next retry time of each corrupt or unreadable table, by file number.
+        is_purge_requested: Set by any thread to request that all deleted and overwritten entries be
+            removed now.
     """
 
     def __init__(self, store: Store, worker: Worker, new_pacer: Callable[[], Pacer]) -> None:
@@ -107,7 +109,7 @@ class TieredCompactor:
             self._store.remove_unwanted()
 
     def _record_extents(self, *, reports: bool) -> None:
-        """Find the extents of tables from leveled compaction, an ingest or a repair.
+        """Record the occupied key ranges of tables from leveled compaction, ingest or repair.
 
         Raises:
             StorageIOError: A table is unreadable, and ``reports`` is set. The others are recorded.
@@ -138,7 +140,7 @@ class TieredCompactor:
             raise failure
 
     def _exclude(self, tables: Iterable[TableMeta], path: str) -> None:
-        """Leave out the tables that need a failed file, and continue at once with the others."""
+        """Exclude tables that use the failed file from merges, and retry with the other tables."""
         store = self._store
         for table in tables:
             log = None if table.log is None else segment_path(store.directory, table.log.segment)

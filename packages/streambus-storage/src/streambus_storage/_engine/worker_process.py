@@ -11,8 +11,8 @@ Rules:
   key partitioner. The worker's thread then does the job, and raises any error.
 - The helper starts at the first large job, and stops when it has been idle for a while.
 - The helper exits when its stdin closes, so it never outlives the tree.
-- One job at a time, and only from one worker. A job may `begin` ahead of its `run`: it gets no
-  number for a table before that, so it leaves no file.
+- A helper runs one job at a time, for a single worker. `begin` may send a job early. Table numbers
+  are allocated only during `run`, so a job that is never run creates no file.
 """
 
 from __future__ import annotations

@@ -244,8 +244,8 @@ class Writer:
     def _append_failed(self, exc: OSError) -> StorageError:
         """Classify a failed append. Needs the write lock; nothing was written.
 
-        A full disk is survivable: the garbage behind the log's end is overwritten by the next
-        record. After any other error, the state of the file's end is unknown.
+        A full disk is survivable: the next record overwrites the partly written record at the end
+        of the WAL. After any other error, the state of the file's end is unknown.
         """
         store = self._store
         segment = store.segment

@@ -1,7 +1,7 @@
 """Preallocates disk space beyond the end of a file with fallocate(2).
 
-`os.posix_fallocate` makes the file longer, so that recovery would have to tell written bytes from
-unwritten ones; the system call leaves the length alone.
+`os.posix_fallocate` makes the file longer, so recovery would have to distinguish written from
+unwritten bytes. The system call can keep the file length unchanged.
 """
 
 from __future__ import annotations

@@ -41,8 +41,8 @@ class Listing(NamedTuple):
         tables: Numbers of tables.
         manifests: Numbers of manifests.
         temporary: Names of files that were being written.
-        has_current: Whether there is a CURRENT.
-        has_reserve: Whether there is a RESERVE.
+        has_current: Whether the CURRENT file, which names the active manifest, exists.
+        has_reserve: Whether the RESERVE file, which reserves disk space, exists.
         foreign: Names of files that do not belong to a tree.
     """
 

@@ -5,7 +5,7 @@ The contract for both real and simulated implementations:
 - Paths are `str`. Failures are `OSError` (or its subclasses) exactly as the system raises them;
   the engine turns them into its own errors at one place.
 - Appended data has reached the operating system when `append` returns: it survives a process crash,
-  but not power loss. `sync` makes the content and the length of one file survive that too.
+  but not power loss. `sync` makes the content and the length of one file survive power loss too.
 - Names (create, rename, link, unlink) survive power loss only after `sync_directory` of
   the directory that holds them.
 - A failed `append` leaves `size` where it was; bytes beyond `size` may then be garbage, and
@@ -119,7 +119,7 @@ class FileSystem(Protocol):
         """Create a hard link; raise `FileExistsError` if the target exists."""
 
     def unlink(self, path: str) -> None:
-        """Remove a name; open handles stay readable."""
+        """Delete a file; handles that are already open stay readable."""
 
     def exists(self, path: str) -> bool:
         """Report whether a file or directory has this name."""
@@ -134,7 +134,7 @@ class FileSystem(Protocol):
         """Remove an empty directory."""
 
     def sync_directory(self, path: str) -> None:
-        """Make the names in a directory durable."""
+        """Sync a directory, making file creations, renames and deletions in it durable."""
 
     def lock(self, path: str) -> FileLock:
         """Create the file if needed and lock it; `BlockingIOError` if it is locked already.

@@ -3,7 +3,8 @@
 - An unreferenced tree is closed in a separate thread, because the garbage collector may run while
   any lock is held. Reopening the directory waits for that close.
 - At the end of the program all trees are closed while their threads still run. A tree that is
-  closed later, by a destructor or a generator's ``finally``, would wait for frozen threads.
+  closed later, by a destructor or a generator's ``finally``, would wait for threads that the
+  interpreter no longer runs.
 - A forked child must not write to its parent's files, or release its parent's lock. Its copy of
   every tree that is open for writing is closed. That writes nothing and takes no lock, because
   another thread of the parent may have held the lock at the fork.

@@ -15,8 +15,10 @@ except ImportError:  # pragma: no cover - Windows
     fcntl = None  # type: ignore[assignment]  # missing on Windows
 
 _UNSUPPORTED = frozenset((errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY))
-"""The file system lacks ``F_FULLFSYNC``, as network file systems may. Any other error is a failed
-sync, which a second call must not hide."""
+"""Error numbers meaning that ``F_FULLFSYNC`` is unsupported, as on some network file systems.
+
+Any other error is a failed sync, which must not be hidden by falling back to fsync(2).
+"""
 
 
 def fsync(descriptor: int, *, data_only: bool = False) -> None:

@@ -1,7 +1,7 @@
 """The limit on open table files: the process's descriptors are shared with other code.
 
-An evicted table gives up its handle. A thread that is reading from it holds it until the read is
-done, and the next read opens it again.
+Evicting a table releases its file handle. Reads in progress keep the handle open until they finish,
+and the next read reopens the file.
 """
 
 from __future__ import annotations

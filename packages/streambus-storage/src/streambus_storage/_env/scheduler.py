@@ -1,14 +1,14 @@
 """`Scheduler`: the threads and clock used for sync, flush and compaction.
 
-The engine hands a `Scheduler` named workers, each one function ``step() -> bool`` that does a
-piece of work and tells whether there is more. In production each worker is a thread; a simulated
-scheduler runs the steps inline and in an order of its own choosing.
+The engine registers named workers with a `Scheduler`. Each worker is a function ``step() -> bool``
+that does one unit of work and returns whether more work remains. In production each worker is a
+thread; a simulated scheduler runs the steps inline and in an order of its own choosing.
 
 The contract:
 
 - The engine calls `Worker.wake`, `Scheduler.wait` and `Scheduler.pause` **without holding any
   of its locks**, so that an inline scheduler may run a step before the call returns. A wake
-  from within a step (of any worker) must only be remembered and be served after that step.
+  from within a step (of any worker) must be deferred until that step returns.
 - After `wake`, `step` runs at least once, and again for as long as it returns True. Two calls
   of one worker's step never overlap.
 - A condition given to `wait` is read without a lock and must have no side effect; the thread that

@@ -1,8 +1,8 @@
 """Starts writeback while a file is being written, so that its final sync is fast.
 
-sync_file_range(2) only starts the writing. It promises nothing, and a failed write is still
-reported by the file's sync. RocksDB's ``bytes_per_sync`` does the same. The sync of a table of
-9 MiB then takes 2 ms instead of 17.
+sync_file_range(2) only starts writeback. It does not guarantee durability, and a failed write is
+still reported by the file's sync. RocksDB's ``bytes_per_sync`` does the same. The sync of a table
+of 9 MiB then takes 2 ms instead of 17.
 """
 
 from __future__ import annotations

@@ -146,7 +146,7 @@ def _install(
 
 
 def _publish(store: Store, tables: list[TableMeta], sequence: int) -> None:
-    """Put the tables into the manifest, and let later writes continue after ``sequence``."""
+    """Add the tables to the manifest; later writes get sequence numbers above ``sequence``."""
 
     def edit(version: Version) -> VersionEdit:
         busy = store.compacting

@@ -7,8 +7,9 @@ Rules:
   interrupted leaves the tree as it was, or repaired.
 - Corrupt files stay, under a name that ends in ``.damaged``. A missing file is represented by an
   empty file with that suffix: the tree's owner recognises a repair by these names.
-- A file that the system refuses to open, for example for lack of permission, is not corrupt. It
-  aborts the repair. So does a file of an unknown format version. Neither changes the directory.
+- A file that the system refuses to open, for example for lack of permission, is not corrupt. Such a
+  file, or a file with an unknown format version, aborts the repair and leaves the directory
+  unchanged.
 """
 
 from __future__ import annotations
@@ -93,8 +94,8 @@ class RepairReport:
         tables: Number of intact tables.
         rewritten: Number of partly readable tables that were rewritten.
         log_entries: Number of writes recovered from the WAL.
-        guessed: The manifest could not be read. The age of tables was guessed by their numbers, and
-            deletes of ranges are lost. Check the data.
+        guessed: True if the manifest was unreadable. The order of the tables was then inferred from
+            their file numbers, and range deletes were lost. Check the data.
         lost: The data that could not be read.
         damaged: Names of the corrupt files, which are kept for inspection.
     """

@@ -51,7 +51,7 @@ class Scrubbed(NamedTuple):
     """The result of one scrub step.
 
     Attributes:
-        size_bytes: How much was read.
+        size_bytes: The number of bytes read in this step.
         damage: The damage that was found, or None.
     """
 

@@ -1,8 +1,9 @@
 """`Extents`: the key ranges that a table really occupies.
 
 A table with the newest entries of many logs spans nearly the whole key space, but shares no key
-with older tables. Its extents, usually one per partition, record that. A tree may have 100,000
-extents, so they stay packed in memory, as they are in the manifest.
+with older tables. Its extents, usually one key range per partition, show that the tables do not
+overlap. A tree may have 100,000 extents, so they stay packed in memory, as they are in the
+manifest.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ class Extents:
     Attributes:
         keys: The lower and upper bound of each extent, concatenated.
         offsets: Where each bound begins in ``keys``, and where the last one ends.
-        totals: The bytes before each extent, and the bytes of all extents.
+        totals: Cumulative sizes in bytes: the total before each extent, then the overall total.
         tier: How many large merges the entries have been through.
     """
 

@@ -46,7 +46,7 @@ class Segment:
 
     Attributes:
         number: The file number.
-        sealed: Its length, once nothing will be appended any more and all of it is durable.
+        sealed: The segment's final length once it is complete and durable; None until then.
     """
 
     number: int
@@ -58,7 +58,7 @@ class ManifestEdit:
     """One atomic change of the tree's state.
 
     Attributes:
-        version: Change of the tables.
+        version: The change to the set of tables.
         segments: Segments that are new, or newly sealed.
         dropped: Numbers of segments that are not needed any more.
         next_table: Lower bound for the next table number.
@@ -188,8 +188,8 @@ def _table_row(level: int, table: TableMeta) -> list[Any]:
 def decode_manifest(data: bytes, number: int, path: str) -> tuple[ManifestState, int]:
     """Decode a manifest; return the state and where the valid edits end.
 
-    A corrupt last edit is treated as a torn write, and ignored. (Had it been acknowledged,
-    then a segment or table that it replaced would be missing, which recovery reports.)
+    A corrupt last edit is treated as a torn write, and ignored. If that edit had in fact been
+    committed, recovery reports the segments or tables that it replaced as missing.
 
     Raises:
         CorruptionError: The header, the first edit, or an edit before the last is corrupt.

@@ -1,8 +1,8 @@
 """The manifest on disk: appended edits, and the atomic switch to a new one.
 
 Order of a switch: write and sync the new manifest, sync the directory (its name), write and
-sync CURRENT.tmp, rename it to CURRENT, sync the directory again. Before the rename is durable
-the old manifest is valid, after it the new one.
+sync CURRENT.tmp, rename it to CURRENT, sync the directory again. The old manifest remains current
+until the rename is durable.
 """
 
 from __future__ import annotations

@@ -1,4 +1,6 @@
-"""`Sublevels`: an index of all extents of a version, derived from its tables and never stored.
+"""`Sublevels`: an in-memory index of the key ranges (extents) that tables occupy.
+
+The index is derived from the tables of a version, and is never stored.
 
 Rules:
 
@@ -47,7 +49,7 @@ class _Run(array):  # type: ignore[type-arg]  # not subscriptable in Python 3.11
 
     Attributes:
         fences: The ends of evenly spaced extents, unpacked, so that most of a seek runs in C.
-        seeks: The seeks without fences so far.
+        seeks: The number of seeks made before ``fences`` was built.
     """
 
     fences: list[bytes] | None = None

@@ -19,10 +19,10 @@ class TableMeta:
         number: The file number; higher for newer files.
         size: The file's size, in bytes.
         entries: Number of entries, deletes included.
-        tombstones: Deletes among them.
+        tombstones: Number of entries that are deletes.
         lower: Its first key.
         upper: The end of its range, exclusive.
-        clean: Range deletes up to this sequence number are already applied in it.
+        clean: Range deletes up to this sequence number are already applied to the table.
         log: Describes the table's values that are stored in the value log; None if there are none.
         extents: The ranges that hold its keys; None unless tiered compaction has recorded them.
     """

@@ -37,8 +37,8 @@ class VersionEdit:
     Attributes:
         added: (level, table) to add.
         removed: Numbers of tables to remove. A number both removed and added is moved.
-        deleted: Ranges deleted, at `sequence`.
-        sequence: Everything up to this sequence number is in tables, or None if unchanged.
+        deleted: The key ranges of new range deletes, which get the sequence number `sequence`.
+        sequence: The highest sequence number that has been flushed to tables, or None if unchanged.
     """
 
     added: list[tuple[int, TableMeta]] = field(default_factory=list)
@@ -68,7 +68,7 @@ class Version:
     sublevels: Sublevels | None = field(default=None, compare=False, repr=False)
 
     def indexed(self) -> Sublevels:
-        """Return `sublevels`, or build them from the tables' ranges."""
+        """Return the index of the tables' key ranges, building it if `sublevels` is None."""
         return self.sublevels or Sublevels.of(self.tables())
 
     def tables(self) -> Iterator[tuple[int, TableMeta]]:

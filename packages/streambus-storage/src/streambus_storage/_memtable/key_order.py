@@ -1,10 +1,10 @@
 """Sorts a memtable's keys lazily, and only in the ranges that are read.
 
 Theory of operation: the memtable's dict lists new keys last; every `RUN_KEYS` of them are sorted
-into a run. Readers want the order over all runs, but mostly only for a few keys. So all keys are
-cut into spans of about `SPAN_KEYS`, at bounds drawn from a sample of the runs. A span is merged
-when it is first read, and kept. (200,000 random keys: the first reader pays a millisecond for the
-bounds, each span 0.5 ms once, and ten keys then take 3 µs.)
+into a run. Readers need the merged order of all runs, but usually only for a few keys. The key
+space is therefore divided into ranges (spans) of about `SPAN_KEYS` keys, whose bounds are sampled
+from the runs. A span is merged on its first read, and cached. With 200,000 random keys, choosing
+the bounds takes 1 ms, merging a span 0.5 ms, and then reading ten keys 3 µs.
 
 Rules:
 
@@ -36,7 +36,8 @@ LATE_KEYS_MAX = 512
 SPAN_KEYS = 2048
 """The initial number of keys per span; merging them takes 0.2 to 0.5 ms.
 
-Shorter pieces of runs would cost more for each key: `list.sort` merges none below 32 to 64 keys.
+Smaller spans would cost more per key, because `list.sort` merges only presorted runs of at least 32
+to 64 keys.
 """
 
 SPAN_GROWTH = 4
@@ -162,7 +163,7 @@ class KeyOrder:
     def slices(
         self, moment: OrderSnapshot, low: bytes, high: bytes, count: int, *, reverse: bool = False
     ) -> Iterator[list[bytes]]:
-        """Yield all keys of [low, high) in ascending lists, the first of ``count`` keys.
+        """Yield the keys of [low, high) in sorted lists; the first list has ``count`` keys.
 
         With ``reverse`` the lists come from the end towards the beginning.
         """

@@ -9,15 +9,16 @@ Rules:
 
 - A version that a live snapshot may see is kept in a chain behind the newer one; all others
   are dropped when they are overwritten. The caller passes the newest snapshot's sequence number.
-- A sequence number only orders a write against views, range deletes and `places`. Until the first
-  of them sets `is_numbered`, writes store their values bare. A bare value counts as the memtable's
-  first write: newer than all earlier memtables, and older than every numbered write.
+- Sequence numbers are needed only to order writes relative to read views, range deletes and value
+  log locations (`places`). Creating any of these sets `is_numbered`. Until then, values are stored
+  without a sequence number. Such a value counts as the memtable's first write: newer than all
+  earlier memtables, and older than every numbered write.
 - Range deletes are an immutable `RangeTombstones`, replaced atomically **after** the point writes
   of the same batch are applied. A reader that reads the range tombstones first and the dict second
   sees each key either before or after the batch.
 - Writing is guarded by the tree's write lock; `newest`, `at` and `slices` are not.
-- A signal handler may raise at any function call, in the middle of a method, too. So
-  related fields are changed by operators alone, after all calls.
+- A signal handler may raise at any function call, in the middle of a method, too. Related fields
+  are therefore updated together, with no function call between the updates.
 """
 
 from __future__ import annotations
@@ -60,8 +61,8 @@ class MemTable:
 
     Attributes:
         segment: Number of the log segment that holds the same writes.
-        first_sequence: First sequence number that belongs here.
-        last_sequence: Last one written, or ``first_sequence - 1``.
+        first_sequence: Sequence number of the memtable's first write.
+        last_sequence: Sequence number of the last write, or ``first_sequence - 1`` if empty.
         bytes: Approximate memory held.
         intervals: Range deletes.
         entries: Newest version of each key.

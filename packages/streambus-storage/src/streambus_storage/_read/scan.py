@@ -77,7 +77,7 @@ class Capture(NamedTuple):
         view: The view to read.
         release: Releases the view.
         check: Raises if the tree is closed.
-        note: Called with the bounds of each range as far as it was read.
+        note: Called with the bounds of the key range read so far, for conflict detection.
     """
 
     view: Sources
@@ -89,9 +89,9 @@ class Capture(NamedTuple):
 Shape = tuple[bool, int | None, bool, int]
 """The options of a scan: (reverse, limit, with values, skip).
 
-Reverse: from the largest key to the least. Limit: the most entries to return, or None. Without
-values, large ones are not read. Skip: the length of a prefix that is left out of the keys.
-A named tuple would add a twentieth to the time of a short scan.
+The fields are: whether to scan in descending order; the maximum number of entries, or None; whether
+values are needed (if not, large values are not read); and the length of the prefix to strip from
+each key. A named tuple would add a twentieth to the time of a short scan.
 """
 
 

@@ -1,8 +1,8 @@
 """The block cache: blocks of all tables of a tree, within a limit of bytes.
 
-A table keeps its own blocks in a list, so that a hit costs an index and no hash. The cache only
-chooses which block to evict, using the clock algorithm: the hand skips blocks used since its last
-pass, and evicts the others.
+A table keeps its own blocks in a list, so that a hit needs only a list lookup, without hashing. The
+cache only chooses which block to evict, using the clock algorithm: the hand skips blocks used since
+its last pass, and evicts the others.
 
 A full cache admits the block of a get or a short scan only when it has been missed repeatedly, as
 2Q does (Johnson and Shasha, 1994). Most such blocks are not read again in time. Caching such a

@@ -2,8 +2,8 @@
 
 A payload is the entries, then an index of them; docs/formats/sstable.md describes it. `Packed` is
 the payload undecoded. A lookup finds its entry by the index and decodes nothing else, and a cache
-holds twice as many of them. `Columns` holds some or all entries, decoded by one C call; scans read
-this form. Both have the same interface.
+holds twice as many blocks in this form. `Columns` holds some or all entries, decoded by one C call;
+scans read this form. Both have the same interface.
 """
 
 from __future__ import annotations
@@ -135,7 +135,7 @@ class Columns:
     Attributes:
         keys: Ascending.
         values: One per key: bytes, `RawValue`, or None for a deleted key.
-        is_plain: All values are bytes: they can be handed on as they are.
+        is_plain: Whether all values are bytes, which readers can return without conversion.
         count: The number of entries.
         cost: Size charged to the cache, in bytes.
         used: Hit count, cleared by the cache's clock hand.

@@ -1,6 +1,6 @@
 """The fixed parts of a table file; docs/formats/sstable.md describes the whole.
 
-A file is: raw values and data blocks as they came, then filter block, index block, and a
+A file is: raw values and data blocks in the order written, then filter block, index block, and a
 footer of fixed size. The index is msgpack columns: ``[last keys, offsets, lengths, counts]``,
 one row per data block; the lengths include the trailers.
 """
@@ -33,7 +33,7 @@ class Footer(NamedTuple):
         index_offset: Offset of the index block.
         index_length: Its length with trailer.
         filter_offset: Offset of the filter block.
-        filter_length: Its length with trailer; 0: there is none.
+        filter_length: Length of the filter block with its trailer, or 0 if there is no filter.
         entries: Number of entries, deletes included.
         tombstones: Number of deletes among them.
     """

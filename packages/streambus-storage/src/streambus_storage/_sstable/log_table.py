@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from streambus_storage._sstable.reader import Slots, TableIndex
 
 _UNPACKED_KEYS_MAX = 128
-"""A shorter index stays a list, which is faster to bisect."""
+"""An index with at most this many keys stays an unpacked list, which is faster to search."""
 
 
 class _PackedKeys(Sequence[bytes]):
@@ -72,5 +72,5 @@ class LogTable(Table):
         return _SparseSlots()
 
     def _missed(self, number: int) -> Packed | Columns:
-        """Cache the block without a history of misses: in a log, a scan usually follows a get."""
+        """Read and cache a block on its first miss, because a scan usually follows a get."""
         return self.block(number)

@@ -60,7 +60,7 @@ class ValueLocation(NamedTuple):
     """The location of a raw value in a file: for sendfile, or for reading it elsewhere.
 
     Attributes:
-        path: The file. It stays as long as the tree, or a snapshot, has the value.
+        path: The file's path. The file exists while the tree or a snapshot refers to the value.
         offset: The file offset of the first byte.
         length: The value's length in bytes.
     """

@@ -49,7 +49,7 @@ class Piece:
         values: One per key.
         key_sizes: The length of each key.
         value_sizes: The length of each value; 0 for a delete.
-        has_deletes: A value may be None.
+        has_deletes: Whether ``values`` may contain None, which represents a delete.
     """
 
     __slots__ = ("has_deletes", "key_sizes", "keys", "value_sizes", "values")
@@ -129,7 +129,8 @@ class TableWriter:
     def extend(self, piece: Piece) -> None:
         """Append one or more entries whose keys follow all previous keys.
 
-        A value is bytes, None (a delete), or `InLog`: then only its location is written.
+        A value is bytes, None (a delete), or `InLog`. For an `InLog` value, only its location in
+        the value log is written.
 
         Raises:
             OSError: Writing failed; call `abandon`.

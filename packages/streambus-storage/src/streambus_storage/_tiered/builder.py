@@ -7,7 +7,8 @@ Entries with different lifetimes go to different files, so that rewriting one ki
 - Minor partitions, which are far smaller than the typical one: metadata and slow logs.
 - All other entries.
 
-An extent ends with its partition, and before the next extent of another table.
+An extent is a key range that a table occupies. It never crosses a partition boundary or the start
+of another table's extent.
 """
 
 from __future__ import annotations
@@ -52,7 +53,7 @@ class Layout(NamedTuple):
     """The parameters that determine how a `TieredBuilder` distributes entries over tables.
 
     Attributes:
-        others: The tables that stay in the tree.
+        others: The existing tables that the new tables do not replace.
         sizes: The expected bytes of each partition.
         clean: The value of `TableMeta.clean` for the new tables.
         tier: The value of `Extents.tier` for the new tables.

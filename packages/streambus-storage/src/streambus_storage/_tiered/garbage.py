@@ -1,9 +1,10 @@
 """Finds the tables that hold deleted or overwritten entries, and decides when each is purged.
 
 A table is purged after `SETTLE_SECONDS` if it holds a deleted partition, or if half of it is
-garbage and the rest is not about to expire. Any other garbage waits for half of `purge_seconds`;
-the delete may have spent the other half in the memtable. The age of garbage is not stored, so a
-tree that is opened counts all of it as old. No I/O.
+garbage and the rest is not about to expire. Any other garbage is purged after half of
+`purge_seconds`, because the delete may already have been in the memtable for the other half. The
+age of garbage is not stored, so garbage found when a tree is opened is treated as old. This module
+does no I/O.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ class Deleted(NamedTuple):
         size: The hidden bytes.
         expiring: The live bytes in extents whose first keys were deleted. Retention deletes in this
             pattern, so these bytes are likely to expire soon.
-        holes: The most ranges that are deleted from one extent.
+        holes: The largest number of deleted ranges within any one extent (occupied key range).
     """
 
     size: float
@@ -132,7 +133,7 @@ class PurgeSchedule:
     Each range delete is examined only once.
 
     Attributes:
-        deadlines: When each table with garbage is to be rewritten, by number.
+        deadlines: The time at which each affected table must be rewritten, by file number.
     """
 
     def __init__(self, options: Options, opened: int) -> None:

@@ -1,4 +1,4 @@
-"""Reads tables for tiered compaction: their live entries for a merge, or their extents."""
+"""Reads the live entries or the occupied key ranges of tables, for tiered compaction."""
 
 from __future__ import annotations
 
@@ -85,7 +85,9 @@ def partition_sizes(
 
 
 def survey(table: Table, partitioner: KeyPartitioner, tick: Callable[[int], None]) -> Extents:
-    """Find the extents of a table that has none, reading only blocks where the partition changes.
+    """Compute the key ranges (extents) that a table occupies, if none were recorded.
+
+    Only blocks that contain a partition boundary are read.
 
     Raises:
         CorruptionError, StorageIOError: The table cannot be read.

@@ -4,7 +4,7 @@ Appended entries hide nothing, so their tables can stay as they were flushed. In
 preference, tables are merged because:
 
 1. `level0_trigger` sublevels of updates lie above the lowest, which slows reads.
-2. Their garbage is due; see `garbage`.
+2. The deadline for removing their deleted or overwritten entries has passed; see `garbage`.
 3. `JOIN_TABLES` small tables have similar sizes.
 4. A tier has more than `extents_max` small extents. Merging its oldest tables joins the extents of
    each partition, and gives large partitions their own files. The output is in the next tier.
@@ -30,7 +30,10 @@ MERGE_TABLES = 16
 """A merge reads up to this many times `table_bytes`, and needs as much free space."""
 
 PURGE_TABLES = 2
-"""A purge reads only this many times `table_bytes`, because the disk may be nearly full."""
+"""The input limit of a merge that frees space, as a multiple of `table_bytes`.
+
+The limit is low because the disk may be nearly full.
+"""
 
 INPUTS_MAX = 128
 """Maximum input tables per merge. Each needs a descriptor, and an index and block in memory."""
@@ -48,7 +51,7 @@ With a `table_bytes` of 64 MiB, that corresponds to more than 96 tables per GiB.
 """
 
 SMALL_EXTENT_RATIO = 32
-"""A table is fragmented if its mean extent is below `table_bytes` / this value."""
+"""A table is fragmented if its key ranges average fewer bytes than `table_bytes` / this value."""
 
 LAST_TIER = 2
 """The highest tier. Its tables are never merged merely to reduce fragmentation."""
@@ -60,7 +63,7 @@ class TieredMerge(NamedTuple):
     Attributes:
         inputs: The tables, newest first.
         tier: The tier of the output.
-        is_purge: The merge frees space, so it may use the reserve.
+        is_purge: Whether the merge frees space, and may therefore use the reserved disk space.
     """
 
     inputs: tuple[TableMeta, ...]
@@ -121,7 +124,7 @@ def whole_range(
 
 
 def backlog(version: Version, options: Options) -> int:
-    """Express the pending merges as a depth of level 0, for write stalls.
+    """Convert the merge backlog to an equivalent level 0 overlap depth, to throttle writers.
 
     Writers are throttled once the first tier has twice `extents_max` small extents. The extent
     count alone never stops writes.

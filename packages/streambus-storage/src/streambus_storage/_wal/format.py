@@ -63,7 +63,7 @@ class WalRecord(NamedTuple):
         offset: Where it begins in its file.
         end: Where the next one begins.
         sequence: Sequence number of its first operation.
-        durable: Sequence number up to which all was durable when it was written.
+        durable: The highest durable sequence number at the time this record was written.
         keys: Keys in order of operation.
         values: One per key; None deletes.
         ranges: Range deletes with their position among all operations.

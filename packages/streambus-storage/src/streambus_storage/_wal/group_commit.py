@@ -2,9 +2,9 @@
 
 Rules:
 
-- ``_sync_lock`` is held during a sync. A thread that waited for the lock usually finds that this
-  sync has covered its own write. A blocking waiter syncs in its own thread; the sync worker does it
-  for callbacks.
+- ``_sync_lock`` is held during a sync. A thread that waited for the lock usually finds that the
+  previous holder's sync has made its write durable. A blocking caller syncs in its own thread. The
+  sync worker syncs on behalf of registered callbacks.
 - ``durable`` only rises, and is changed under ``_sync_lock``.
 - A failed sync is final: `fail` is called, and every waiter gets the error.
 - Callbacks run without any lock held.
@@ -36,7 +36,7 @@ class GroupCommit:
     Attributes:
         durable: Everything up to this sequence number is durable.
         syncs: Number of syncs so far.
-        failure: Why no sync is possible any more.
+        failure: The error that prevents all further syncs, or None.
         closed: No sync will begin any more. Set under the sync lock.
     """
 
@@ -168,7 +168,7 @@ class GroupCommit:
         """Stop the worker. Each remaining waiter learns its outcome: durable, or the error.
 
         Args:
-            failure: Why the tree had failed, if it had.
+            failure: The error that caused the tree to fail, or None if the tree has not failed.
         """
         self._worker.stop()
         with self._sync_lock:  # the files will be closed: no further write becomes durable

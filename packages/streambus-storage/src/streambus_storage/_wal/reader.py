@@ -5,9 +5,9 @@ The possible faults of a log, and their meaning:
 - Invalid bytes with no evidence that they were ever durable are a write torn by power loss. They
   are dropped and reported, along with everything after them (later segments too: replaying them
   would leave a hole).
-- Invalid bytes at a place that had been made durable. Either the manifest sealed the segment beyond
-  that place, or a later valid record in any segment marks it as durable. That is corruption:
-  `CorruptionError`.
+- Invalid bytes at an offset known to be durable raise `CorruptionError`. An offset is known to be
+  durable if the manifest records a greater final length for the segment, or if a later valid record
+  in any segment stores a durable sequence number that covers it.
 - A missing live segment is corruption. Segments are made durable before they are used.
 
 The pure part is `scan_segment` and `classify_tail`; `replay` only reads the files.
@@ -260,7 +260,7 @@ def _first_sequence(files: LogFiles, segments: list[Segment]) -> int | None:
     """Return the sequence number of the first operation in ``segments``; None if there is none.
 
     If it does not follow the previous sequence number, the end of the earlier log is missing. This
-    also detects a cut at a record boundary.
+    also detects truncation at a record boundary.
     """
     for segment in segments:
         path, data = files.path(segment), files.get(segment)

@@ -28,8 +28,8 @@ class Salvaged(NamedTuple):
     """The writes salvaged from a log.
 
     Attributes:
-        memtable: Its writes.
-        last: Sequence number of the last one.
+        memtable: A memtable that contains the recovered writes.
+        last: Sequence number of the last recovered write.
         entries: Number of writes.
     """
 
@@ -52,7 +52,7 @@ def salvage_log(
         directory: The tree's directory.
         segments: The live segments, oldest first.
         flushed: Everything up to this sequence number is in tables.
-        lose: Called for each place that cannot be read, but not for a tail that was never durable.
+        lose: Called for each unreadable region, but not for a tail that was never durable.
     """
     memtable = MemTable(0, flushed + 1)
     last, entries = flushed, 0

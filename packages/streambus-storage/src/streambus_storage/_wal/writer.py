@@ -20,7 +20,7 @@ class SegmentWriter:
         number: The segment's number.
         seed: The seed of its records' checksums.
         file: The segment's file.
-        synced_size: How much of it is durable; guarded by the group commit's sync lock.
+        synced_size: The number of durable bytes; guarded by the group commit's sync lock.
     """
 
     __slots__ = ("file", "number", "seed", "synced_size")

@@ -378,8 +378,9 @@ def repair_db(name: str | os.PathLike[str], **options: Any) -> None:
 
     Args:
         name: The directory.
-        options: Those of plyvel. ``write_buffer_size``, ``max_open_files``, ``lru_cache_size``,
-            ``block_size``, ``max_file_size`` and ``bloom_filter_bits`` mean the same here.
+        options: Plyvel's database options. ``write_buffer_size``, ``max_open_files``,
+            ``lru_cache_size``, ``block_size``, ``max_file_size`` and ``bloom_filter_bits`` have the
+            same meaning as in plyvel.
     """
     repair(name, _options(**options))
 

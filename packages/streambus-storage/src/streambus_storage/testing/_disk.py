@@ -1,10 +1,10 @@
 """An in-memory disk with the worst behaviour that the `FileSystem` contract allows.
 
-Theory of operation. Files know which of their bytes are durable (`_inode`). Names are changed at
-once for the process, and entered into a journal; `sync_directory` moves a directory's entries from
-the journal into the durable names. `power_cut` builds another disk from the durable state and a
-random part of the rest, and leaves this one alone. So ``on_call`` can cut a single run of a program
-at each of its calls.
+Theory of operation. Each file tracks which of its bytes are durable (`_inode`). Directory changes
+are visible immediately, and are journaled until `sync_directory` makes them durable. `power_cut`
+builds a new disk from the durable state and a random part of the unsynced state, without changing
+the original disk. An ``on_call`` hook can therefore test a power cut at every disk call in a single
+run of a program.
 
 The disk is harsher than any real file system. A sync of a file does not make its name durable, and
 unsynced names are lost independently of each other (mode ``"random"``).
@@ -46,8 +46,8 @@ class SimulatedFileSystem:
 
     Args:
         capacity_bytes: how many bytes of content fit; None is no limit. May be changed at any
-            time. An append that does not fit leaves a part of itself behind and fails with
-            ENOSPC, as a real one does.
+            time. An append that does not fit is partly written and fails with ENOSPC, as on a real
+            disk.
 
     Attributes:
         calls: how many calls of each kind were made.
@@ -118,12 +118,13 @@ class SimulatedFileSystem:
             mode: the fate of unsynced bytes and names. ``"drop"``: all lost. ``"keep"``: all
                 kept, as if only the process had died. ``"torn"``: each file is cut at a random
                 byte after its durable part. ``"blocks"``: each sector of 512 bytes is kept or
-                zero. ``"garbage"``: the same with random bytes for zeros. These three modes keep a
-                random prefix of the unsynced name changes. ``"random"``: every file gets its own
-                mode, and any subset of the name changes.
+                zero. ``"garbage"``: like ``"blocks"``, but lost sectors contain random bytes. These
+                three modes keep a random prefix of the unsynced name changes. ``"random"``: every
+                file gets its own mode, and any subset of the name changes.
 
         Returns:
-            Another disk: everything on it durable, no lock, no fault, no limit, no open file.
+            A new disk whose data is all durable, without locks, injected faults, a capacity limit
+            or open files.
         """
         durable = self._names_after_cut(source, mode)
         copies: dict[int, File] = {}
@@ -156,7 +157,7 @@ class SimulatedFileSystem:
         may lose it. Use this to test that a recovery does not serve unsynced data.
 
         Returns:
-            Another disk: no lock, no fault, no open file; the same limit.
+            A new disk of equal capacity, without locks, injected faults or open files.
         """
         copies: dict[int, Node] = {}
 

@@ -30,7 +30,7 @@ KINDS = (
 """The kinds of simulated disk calls. Close and release never fail, as callers cannot recover."""
 
 INFALLIBLE = frozenset({"exists"})
-"""Kinds of calls that never fail, as on a real system. They still count towards a power cut."""
+"""Kinds of calls that never fail, as on a real system. A power cut can still interrupt them."""
 
 
 class Call(NamedTuple):
@@ -54,7 +54,7 @@ class Fault:
         nth: the first matching call that fails, counted from 1 since the fault was set.
         times: how many matching calls fail from there on; None means all of them.
         errno: the error number of the `OSError`.
-        path: only paths that contain this.
+        path: the fault matches only calls whose path contains this substring.
         effect: the effect that the call has despite failing. ``"none"``: nothing. ``"partial"``: a
             part of an append is in the file. ``"done"``: the call took full effect, and only its
             result was lost. ``"lost"``: a failing sync drops the unsynced bytes for good while they

@@ -6,7 +6,7 @@ itself. Pending steps run in four places. `wake` runs them all, with the probabi
 `run_one` or `run_until_idle`. Among several pending workers the next one is drawn from the random
 source.
 
-A wake inside a step is only remembered: the loop that runs the step serves it afterwards.
+A worker that is woken during a step runs only after that step returns.
 """
 
 from __future__ import annotations
