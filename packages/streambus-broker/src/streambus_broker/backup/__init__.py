@@ -12,8 +12,8 @@ Rules:
     1. Objects are immutable. Manifests are numbered without gaps, and each carries the digest of
        its predecessor. So two controllers cannot both continue a backup.
     2. A manifest lists an object only after the object is stored. Unlisted objects are ignored.
-    3. A *restore point* holds every partition's end offset and the metadata at one time. It enters
-       a manifest once all records before these offsets are stored.
+    3. A *restore point* holds every partition's end offset and the metadata at one time. It is
+       written to a manifest once all records before these offsets are stored.
     4. Only committed and synced records are saved. A new leader continues where the last manifest
        ends, so it needs no state of its own.
     5. A clone of the cluster, such as a copied data directory, is fenced out (`fencing`).

@@ -1,13 +1,15 @@
-"""Compacts the logs in a backup, as far as the cluster had compacted them at the horizon.
+"""Compacts the logs in a backup, as far as the cluster had at the oldest restore point.
 
-The horizon is the oldest point to which the backup can still be restored.
+That restore point is called the horizon.
 
-The saved logs hold the cluster's own compaction marks (`log.compaction`). A restored cluster would
-apply the newest one at once, so no restore point needs the records that it removes.
+The saved logs contain compaction marks: control records that say how far to compact
+(`log.compaction`). A restored cluster would immediately compact up to the newest mark, so no
+restore point needs the records that this compaction removes.
 
-Each log is read three times, in order: for its marks and transactions, for its keys, and to remove
-records. A tombstone stays until an earlier pass has removed all older records of its key. So no
-mixture of the editions before and after a pass resurrects a key.
+Each log is read three times, in offset order: to find marks and transactions, to index keys, and to
+remove records. A tombstone stays until an earlier pass has removed all older records of its key. A
+deleted key therefore stays deleted even if a restore reads some objects from before a pass and some
+from after it.
 """
 
 from __future__ import annotations
@@ -71,13 +73,13 @@ class KeyIndex:
 
 
 class SavedLog:
-    """The compaction of one partition. Each method raises `BatchError` for a corrupt batch.
+    """Compacts one partition's backup. Each method raises `BatchError` for a corrupt batch.
 
     Args:
         partition_id: The partition.
-        end_offset: Its end offset at the oldest retained restore point. Later compaction marks are
-            ignored, because some restore points do not include them.
-        index: Stores its keys.
+        end_offset: Its end offset at the oldest retained restore point. Later compaction control
+            records are ignored, because some restore points do not include them.
+        index: Stores the first and last offset of each key.
     """
 
     def __init__(self, partition_id: int, end_offset: int, index: KeyIndex) -> None:

@@ -60,14 +60,17 @@ _REQUEST_TIMEOUT_S = 0.8
 _PAUSE_MS = 500
 """The longest time that transaction commits are paused for a restore point."""
 _EXACT_S = 3.0
-"""Inexact restore points are skipped for this long; later ones are recorded and marked."""
+"""How long restore points that may contain partial transactions are skipped.
+
+After this time they are recorded anyway, and flagged as inexact.
+"""
 _ENDS_AT_ONCE = 200
 _STORE_S = 60.0
 _FULL = 0
 """The token that makes a leader report all end offsets, instead of only the changed ones."""
 _VERIFY = "`streambus backup verify` lists all damaged objects"
 _SAMPLE = 2
-"""How many of the newest objects are read back in each round."""
+"""How many of the newest backup objects are read back and verified in each check."""
 
 
 class BackupCoordinator:
@@ -76,15 +79,16 @@ class BackupCoordinator:
     Args:
         node: This broker.
         quorum: Identifies the controller, and connects to the other brokers.
-        commits: This broker's commits of transactions.
-        open_store: Opens a folder or bucket; None for the real ones.
+        commits: Pauses and resumes this broker's transaction commits.
+        open_store: Opens a folder or bucket; None for the default implementation.
 
     Attributes:
         open_place: Opens the backup at a URL.
         saving: Uploads the partitions that this broker leads.
-        ledger: The state of the backup; None until it was read, and on other brokers.
+        ledger: The state of the backup; None until loaded, or if this broker is not the controller.
         last_ms: The latest restore point known to this broker; -1 for none.
-        exact_ms: The latest exact restore point, or the first if none is exact; -1 for none.
+        exact_ms: The time of the latest restore point without partial transactions, or of the first
+            restore point if all may have some; -1 for none.
         verified_ms: The latest restore point that was verified by sampling; -1 for none.
     """
 
@@ -152,7 +156,7 @@ class BackupCoordinator:
         self._restore_tests = RestoreTests(self._node, self._url)
 
     def started(self) -> None:
-        """Record an operator's start command: continue even if the last manifest is lost."""
+        """Record that an operator started the backup, so it may resume after a lost manifest."""
         self._is_started = True
 
     def _forget(self) -> None:
@@ -239,7 +243,7 @@ class BackupCoordinator:
         return {each.leader for each in topic.partitions if each.leader >= 0} if topic else set()
 
     async def _pause(self, brokers: set[int], duration_ms: int) -> bool:
-        """Pause or resume commits on these brokers; return whether all succeeded."""
+        """Pause or resume transaction commits on these brokers; return whether all succeeded."""
         request = BackupPauseRequest(self._node.config.node_id, duration_ms)
 
         async def ask(broker_id: int) -> bool:
@@ -304,7 +308,7 @@ class BackupCoordinator:
     # --- saving --------------------------------------------------------------------------------
 
     async def save(self) -> None:
-        """Every few seconds: have the leaders save new records, until none is missing.
+        """Make the leaders upload all records not yet backed up; runs every few seconds.
 
         Raises:
             BackupError: The backup is blocked; the next run retries.
@@ -465,7 +469,7 @@ class BackupCoordinator:
             await self._restore_tests.test_restore_if_due()
 
     async def check(self) -> None:
-        """Periodically have leaders read some of the newest objects back, and compare them.
+        """Periodically have leaders read back some recent objects and compare them with the logs.
 
         Raises:
             BackupError: A saved object is missing, or differs from the log.
@@ -495,7 +499,9 @@ class BackupCoordinator:
         self.verified_ms = last_ms
 
     async def _check_ends(self, repository: Repository, ledger: Ledger) -> None:
-        """Read back the newest manifest and the oldest object, which a bucket expires first.
+        """Check that the newest manifest and the oldest data object are readable.
+
+        A bucket's lifecycle rule would delete the oldest object first.
 
         Raises:
             BackupError: One of them cannot be read.
@@ -536,7 +542,7 @@ async def read_ledger(repository: Repository) -> Ledger:
 def behind(ledger: Ledger, partitions: Mapping[int, str]) -> dict[str, int]:
     """Count the committed records of each topic that are not saved yet.
 
-    A topic has -1 until the leaders of all its partitions have reported their end offsets.
+    A topic's count is -1 until the leaders of all its partitions have reported their end offsets.
 
     Args:
         ledger: The state of the backup.

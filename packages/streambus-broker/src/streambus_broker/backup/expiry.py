@@ -49,7 +49,9 @@ class Expiry:
         return first_ms
 
     async def repack_if_due(self, repository: Repository, now_ms: int) -> None:
-        """If due, delete the objects that the last repacking replaced, and repack again.
+        """If due, rewrite (repack) backup objects to drop their obsolete records.
+
+        The objects that the previous repacking replaced are deleted first.
 
         Raises:
             BackupError: Some objects are damaged; all others were repacked.

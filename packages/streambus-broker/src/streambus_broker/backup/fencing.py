@@ -6,12 +6,12 @@ epochs and partition ids to different records, so the ledger cannot tell their l
 Rules:
     1. Each manifest carries a random *writer id*. The controller commits that id to the metadata
        first. So a copy lacks all ids that were generated after it was made.
-    2. A controller continues a backup only if its metadata has the id of the last manifest. So of
-       two copies only the first one to write continues.
+    2. A controller continues a backup only if its metadata has the id of the last manifest. Of two
+       clones, only the first to write a manifest can therefore continue the backup.
     3. The controller generates a new id before it saves a new partition or leader epoch. So a copy
        that has an id also knows all epochs that were saved under it, and will not reuse them.
-    4. It also generates a new id for each volume. So an image of a running broker soon lacks the
-       id.
+    4. The controller also generates a new id for each volume (a group of merged manifests), so a
+       disk image of a running broker soon lacks the current id.
 """
 
 from __future__ import annotations
@@ -50,7 +50,8 @@ class Writer:
         """Check that this cluster, and not a clone of it, wrote the last manifest.
 
         Raises:
-            BackupError: Another copy of the cluster has written it, or this broker cannot tell now.
+            BackupError: A clone wrote the manifest, or this broker cannot currently determine the
+                writer.
         """
         if not ledger.writer or self._knows(ledger.writer):
             return

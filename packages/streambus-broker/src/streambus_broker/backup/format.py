@@ -51,10 +51,12 @@ class DamagedObjectError(BrokerError):
 class Sealing:
     """Builds an object incrementally: a header and the body, encrypted if a key is given.
 
-    Each part is copied once, when it is added. So a large object needs no long step at its end.
+    Each part is copied once, when it is added. Finishing a large object therefore takes little
+    time.
 
     Args:
-        name: The object's name. It is authenticated, so that objects cannot be exchanged.
+        name: The object's name. It is authenticated, so that one object cannot be substituted for
+            another.
         key: The key for AES-256-GCM; None for no encryption.
 
     Attributes:
@@ -106,8 +108,8 @@ def unseal(
     """Verify and decrypt an object; return its body.
 
     Args:
-        name: The name under which the object was sealed.
-        sealed: All its bytes.
+        name: The name under which the object was written.
+        sealed: The stored object, including its header.
         key: The backup's encryption key; None if it is not encrypted.
         digest: The expected digest; empty for any.
 
@@ -164,7 +166,8 @@ class RestorePoint(NamedTuple):
 
     Attributes:
         time_ms: Milliseconds since 1970; later than the previous restore point.
-        ends: Partitions that changed since the restore point before, by id.
+        ends: The offsets of the partitions that changed since the previous restore point, by
+            partition id.
         state: The metadata (`ClusterState.encode`); empty if unchanged since the previous restore
             point.
         is_exact: Whether each transaction is visible in all of its partitions or in none. False if
@@ -182,7 +185,7 @@ class Checkpoint(NamedTuple):
 
     Attributes:
         saved: The saved offsets of each partition.
-        ends: Each partition at the newest restore point.
+        ends: Each partition's offsets and leader epoch at the newest restore point.
         state: The metadata at that restore point.
         first_ms: The first restore point that can be restored; -1 before there is one.
         last_ms: The newest restore point.
@@ -203,12 +206,13 @@ class Manifest(NamedTuple):
     Attributes:
         number: The manifest's number, from 0.
         before: Digest of the manifest before it; empty in the first.
-        anew: Partitions whose logs were truncated: they are saved from their beginning again, and
-            their data in earlier manifests is void from here on.
+        anew: The partitions whose logs were truncated. They are saved again from the start, and
+            later restore points ignore their data in earlier manifests.
         objects: The objects that hold the new batches.
-        moments: The restore points that this manifest completes, in order.
+        moments: The restore points whose records are all saved as of this manifest, in order.
         standing: A checkpoint of all earlier manifests; present in every `STANDING_EVERY`-th one.
-        writer: The id under which the controller wrote it (`fencing`); empty for none.
+        writer: The controller's writer id, used to detect cloned clusters (`fencing`); empty for
+            none.
     """
 
     number: int
@@ -253,7 +257,8 @@ class Mark(NamedTuple):
 
     Attributes:
         number: The number of the first manifest.
-        time_ms: The newest restore point before it; 0 for none. Each edition of a volume adds 1.
+        time_ms: The time of the newest restore point before that manifest; 0 for none. Each rewrite
+            of a volume adds 1, to give the new version its own name.
     """
 
     number: int
@@ -300,12 +305,12 @@ def manifest_name(number: int) -> str:
 
 
 def encode_manifest(manifest: Manifest) -> bytes:
-    """The body of a manifest's object."""
+    """Encode a manifest as the body of a backup object."""
     return zlib.compress(msgpack.packb(_row(manifest)), 1)
 
 
 def encode_volume(manifests: Sequence[tuple[Manifest, bytes]]) -> bytes:
-    """The body of a volume: manifests, each with its digest."""
+    """Encode several manifests and their digests as the body of one backup object (a volume)."""
     packer = msgpack.Packer()  # one call for all rows would hold the interpreter lock for long
     rows = [packer.pack([digest, *_row(manifest)]) for manifest, digest in manifests]
     return zlib.compress(packer.pack_array_header(len(rows)) + b"".join(rows), 1)

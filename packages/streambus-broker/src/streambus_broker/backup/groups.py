@@ -1,7 +1,7 @@
 """Corrects the restored coordination log: group offsets, transactions and producers. Pure.
 
-The coordination log and the other partitions are saved as they were at one restore point, give or
-take network delay. `coordinators.corrections` has the rules.
+The end offsets of a restore point are collected at slightly different times, so the coordination
+log may disagree with the other partitions. `coordinators.corrections` defines the corrections.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class GroupEnds:
-    """Finds committed offsets beyond the restored ends, and corrects them.
+    """Finds and corrects committed group offsets that exceed the restored log end offsets.
 
     Args:
         parts: Every restored partition, by id.
@@ -38,7 +38,7 @@ class GroupEnds:
         """Replay a part of the coordination log, up to its end at the restore point.
 
         Raises:
-            ValueError: The batches hold a record that is not an entry.
+            ValueError: A record is not a valid coordination log entry.
         """
         shard = self.shards.setdefault(partition_id, Shard())
         end = self._parts[partition_id].end.end_offset
@@ -51,7 +51,7 @@ class GroupEnds:
                 shard.play(offset, key, value)
 
     def corrections(self) -> Iterator[tuple[int, bytes, int]]:
-        """Return the batches for each part of the coordination log, in their order.
+        """Yield the corrective batches to append to each coordination log partition, in order.
 
         Yields:
             The partition's id, a batch to append, and the batch's record count.

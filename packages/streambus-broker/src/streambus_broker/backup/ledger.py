@@ -1,15 +1,16 @@
 """The controller's view of a backup: saved records, unsaved records and restore points. Pure.
 
 Rules:
-    1. A restore point waits here until all records before its ends are saved.
-    2. A restore point that cannot be completed is dropped, so one partition never holds the others
-       up.
+    1. A restore point stays pending until all records before its end offsets are saved.
+    2. A restore point that cannot be completed is dropped, so one partition never blocks the backup
+       of the others.
     3. The backup follows each log as a replica does (KIP-101: truncate by epoch). Two logs agree up
        to an offset if the same leader epoch wrote the record before it. A partition whose log
        disagrees with the backup is saved again.
     4. A partition is also saved again if compaction has removed unsaved tombstones. Otherwise a
        restore would resurrect their keys.
-    5. The same applies if the forced promotion of a link has dropped records that may be saved.
+    5. A partition is also saved again if the forced promotion of a cluster link has dropped records
+       that the backup may already contain.
 """
 
 from __future__ import annotations
@@ -63,7 +64,7 @@ class Ledger:
         ends: Each online partition's end, as its leader last reported it.
         first_ms: The first restore point that can be restored; -1 for none.
         last_ms: The newest restore point that can be restored.
-        exact_ms: The newest of these restore points that is exact; -1 for none.
+        exact_ms: The newest usable restore point without partial transactions; -1 for none.
     """
 
     def __init__(self) -> None:
@@ -128,7 +129,7 @@ class Ledger:
         """Record the end offsets that a leader reports.
 
         A new leader's log start and high watermark may lag behind those of its predecessor. The
-        ledger keeps the higher ones.
+        ledger keeps the higher offsets.
         """
         for reported in ends:
             partition_id = reported.partition_id
@@ -168,8 +169,8 @@ class Ledger:
     def knows_commits(self, leaders: Mapping[int, Leader]) -> bool:
         """Whether the end offsets reported by these leaders include every committed record.
 
-        A new leader learns late how much its predecessor had committed (KIP-207: the high watermark
-        lags). It knows once it has committed all records that it inherited.
+        A new leader's high watermark may be lower than its predecessor's (KIP-207). It is reliable
+        only once the new leader has committed all records that were in its log at the election.
         """
         return all(
             broker_id >= 0
@@ -207,16 +208,16 @@ class Ledger:
     ) -> bool:
         """Record a restore point, if all leaders have reported their end offsets.
 
-        A partition without a leader enters the restore point as far as it is saved.
+        For a partition without a leader, the restore point covers only the records already saved.
 
         Args:
-            time_ms: The time.
+            time_ms: The restore point's time, in Unix milliseconds.
             state: The metadata now.
             leaders: The leader of every partition; those without a leader have broker -1.
-            is_exact: As `RestorePoint.is_exact`.
+            is_exact: Whether the restore point is free of partial transactions.
 
         Returns:
-            Whether there is a restore point. If not, the leaders have to report all partitions
+            Whether a restore point was recorded. If not, the leaders have to report all partitions
             again.
         """
         for partition_id in list(self.ends):
@@ -248,7 +249,7 @@ class Ledger:
         self._give_up(partition_id, self.ends.pop(partition_id).end_offset)
 
     def _give_up(self, partition_id: int, offset: int) -> None:
-        """Drop the restore points that wait for a partition's records before an offset."""
+        """Drop pending restore points that need a partition's unsaved records below ``offset``."""
 
         def is_possible(moment: RestorePoint) -> bool:
             end = moment.ends.get(partition_id, _EMPTY)
@@ -275,8 +276,8 @@ class Ledger:
     def _fits(self, piece: SavedPiece) -> bool:
         """Whether an uploaded range (a piece) matches the log and follows the saved records.
 
-        A piece does not fit if the log was truncated while the piece was in flight. Nor does it fit
-        after a deletion by retention that the leader has not reported yet.
+        Returns False if the log was truncated during the upload, or if retention deleted records
+        and the leader has not reported that deletion yet.
         """
         if piece.partition_id in self._restarted and piece.partition_id in self._drop_epochs:
             return False  # it may have been read before the drop

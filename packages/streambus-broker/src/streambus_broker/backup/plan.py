@@ -62,8 +62,8 @@ class Plan(NamedTuple):
         metadata: The saved metadata at that restore point.
         topics: The topics that are restored.
         parts: Their partitions, by id.
-        objects: The objects to read, in order, each with only the pieces that are needed.
-        size_bytes: The total size of these pieces.
+        objects: The objects to read, in order, each with only the offset ranges that are needed.
+        size_bytes: The total size of these ranges.
         exact_ms: The newest restore point up to this one with whole transactions only; -1 for none.
     """
 
@@ -169,7 +169,8 @@ class Planner:
 
         Args:
             chosen: Topic names; None for all, including internal topics.
-            recent: Omit the records of manifests before the first restorable one.
+            recent: Whether to omit the records saved before the oldest manifest whose restore
+                points are usable.
 
         Raises:
             NoRestorePointError: The time lies before the first restore point, or after the last

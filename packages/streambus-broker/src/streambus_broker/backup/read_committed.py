@@ -44,7 +44,10 @@ class Settled:
         self._held.clear()
 
     def _drop(self, transaction_id: int, first_offset: int) -> None:
-        """Forget the batches of a transaction; earlier ones may have had the same id."""
+        """Discard a transaction's buffered batches from ``first_offset`` on.
+
+        Batches before that offset may belong to an earlier transaction with the same id.
+        """
         self._held = [
             (header, batch)
             for header, batch in self._held

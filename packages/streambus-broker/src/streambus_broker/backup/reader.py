@@ -84,7 +84,7 @@ async def history(repository: Repository, volumes_max: int = 0) -> AsyncGenerato
 
 
 async def read_planner(repository: Repository, at_ms: int, volumes_max: int = 0) -> Planner:
-    """Read the manifests that a restore to a time needs; ``volumes_max`` as for `history`.
+    """Read the manifests needed to restore to ``at_ms``; see `history` for ``volumes_max``.
 
     Raises:
         DamagedObjectError, OSError: As for `history`.
@@ -106,7 +106,7 @@ async def read_planner(repository: Repository, at_ms: int, volumes_max: int = 0)
 
 
 async def _read(repository: Repository, where: Mark | int) -> list[tuple[Manifest, bytes]]:
-    """Read a volume or a single manifest."""
+    """Read a single manifest, or a volume (an object of merged manifests)."""
     if isinstance(where, int):
         return [await repository.read_manifest(where)]
     return await repository.read_volume(where)
@@ -150,7 +150,7 @@ async def stretches(
 
 
 def _extend(found: list[RestorableRange], manifest: Manifest) -> None:
-    """Add the restore points of the next manifest."""
+    """Extend the restorable time ranges in ``found`` with the next manifest's restore points."""
     for moment in manifest.moments:
         follows = found and moment.time_ms - found[-1].last_ms <= STRETCH_MS
         if not follows or moment.is_exact != found[-1].is_exact:
@@ -234,7 +234,10 @@ async def verify(
 
 
 def _unplannable(planner: Planner) -> list[str]:
-    """Report records missing from the plan; only this check detects a lost old volume."""
+    """Report records that a restore would need but the backup lacks.
+
+    No other check detects the loss of an old volume of manifests.
+    """
     try:
         planner.plan()
     except MissingRecordsError as error:

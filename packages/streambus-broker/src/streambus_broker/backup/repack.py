@@ -2,14 +2,16 @@
 
 Only objects before the horizon, the oldest restorable point, are rewritten.
 
-A *pass* copies the needed records of such objects into new ones, and lists these in a new *edition*
-of their volume. Readers use the newest edition. `retention.delete_superseded` deletes the others.
+A *pass* copies the needed records of such objects into new ones, and lists the new objects in a new
+*edition* (version) of their volume of manifests. Readers use the newest edition.
+`retention.delete_superseded` deletes older editions.
 
 Rules:
     1. An edition is created after its objects, and only if its name is free. So a crash or a second
        controller leaves at most unlisted objects.
-    2. Each edition serves every restore point from the horizon on.
-    3. The pieces of a partition keep their order, and stay contiguous even if they become empty.
+    2. Each edition has the data for every restore point from the horizon on.
+    3. The saved offset ranges of a partition keep their order, and stay contiguous even if they
+       become empty.
     4. Compacted partitions get objects of their own, because every pass reads them.
     5. A damaged object stays listed, and delays only the compaction of its own partitions.
 """
@@ -48,7 +50,7 @@ class Repacker:
 
     Args:
         repository: The backup repository.
-        random: Names the new objects.
+        random: Generates unique names for the new objects.
         pace: Awaited with the size of each object before it is read; may raise to end the pass.
 
     Attributes:
@@ -155,7 +157,7 @@ class Repacker:
         await edition.finish(manifests)
 
     async def _remainder(self, saved: SavedObject) -> list[Content] | None:
-        """The needed batches of an object; None if it can stay as it is."""
+        """Return the batches of an object that are still needed; None if it needs no rewrite."""
         is_mixed = sum(each.length for each in saved.pieces) < saved.size_bytes or (
             len({each.partition_id in self._compacted for each in saved.pieces}) > 1
         )
@@ -230,8 +232,8 @@ class _Edition:
     async def finish(self, manifests: list[tuple[Manifest, bytes]]) -> None:
         """Store the new version of the volume, unless it is identical to ``manifests``.
 
-        Its last manifest lists all objects, so that a log truncation recorded in the volume
-        invalidates none of them.
+        All data objects are listed in the volume's last manifest. A recorded log truncation
+        invalidates only the objects of earlier manifests, so these objects stay valid.
         """
         await self._flush()
         if self._objects == [saved for each, _ in manifests for saved in each.objects]:

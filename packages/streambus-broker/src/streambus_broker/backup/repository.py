@@ -136,7 +136,7 @@ class Repository:
             raise BackupError(self.url, problem, "choose another folder or prefix")
 
     def failed(self, error: OSError) -> BackupError:
-        """The error for a store that fails."""
+        """Wrap a storage failure in a `BackupError` with advice for the operator."""
         remedy = "check credentials, permissions, free space and network; a running backup resumes"
         return BackupError(self.url, f"cannot be used: {error}", remedy)
 
@@ -147,7 +147,7 @@ class Repository:
         return Sealing(name, self._key)
 
     async def finish(self, builder: Sealing) -> bytes:
-        """Store an object that was begun; return its digest.
+        """Store an object built since `begin`; return its digest.
 
         Raises:
             FileExistsError: An object with this name exists.
@@ -196,7 +196,7 @@ class Repository:
         """List all versions of the objects in a folder, grouped and ordered by manifest number.
 
         Raises:
-            DamagedObjectError: The folder contains a foreign object.
+            DamagedObjectError: The folder contains an object that is not part of a backup.
             OSError: The store fails.
         """
         found: dict[int, list[Mark]] = {}
@@ -205,7 +205,7 @@ class Repository:
         return found
 
     async def manifest_numbers(self, first: int) -> list[int]:
-        """List the numbers of single manifests, starting at ``first``.
+        """List the numbers of individually stored manifests, starting at ``first``.
 
         Other names are ignored: file managers and editors leave files in folders.
 
@@ -265,8 +265,8 @@ def opener(
     """Return a function that opens the backup at a URL.
 
     Args:
-        key_file: The file with the key of encrypted backups; empty for plain ones.
-        open_store: Opens a folder or bucket; None for the real ones.
+        key_file: The file with the key of encrypted backups; empty for unencrypted backups.
+        open_store: Opens a folder or bucket; None for the default implementation.
     """
 
     def open_place(url: str) -> Repository:

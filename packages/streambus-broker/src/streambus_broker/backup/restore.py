@@ -1,7 +1,7 @@
 """Executes a restore plan: a whole backup into an empty cluster, or topics into any cluster.
 
-The log of each partition is the checkpoint, as for every import: a restore that was killed resumes
-when it is run again. So only the last request of a partition waits for the disk.
+An interrupted restore resumes from each target partition's log end offset when it is run again.
+Unsynced records can be imported again, so only the last request for a partition waits for fsync.
 """
 
 from __future__ import annotations
@@ -177,7 +177,7 @@ async def restore_records(
     Args:
         repository: The backup repository.
         plan: The plan of the restore.
-        importer: The importer for the target cluster, where the topics are importing.
+        importer: The importer for the target cluster, where the topics are in import mode.
         names: The name of each topic in the target cluster.
         whole: Whether a whole cluster is restored, with its groups.
         on_progress: Called with the bytes of each object that was read.

@@ -1,8 +1,8 @@
 """Periodic restore tests, which prove that the backup can be restored.
 
 Another process does the work (``commands/rehearsal.py``), so the broker's requests do not wait for
-it. That process restores the newest restore point into a broker of its own: all the metadata, and
-as many records as `backup_rehearsal_bytes` allows.
+it. That process restores the newest restore point into a temporary broker: all the metadata, and as
+many records as `backup_rehearsal_bytes` allows.
 """
 
 from __future__ import annotations

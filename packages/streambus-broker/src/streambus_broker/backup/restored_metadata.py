@@ -1,10 +1,11 @@
 """Adapts a restore point's metadata to changes made after that point. Pure.
 
 Rules:
-    1. No id is given out again: not those of later restore points, nor those of another restore.
+    1. The restored cluster reuses no id that was allocated after the restore point, or by another
+       cluster restored from the same backup.
     2. Permissions are restored as they were, because a later change may be the reason for the
-       restore. The operator is told which revoked access returns, and can choose to keep it
-       revoked.
+       restore. The operator is told which revoked access the restore reinstates, and can choose to
+       keep it revoked.
 """
 
 from __future__ import annotations
@@ -31,11 +32,12 @@ def skip_ids(saved: ClusterState, newest: ClusterState, cluster_id: str, age_s: 
 
     The controller adds a fixed margin on top.
 
-    Restores of one backup do not know of each other. So each cluster begins its schema ids at a
-    random value, and a later restore has higher leader epochs: clients ignore lower ones.
+    Clusters restored from the same backup cannot coordinate their ids, so each starts its schema
+    ids at a random value. A later restore gets higher leader epochs, because clients ignore an
+    epoch lower than one they have already seen.
 
     Args:
-        saved: The restore point's metadata, which is changed.
+        saved: The restore point's metadata; modified in place.
         newest: The metadata of the backup's newest restore point.
         cluster_id: The id of the new cluster.
         age_s: The age of the newest restore point.
@@ -69,7 +71,7 @@ def returning_access(saved: ClusterState, newest: ClusterState) -> list[str]:
 
 
 def narrow_access(saved: ClusterState, newest: ClusterState) -> list[str]:
-    """Keep only the access that both restore points give; describe each difference."""
+    """Keep only the access that both ``saved`` and ``newest`` allow; describe the differences."""
     earlier, later = _access(saved), _access(newest)
     passwords = {
         user: keys for user, keys in newest.users.passwords.items() if user in saved.users.passwords

@@ -2,13 +2,13 @@
 
 Every step may be interrupted and is repeated by the next round:
 
-1. Each `STANDING_EVERY` manifests are put together in a volume. The single ones are deleted some
-   volumes later, so that concurrent readers can finish.
-2. A *horizon* is created: restore points before its manifest cannot be restored from then on. The
-   horizon is one day older than the retention period.
-3. An object is deleted if no restore point from the horizon on needs any of its pieces. Each piece
-   is then below the log's start, or its partition is gone. A volume is deleted after all of its
-   objects, unless it voids pieces of an earlier volume.
+1. Every `STANDING_EVERY` manifests are merged into one object, a *volume*. The individual manifests
+   are deleted a few volumes later, so that concurrent readers can finish.
+2. A *horizon* object is created, which names a manifest. Restore points before that manifest can no
+   longer be restored. The horizon is one day older than the retention period.
+3. An object is deleted if no restore point from the horizon on needs any of its records: they are
+   below the log start offset, or their partition was deleted. A volume is deleted after all of its
+   objects, unless it records a truncation that invalidates data in an earlier volume.
 4. A pass of `repack` replaces the objects that are needed only in part, and leaves a marker when it
    ends. A day later the replaced objects are deleted, then the marker, and the next pass begins.
 """
@@ -88,7 +88,7 @@ class RetentionResult(NamedTuple):
 
     Attributes:
         swept: The last volume scanned, identified by its first manifest's number.
-        first_ms: The first restore point from the horizon on; -1 if none is known.
+        first_ms: The time of the oldest retained restore point; -1 if none is known.
     """
 
     swept: int
@@ -139,7 +139,8 @@ async def delete_superseded(repository: Repository, now_ms: int) -> Mark | None:
     """Delete the manifest volumes and data objects that repacking replaced `GRACE_MS` ago.
 
     Returns:
-        The horizon if the next pass is due, otherwise None.
+        The start of the restorable history (the horizon) if the next repacking is due, otherwise
+        None.
 
     Raises:
         DamagedObjectError: A volume is corrupt.

@@ -17,8 +17,9 @@ if TYPE_CHECKING:
 def sampled(plan: Plan, bytes_max: int, random: Random) -> Plan:
     """Reduce a restore plan to all metadata and about ``bytes_max`` of randomly chosen partitions.
 
-    The first partition that does not fit keeps a random range of its log, and the rest stay empty.
-    A range has whole pieces, so it may be larger by a piece at each end.
+    For the first partition that exceeds the limit, a random range of its log is restored. The
+    remaining partitions stay empty. Both ends of the range are extended to the boundaries of
+    uploaded ranges, so the result may exceed the limit.
     """
     windows = _windows(plan, bytes_max, random)
     parts: dict[int, Part] = {}

@@ -1,7 +1,7 @@
 """Sends the saved batches of a restore to their partitions.
 
 Each partition has a queue and one request in flight. So the target works while the next objects are
-read, and many small pieces share one request and one sync.
+read, and many small ranges of batches share one request and one sync.
 """
 
 from __future__ import annotations
@@ -34,7 +34,8 @@ class SendQueues:
     """The send queues of all partitions, with a shared byte limit.
 
     Args:
-        tasks: Runs the requests. Leaving it waits for them, and raises their errors.
+        tasks: The task group that runs the requests. Exiting the group waits for the requests, and
+            raises their errors.
     """
 
     def __init__(self, tasks: asyncio.TaskGroup) -> None:
@@ -67,7 +68,7 @@ class SendQueues:
 
 
 def _merged(queue: deque[Chunk]) -> Chunk:
-    """Take as many chunks as fit into one request, one at least."""
+    """Dequeue and merge as many chunks as fit into one request, but at least one."""
     taken = [queue.popleft()]
     size_bytes = len(taken[0].batches)
     while queue and (size_bytes := size_bytes + len(queue[0].batches)) <= REQUEST_BYTES_MAX:

@@ -251,7 +251,7 @@ def _check_mounted(folder: str) -> None:
 def _create_file(folder: str, name: str, data: bytes | memoryview) -> None:
     """Create a file atomically: sync it first, then link it to its final name.
 
-    An empty manifest would end the backup permanently.
+    Otherwise a crash could leave an empty manifest file, which would block the backup permanently.
 
     Raises:
         FileExistsError: There is a file of this name.
@@ -273,7 +273,7 @@ def _create_file(folder: str, name: str, data: bytes | memoryview) -> None:
 
 
 def _sync_parents(folder: str, path: str) -> None:
-    """Sync the folders above a new file, up to the backup's own."""
+    """Fsync each parent directory of a new file, up to the backup's root folder."""
     while True:
         path = os.path.dirname(path)
         RealFileSystem().sync_directory(path)

@@ -178,7 +178,7 @@ async def restore_topics(
 
 
 async def _keep_defaults(plan: Plan, admin: AsyncAdmin, names: dict[str, str]) -> None:
-    """Give restored topics the saved cluster's defaults, where the target's differ."""
+    """Set the source cluster's default settings on restored topics, if the target's differ."""
     saved = ClusterState()
     saved.load(plan.metadata)
     defaults = of_topics(in_force(saved.settings, saved.topic_defaults))

@@ -1,10 +1,11 @@
 """Ends transactions that would otherwise hang after a restore. Pure.
 
-A restore point collects end offsets over some milliseconds. So a transaction's marker may lie
-beyond the partition's noted end, or the coordinator may have learned of a partition too late. Such
-a transaction would stay open there permanently, and readers of committed records would stall. The
-restore writes the outcome that the coordinator knows, and otherwise aborts the transaction. With a
-reused id, the known outcome is that of the producer's previous transaction.
+A restore point collects end offsets over some milliseconds. So a transaction's marker may be beyond
+the partition's recorded end offset, or the coordinator may have learned of a partition too late.
+Such a transaction would stay open there permanently, and readers of committed records would stall.
+The restore writes the outcome that the coordinator knows, and otherwise aborts the transaction.
+It also aborts if the producer reuses its transaction id, because the known outcome then belongs to
+the producer's previous transaction.
 """
 
 from __future__ import annotations
@@ -49,10 +50,10 @@ class OpenTransactions:
                 found[header.producer_id] = header.producer_epoch
 
     def markers(self, shards: Iterable[Shard]) -> Iterator[tuple[int, bytes, int]]:
-        """Return the markers that partitions lack.
+        """Yield the commit and abort markers that the restored partitions lack.
 
         Args:
-            shards: All of the coordination log, at the restore point.
+            shards: The state of every coordination log partition at the restore point.
 
         Yields:
             A partition's id, the batches to append, and their record count.

@@ -1,7 +1,7 @@
 """Every broker's part in a backup: report where its partitions end, and save given ranges.
 
-The broker keeps no position. The controller requests the missing ranges, so no records are skipped
-when leadership changes.
+The broker does not track upload progress. The controller requests the missing ranges, so no records
+are skipped when leadership changes.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ _SHARE_BYTES_MIN = 1024 * 1024
 
 
 class _Reported(NamedTuple):
-    """A partition as the controller knows it.
+    """A partition's state as last reported to the controller.
 
     Attributes:
         epochs: The leader epoch, and the epoch of the log's last record.
@@ -78,11 +78,11 @@ class Uploader:
 
     Args:
         node: This broker.
-        commits: Its commits of transactions.
+        commits: Pauses and resumes this broker's transaction commits.
         open_place: Opens the backup at a URL.
 
     Attributes:
-        saved_bytes: Bytes stored since the start.
+        saved_bytes: Bytes uploaded since the broker started.
     """
 
     def __init__(
@@ -221,8 +221,9 @@ class Uploader:
     async def _synced(self, replica: Replica, offset: int) -> str | None:
         """Wait until the records reported as committed are synced; return the error, if any.
 
-        A partition with followers has synced them already. Do not wait for a new leader's high
-        watermark: it may stall for lack of in-sync replicas, and block the whole backup.
+        In a partition with followers, committed records are already synced. This method does not
+        wait for a new leader's high watermark, which may stall for lack of in-sync replicas and
+        would then block the whole backup.
         """
         if replica.leading is not None and replica.leading.followers:
             return None
@@ -262,7 +263,7 @@ class Uploader:
         The comparison ends where retention or compaction has changed the log.
 
         Raises:
-            DamagedObjectError: They differ.
+            DamagedObjectError: The saved batches differ from the log.
             StorageError: The log cannot be read.
         """
         offset, stop, position = piece.base_offset, piece.next_offset, piece.position

@@ -1,10 +1,10 @@
 """Filtering and validation of Kafka ACLs, and their conversion to and from grants. Pure.
 
-ACLs are stored as written (`controller.acls`). Grants are listed and deleted as the equivalent
-ACLs, too: ``manage`` means Create, Delete and Alter.
+ACLs are stored as written (`controller.acls`). Grants, StreamBus's native permissions, are listed
+and deleted as their equivalent ACLs. For example, ``manage`` means Create, Delete and Alter.
 
-Below `ACL_LEVEL` the metadata cannot hold ACLs. A request is then translated into grants, or
-refused as a whole if that is impossible.
+While the cluster's feature level is below `ACL_LEVEL`, the metadata cannot hold ACLs. A request is
+then translated into grants, or refused as a whole if that is impossible.
 """
 
 from __future__ import annotations
@@ -37,8 +37,10 @@ _PERMISSIONS = {
 """The permissions that the operation All is translated into."""
 _IMPLIED = {a.DESCRIBE, a.DESCRIBE_CONFIGS}
 _FREE = {a.CLUSTER_ACTION, a.IDEMPOTENT_WRITE}
-"""Cluster operations that need no grant: brokers have certificates, and every producer may be
-idempotent."""
+"""Kafka cluster operations that need no StreamBus grant.
+
+Brokers are authorized by their certificates, and every producer may use idempotence.
+"""
 _WHOLE_CLUSTER = {"monitor": a.DESCRIBE, "operate": a.ALTER, ADMIN: a.ALL}
 _CONFIGS = ("describe_configs", "alter_configs")
 _AUTHORIZED = {
@@ -50,7 +52,7 @@ _AUTHORIZED = {
 
 
 class Filter(NamedTuple):
-    """Selects ACLs; None and the number 1 match any value."""
+    """A Kafka ACL filter; a field that is None or 1 (Kafka's ANY) matches every value."""
 
     resource_type: int = _ANY
     resource_name: str | None = None
@@ -85,7 +87,8 @@ class Deletion(NamedTuple):
     Attributes:
         matches: For each filter, the ACLs that it selects.
         grants: The (user, grant) pairs to remove.
-        remainder: The ACLs to add, to preserve the rest of each partially deleted grant.
+        remainder: The ACLs to add. One grant can equal several ACLs. If the filters match only some
+            of those ACLs, the grant is removed and the unmatched ACLs are stored instead.
     """
 
     matches: list[set[Acl]]
@@ -98,7 +101,8 @@ class Wanted(NamedTuple):
 
     Attributes:
         grants: The grants, by user.
-        refused: For each ACL that gives no grant, the reason, by the ACL's index.
+        refused: For each ACL that cannot be translated into a grant, the reason, by the ACL's
+            index.
     """
 
     grants: dict[str, list[Grant]]
@@ -205,7 +209,7 @@ def _origins(grant: Grant, held: Sequence[Grant], parts: set[Acl]) -> Iterator[A
 
 
 def wanted(acls: Iterable[Acl]) -> Wanted:
-    """Translate ACLs into grants, for a cluster below `ACL_LEVEL`."""
+    """Translate ACLs into StreamBus grants, for a cluster too old to store ACLs (`ACL_LEVEL`)."""
     refused: dict[int, str] = {}
     alike: dict[tuple[str, int, str], dict[int, int]] = {}
     for place, acl in enumerate(acls):

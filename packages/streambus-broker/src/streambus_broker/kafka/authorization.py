@@ -1,7 +1,7 @@
 """Access checks for each topic, group or broker that a Kafka client's request names.
 
-A native request is refused as a whole. Kafka reports a result for each part: a producer that may
-write to one of two topics does so, and gets an error only for the other.
+A native request is refused as a whole. Kafka reports a result for each item. If a producer writes
+to two topics but is authorized for only one, that write succeeds and the other gets an error.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ class Parts(NamedTuple):
     """The fields of an API's messages that hold separately authorized items.
 
     Attributes:
-        asked: The field of the request.
-        answered: The field of the response; it has one item per request item.
+        asked: The name of the request field that lists the items.
+        answered: The name of the response field that lists one result per request item.
         resource: Returns the resource that an item of the request names.
     """
 
@@ -68,12 +68,12 @@ class Refused(NamedTuple):
 def split(
     key: int, request: Any, node: Node, authorize: Callable[[Resource], RefusedError | None]
 ) -> tuple[Any, Refused | None]:
-    """Split a request into its allowed and its refused parts.
+    """Split a request's items, such as topics, into authorized and unauthorized items.
 
     Args:
         key: The Kafka API key.
         request: Kafka's request.
-        node: This broker, for the names of topics that are named by their ids.
+        node: This broker, used to resolve topic ids to names.
         authorize: Returns the authorization error for a resource, or None if access is allowed.
 
     Raises:

@@ -4,8 +4,8 @@ Rules:
 
 - Kafka clients match each response to their oldest pending request. Requests are served as they
   come, and a response that is ready early waits for those before it.
-- A client that sends an unreadable request is disconnected, as in Kafka: an error would be read as
-  a response. ApiVersions alone is answered in every version.
+- A client that sends an unreadable request is disconnected, as in Kafka: the client would misread
+  an error frame as a normal response. ApiVersions alone is answered in every version.
 - Everything else is as with native clients: see `network.connection`.
 """
 
@@ -63,7 +63,10 @@ _FETCH_HEADS = frozenset(
 _IN_FLIGHT_MAX = 100
 """The limit on in-flight requests per connection; reading pauses at this limit."""
 _ENTRIES_MAX = 100_000
-"""The limit on topics, partitions and groups per request; most handlers do not yield."""
+"""The limit on topics, partitions and groups per request.
+
+Most handlers block the event loop while they process a request's entries.
+"""
 _DECODED_BYTES_MAX = 64 * 1024
 """A larger request, other than a produce or fetch, is decoded in the worker thread."""
 _ENTRIES_PER_PARTITION = 5
@@ -75,7 +78,7 @@ class KafkaCall(OrderedCall):
 
     Attributes:
         client_id: The name that the client reports.
-        refusals: Merges the refused parts of the request into its response.
+        refusals: Merges the errors for the request's unauthorized items into its response.
         is_renamed: Whether the name ``__consumer_offsets`` was translated in the request; see
             `offsets_topic`.
     """
@@ -331,7 +334,10 @@ class KafkaConnection(Connection):
         self.server.flush_soon()
 
     def _take_general_way(self, frame: bytes, rest: deque[bytes]) -> ApiStats | None:
-        """Serve any request; return None if it was put back, or the connection was closed."""
+        """Serve a request without the produce fast path.
+
+        Returns None if the request was requeued in ``rest``, or the connection was closed.
+        """
         is_admitted = self.ready or not self.server.wants_login(self)
         head = frame[:4] if is_admitted and not self.speaks_tokens else b""
         if head in _PRODUCE_HEADS:
@@ -448,7 +454,7 @@ class KafkaConnection(Connection):
         return stats
 
     def _decode_in_thread(self, api: ApiKey, decode: Callable[[], Any]) -> None:
-        """Hold the connection's requests until the first of them is decoded."""
+        """Decode a large request in a thread; the connection's later requests wait meanwhile."""
         took_s = 0.0
 
         def timed() -> Any:

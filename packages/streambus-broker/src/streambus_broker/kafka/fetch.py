@@ -45,7 +45,7 @@ _CODES = {KafkaErrorCode.LEADER_NOT_AVAILABLE: KafkaErrorCode.UNKNOWN_TOPIC_OR_P
 
 
 class FetchTranslation(Translation):
-    """A fetch that `kafka.fetch_session` does not serve.
+    """Translates a Kafka Fetch request that is served without a fetch session.
 
     Session id 0 in the response declines a new session. An incremental request gets an error, after
     which the client sends a full request.
@@ -181,8 +181,9 @@ def _skip_to(next_offset: int) -> bytes:
 def kafka_records(batches: bytes, room_bytes: int = TRANSLATED_BYTES_MAX) -> tuple[bytes, int]:
     """Convert stored batches to Kafka's format, within a response's conversion budget.
 
-    Kafka's own batches cost nothing. A compressed native batch of a few hundred bytes may hold a
-    million records. A consumer fetches the omitted batches next.
+    Batches stored in Kafka's format do not count against the budget. The budget is needed because a
+    compressed native batch of a few hundred bytes may hold a million records. The consumer gets any
+    omitted batches in its next fetch.
 
     Returns:
         The leading batches, and the budget that is left for other partitions.

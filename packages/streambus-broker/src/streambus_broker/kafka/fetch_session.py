@@ -3,11 +3,12 @@
 A client that asks for a session (KIP-227) sends and receives only the partitions that changed.
 Other clients, such as librdkafka, name every partition in every request. They get an *implicit*
 session: the broker finds the changes by comparing bytes, and keeps the encoded results of idle
-partitions. Their responses stay complete, because Sarama and Java's client reject any other.
-Such a fetch still costs both sides time for each idle partition, so mostly idle fetches are paced.
+partitions. Responses still list every partition, because Sarama and Java's client reject incomplete
+responses. Such a fetch still costs both sides time for each idle partition, so mostly idle fetches
+are rate-limited.
 
-An unusual request ends the session, and is left to `kafka.fetch`: an unknown, unauthorized or
-repeated partition, the offsets topic, or a request that the cache has no room for.
+An unusual request ends the session, and is served by `kafka.fetch`. This applies to an unknown,
+unauthorized or repeated partition, the offsets topic, or a request that the cache has no room for.
 """
 
 from __future__ import annotations
@@ -99,7 +100,7 @@ class _Topic:
     Attributes:
         encoded: Its id or name in a response.
         entries: Its partitions, by number.
-        block: Its partitions in the last full request.
+        block: The encoded bytes of its partitions in the last full request.
     """
 
     __slots__ = ("block", "encoded", "entries", "name")
@@ -112,7 +113,7 @@ class _Topic:
 
 
 class _Entry(Entry):
-    """A partition, with its topic."""
+    """A partition in a Kafka fetch session, with a reference to its topic."""
 
     __slots__ = ("topic",)
 
@@ -156,7 +157,9 @@ class KafkaSession(ConsumerSession):
     def apply(
         self, topics: dict[bytes, bytes], rest: bytes, entries_max: int
     ) -> list[FetchPartition]:
-        """Apply a request's changes; return a partition of each new topic, to be authorized.
+        """Update the session from a request's topics.
+
+        Returns one partition of each newly added topic, so that the caller can authorize the topic.
 
         Raises:
             UnusualRequestError, ProtocolError: The session cannot go on.

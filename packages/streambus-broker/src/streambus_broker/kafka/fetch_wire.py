@@ -1,8 +1,8 @@
 """A partial codec for Kafka's Fetch, with which sessions process only changed partitions. Pure.
 
 A request's partitions have a fixed size, so they can be compared without being decoded. A response
-is joined from pieces, which a session keeps for its idle partitions. Tests compare both with the
-general codec.
+is concatenated from encoded partition results, which a session caches for idle partitions. Tests
+check the decoding and encoding against the general codec.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class FetchWire:
 
     Attributes:
         has_ids: Whether topics are named by their ids.
-        tags: The end of a structure without tagged fields.
+        tags: The bytes that terminate a structure that has no tagged fields.
         position_bytes: The size of a partition in a request.
     """
 
@@ -85,7 +85,8 @@ class FetchWire:
             the bytes of each topic's partitions, by its id or name; and the bytes after the topics.
 
         Raises:
-            UnusualRequestError: It is malformed, too large, or has tagged fields in a topic.
+            UnusualRequestError: The request is malformed, too large, or has tagged fields in a
+                topic.
         """
         topics: dict[bytes, bytes] = {}
         repeated: dict[bytes, list[bytes]] = {}  # librdkafka's rotation splits topics
@@ -112,7 +113,7 @@ class FetchWire:
         return limits if self.version >= _SESSIONS else (*limits, 0, NO_SESSION), topics, frame[at:]
 
     def without_topics(self, rest: bytes) -> bytes:
-        """A request's body with only the fields after the topics, for the general codec."""
+        """Build a Fetch body without topics, so that the general codec can decode ``rest``."""
         return bytes(self._limits.size) + self.length(0) + rest
 
     def positions(self, block: bytes) -> Iterable[Position]:

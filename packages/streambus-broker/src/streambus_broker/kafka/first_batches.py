@@ -1,8 +1,9 @@
 """Keeps a producer's second batch from overtaking its refused first batch. Pure.
 
 A partition accepts any sequence number from a Kafka producer that it does not know, because it may
-have forgotten the producer. But these producers have five batches in flight. If the first is
-refused for a moment, during an election for instance, the second must wait for its retry.
+have forgotten the producer. However, a producer may have five batches in flight. If its first batch
+is rejected temporarily, for example during an election, the second must not be appended before the
+first is retried.
 
 Source: KAFKA-14359 (first batch overtaken), KIP-890 (each transaction starts at sequence 0).
 """

@@ -1,7 +1,8 @@
 """Makes Kafka clients refresh their metadata when the cluster has grown to three brokers.
 
-From then on the cluster survives this broker's death, but its clients do only if they know the
-others. Kafka's protocol has no notification; clients refresh when they lose a connection.
+A cluster of three survives this broker's failure, but clients can fail over only if they know the
+other brokers. Kafka's protocol cannot announce new brokers; clients refresh when they lose a
+connection.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ async def announce_growth(node: Node) -> None:
 
 
 async def _disconnect(node: Node) -> None:
-    """Close each connection after its responses, so that no retry writes a record twice.
+    """Close each Kafka connection once its pending responses are sent, to avoid duplicates.
 
     A producer with ``acks=0`` would lose its unread requests, and so keeps its connection.
     """

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from streambus_broker.coordinators.entries import Entry
 
 FETCH_BYTES_MAX = 4096
-"""Limits a fetch from each partition: every entry is translated on the event loop."""
+"""The fetch size limit per offsets topic partition; entries are converted on the event loop."""
 
 _OTHER_NAME = {OFFSETS_TOPIC: COORDINATION_TOPIC, COORDINATION_TOPIC: OFFSETS_TOPIC}
 _EITHER_NAME = re.compile("|".join(_OTHER_NAME).encode())
@@ -83,7 +83,7 @@ class OffsetRecords:
     """Converts fetched coordination log batches to ``__consumer_offsets`` records.
 
     Args:
-        state: The metadata. A deleted offset names its partition by id only.
+        state: The cluster metadata, used to resolve the partition id in an offset's tombstone.
     """
 
     def __init__(self, state: ClusterState) -> None:
@@ -93,7 +93,8 @@ class OffsetRecords:
     def translate(self, batches: bytes) -> tuple[bytes, int]:
         """Return native batches with Kafka's keys and values, at the entries' offsets.
 
-        The second result is the offset after a final gap; -1 if there is no such gap.
+        Entries without a Kafka equivalent are omitted. If the last entries were omitted, the second
+        result is the offset after them; otherwise it is -1.
 
         Raises:
             BatchError: A batch is corrupt.

@@ -193,7 +193,7 @@ class ProduceCall(OrderedCall):
 
         Raises:
             BatchError: The records are not exactly one valid batch.
-            RefusedError: It would overtake its producer's first batch.
+            RefusedError: The batch would be appended before its producer's first batch.
         """
         if not records:
             raise UnsupportedBatchError("the request has no record batch for this partition")

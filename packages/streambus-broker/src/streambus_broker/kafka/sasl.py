@@ -1,8 +1,8 @@
 """SASL authentication for Kafka clients: SaslHandshake and SaslAuthenticate.
 
 After SaslHandshake version 0, old clients send raw tokens without a header: see
-`kafka.connection.TokenCall`. Everything else is the native AUTHENTICATE: the same mechanisms,
-sessions and limits (KIP-368).
+`kafka.connection.TokenCall`. Otherwise a login works like the native AUTHENTICATE request, with the
+same mechanisms, sessions and limits (KIP-368).
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ TOKEN_HEADER = kafka.RequestHeader(SASL_AUTHENTICATE, 0, 0, None, 0)
 
 
 class SaslAuthenticate(Translation):
-    """One message of a login; the connection adds the mechanism."""
+    """Translates one SaslAuthenticate message; the connection supplies the SASL mechanism."""
 
     api = ApiKey.AUTHENTICATE
 

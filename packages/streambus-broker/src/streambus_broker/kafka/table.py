@@ -89,8 +89,9 @@ class Served(NamedTuple):
         version_max: The last version that is served.
         translation: Translates the request into a native request; None for `ProduceCall`.
         offered_min: The first version advertised in ApiVersions.
-        is_costly: Whether each entry of a request takes long. Such a request may have half as many
-            entries, which is enough to name every partition with its topic.
+        is_costly: Whether request entries (such as topics and partitions) are slow to process. If
+            so, the limit on entries is halved, which still allows naming every partition and its
+            topic.
     """
 
     key: int

@@ -1,7 +1,8 @@
 """Resolves topic ids, which replace topic names in newer request versions (KIP-516).
 
 A topic that was created again under an old name has another id. So a client that asks by the old id
-learns that the topic is gone. By name, it would silently continue in the new topic.
+learns that the topic is gone. A client that used the name would silently continue with the new
+topic.
 """
 
 from __future__ import annotations

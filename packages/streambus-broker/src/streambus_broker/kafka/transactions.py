@@ -1,8 +1,8 @@
 """Handlers for the transaction APIs of Kafka producers.
 
-The leader of a partition adds the partition to the transaction itself, for clients of both kinds.
-Clients of transactions v2 (KIP-890) rely on that. Older clients add their partitions beforehand, so
-that a late batch can be refused. `coordinators.txn.transactional_ids` has the rules.
+The leader of a partition adds the partition to the transaction itself, for Kafka and native clients
+alike. Clients of transactions v2 (KIP-890) rely on that. Older clients add their partitions
+beforehand, so that a late batch can be refused. `coordinators.txn.transactional_ids` has the rules.
 """
 
 from __future__ import annotations
@@ -74,7 +74,8 @@ class TransactionRequest(GroupRequest):
         """Return the coordinator of this request's ``transactional.id``.
 
         Raises:
-            RefusedError: The caller may not use the name, or another broker coordinates it.
+            RefusedError: The caller may not use the transactional id, or another broker coordinates
+                it.
         """
         check_name(self, call, self.name)
         return self.groups.coordinators.of(self.name)
@@ -135,7 +136,7 @@ class InitProducerId(TransactionRequest):
         return init_producer_id.InitProducerIdResponse(0, 0, *given)
 
     def failed(self, code: KafkaErrorCode) -> Any:
-        """Build an error response. A non-transactional producer has no coordinator to find."""
+        """Build an error response; only transactional producers get NOT_COORDINATOR."""
         if code is KafkaErrorCode.NOT_COORDINATOR and self.request.transactional_id is None:
             code = KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS
         return init_producer_id.InitProducerIdResponse(0, code, -1, -1)

@@ -30,8 +30,8 @@ class Translation:
         node: This broker.
 
     Attributes:
-        api: The native API that serves it.
-        operation: The operation that Kafka authorizes, if it is not that of the native API.
+        api: The native API that serves the request.
+        operation: The Kafka ACL operation to check, if it differs from the native API's.
         native: The native request.
         named: The request to authorize, with every resource that the client names; None if
             ``native`` already has them all.

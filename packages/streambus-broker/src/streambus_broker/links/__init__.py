@@ -12,11 +12,14 @@ Rules:
        new leader or controller needs nothing from its predecessor.
     2. The source serves only records that are committed, synced, and not part of an open or aborted
        transaction. A copy holds no transactions, so a promotion never waits for one.
-    3. A copy stops permanently if the source's log does not continue it (`continuity`).
-    4. A reversal syncs the records that it removes to a file before it truncates (`truncation`).
-    5. An atomic link stores the last fully copied state of the source in which no transaction was
-       partly committed (`source_checkpoint`, `checkpoints`). Neither compaction nor the offsets of
-       transactional groups pass it, and a forced promotion returns to it (`rollback`).
+    3. A copy stops permanently if it diverges from the source's log, or would have a gap
+       (`continuity`).
+    4. Reversing a link's direction truncates the former source's logs. The removed records are
+       first saved to a file and synced (`truncation`).
+    5. An atomic link stores a checkpoint: the last fully copied state of the source in which no
+       transaction was partly committed (`source_checkpoint`, `checkpoints`). Neither compaction nor
+       the offsets of transactional groups advance beyond the checkpoint, and a forced promotion
+       (failover) rolls the copies back to it (`rollback`).
 
 Start here: `planner` decides what the controller does. ``controller/link_records.py`` has the
 states. A broker imports this package only once it has a link, or receives a request from one.

@@ -51,16 +51,16 @@ _NEW = LinkRecord("", ("*",), ("*",), "")
 _SOURCE_S = 2.5
 """The timeout for requests to the source cluster.
 
-It is shorter than a client's first attempt, so the client reports that the source timed out, and
-not the controller.
+It is shorter than the timeout of the admin client's first attempt. The resulting error therefore
+names the source cluster, not the controller, as unresponsive.
 """
 _SCHEMAS = "(schemas)"
-"""Stands for the schemas in a list of topics; no topic can have this name."""
+"""A placeholder name for the schemas in a list of topics; it is not a valid topic name."""
 _AT_ONCE = "`--now` promotes the copies without the missing data"
 
 
 async def alter_link(node: Node, request: AlterLinkRequest, schema_problem: str | None) -> None:
-    """Carry out an operator's request.
+    """Handle ALTER_LINK: apply an operator's change to a cluster link.
 
     Args:
         node: This broker.
@@ -130,7 +130,7 @@ async def _atomic_change(
 
 
 async def _create_copies(node: Node, name: str) -> None:
-    """Create the copies before reporting success to the operator."""
+    """Create the link's local topic copies before reporting success to the operator."""
     if (record := node.state.links.get(name)) is not None and record.copies:
         listing = Listing(await _ask(node, record, LinkTopicsRequest(record.topics)))
         await finish_all(map(node.propose, plan_for(node, Link(name, record), listing).commands))
@@ -161,7 +161,7 @@ def _check_still_open(state: ClusterState, name: str) -> None:
 
 
 def _check_deletable(state: ClusterState, link: Link) -> None:
-    """Refuse to delete a link in the middle of a rollback, or before it has rewound its groups."""
+    """Refuse to delete a link during a rollback, or before it has rewound group offsets."""
     if link.record.state == SEALED and link.name in state.checkpoints:
         raise _invalid("the link is being promoted: wait, or delete the topics that block it")
     for topic, copy in link.copies(state):

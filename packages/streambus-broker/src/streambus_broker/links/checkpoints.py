@@ -1,8 +1,9 @@
 """The controller advances the checkpoint of an atomic link.
 
-It requests a checkpoint from the source, and stores it in the metadata once the copies have
-committed all records before it. A pending checkpoint is only in memory: a new controller requests
-another.
+A checkpoint is a set of source offsets at which no transaction is partly committed. The controller
+requests one from the source, and stores it in the metadata once the local copies have committed all
+records before those offsets. Until then the checkpoint is only in memory, so a new controller
+requests a new checkpoint.
 """
 
 from __future__ import annotations
@@ -38,12 +39,12 @@ if TYPE_CHECKING:
 
 _INTERVAL_S_MIN, _INTERVAL_S_MAX = 1.0, 30.0
 _METADATA_BYTES_PER_S = 10_000
-"""Large checkpoints are taken less often, to limit the growth of the metadata log."""
+"""The rate limit for checkpoints in the metadata log; larger checkpoints are taken less often."""
 _OVERDUE_MS = 120_000
 
 
 class _Pending(NamedTuple):
-    """A checkpoint that the copies have not reached yet.
+    """A checkpoint of source offsets that the local topic copies have not reached yet.
 
     Attributes:
         follows: The number of the stored checkpoint when this one was requested.
@@ -59,7 +60,9 @@ class _Pending(NamedTuple):
 
 
 class Checkpointer:
-    """Advances the checkpoint of one revision of a link. Methods raise one of `FAILURES`.
+    """Advances a link's checkpoint: the source offsets to which a forced promotion rolls back.
+
+    An instance serves one revision of the link's settings. Methods raise the errors in `FAILURES`.
 
     Args:
         node: This broker, the controller.
@@ -75,7 +78,7 @@ class Checkpointer:
 
     @property
     def stored(self) -> Checkpoint:
-        """The checkpoint in the metadata."""
+        """The link's checkpoint as currently stored in the cluster metadata."""
         return self._node.state.checkpoints.get(self._link.name, NO_CHECKPOINT)
 
     async def clear(self) -> None:
@@ -87,7 +90,9 @@ class Checkpointer:
     async def store_if_copied(
         self, client: AsyncLinkClient, listing: Listing, survey: Survey, active: Collection[bytes]
     ) -> None:
-        """Store the pending checkpoint, or discard it if the copies can never match it.
+        """Store the pending checkpoint once the local copies have reached its offsets.
+
+        The checkpoint is discarded if the copies can never match it.
 
         Args:
             client: The client of the source.

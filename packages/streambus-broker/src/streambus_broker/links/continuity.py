@@ -1,8 +1,8 @@
 """Detects gaps and divergence between a source log and its copy, and converts batches. Pure.
 
-A copy names its end by an offset and the source's leader epoch of its last batch. The source
+A copy's position is its log end offset and the source's leader epoch of its last batch. The source
 validates that position like a follower's (KIP-101: truncate by epoch). Unlike a follower, a copy
-never truncates by itself: it may hold the only remaining replica of those records.
+never truncates by itself: it may hold the only remaining replica of the diverging records.
 """
 
 from __future__ import annotations
@@ -34,7 +34,8 @@ def why_broken(offset: int, cleaned_to: int | None, data: LinkData) -> str | Non
     """Describe a gap or divergence between the source log and its copy; None if none is found.
 
     Args:
-        offset: The copy's end. A new copy, at 0, begins where the source begins.
+        offset: The copy's log end offset. A new copy has offset 0, and starts at the source's log
+            start offset.
         cleaned_to: The partition's entry in `CopyRecord.cleaned`, if any.
         data: The source's response.
     """
@@ -53,15 +54,17 @@ def why_broken(offset: int, cleaned_to: int | None, data: LinkData) -> str | Non
 def detached(
     data: LinkData, *, atomic: bool, compaction_limit: int | None
 ) -> Iterator[tuple[BatchHeader, bytes]]:
-    """Return the source's batches as the copy stores them: without producers and markers.
+    """Yield the source's batches without producer state and transaction markers, for storage.
 
-    Compaction marks are kept, so the copy removes the same records as its source.
+    Compaction marks (control records that say how far to compact) are kept, so the copy removes the
+    same records as its source.
 
     Args:
         data: The source's response.
         atomic: Whether to tag the batches of transactions, so that a promotion can find them.
-        compaction_limit: Marks are limited to this offset, so that a record which a promotion may
-            drop supersedes no other; None for no limit.
+        compaction_limit: The highest offset to which the copy may be compacted; None for no limit.
+            This prevents a record that a promotion may still drop from replacing an older record
+            with the same key.
 
     Raises:
         BatchError: A batch is corrupt; the batches before it were yielded.
@@ -99,13 +102,14 @@ def _limited(mark: Mark, limit: int | None) -> Mark:
 class QuietPoint:
     """Finds the last offset of a log at which no transaction was open.
 
-    A log that is truncated elsewhere would keep records of a transaction without its marker.
+    Truncating the log inside a transaction would keep the transaction's records but remove its
+    commit or abort marker.
 
     Args:
         offset: The log's start.
 
     Attributes:
-        offset: The last such offset so far.
+        offset: The last offset found so far at which no transaction was open.
     """
 
     def __init__(self, offset: int) -> None:
@@ -113,7 +117,7 @@ class QuietPoint:
         self._open: set[int] = set()
 
     def take(self, header: BatchHeader) -> None:
-        """Process the next batch."""
+        """Update the set of open transactions from the next batch's header."""
         if is_marker(header):
             self._open.discard(header.producer_id)
         elif header.flags & TRANSACTIONAL:

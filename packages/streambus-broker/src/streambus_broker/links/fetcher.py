@@ -1,8 +1,8 @@
 """Fetches records from the source, with one task and connection per source leader.
 
-The task does not wait for an append to be committed before it fetches again. It leaves a partition
-out while two of its appends are uncommitted, so a partition without followers does not block the
-others.
+The task does not wait for an append to be committed before it fetches again. A partition is omitted
+from fetches while two of its appends are uncommitted, so a partition whose followers are
+unavailable does not block other partitions.
 """
 
 from __future__ import annotations
@@ -42,14 +42,16 @@ if TYPE_CHECKING:
 RETRY_S = 0.5
 _WAIT_MS, _SHORT_WAIT_MS = 500, 10
 _PAUSE_S_PER_PARTITION = 0.000_2
-"""The pause after a small response. Each fetch lists every partition, so low traffic could
-otherwise saturate a core."""
+"""The pause after a small fetch response, in seconds per partition.
+
+Each fetch lists every partition, so without a pause even low traffic could saturate a core.
+"""
 _FETCH_S = 15.0
 _BYTES_MIN, _BYTES_MAX = 64 * KIB, 8 * MIB
 
 
 class LedCopy:
-    """One copied partition, for as long as this broker leads it in one epoch.
+    """The state of a partition that a link copies, while this broker leads it in one epoch.
 
     Args:
         node: This broker.
@@ -61,8 +63,10 @@ class LedCopy:
         problem: Why the last attempt to copy it failed; None after a success.
         retry_at_s: When to try again after a failure, by the loop's clock.
         served_s: When the copy last received records.
-        must_commit: The end offset of the second to last append.
-        is_consistent: Whether the sealed copy has no transactional record beyond the checkpoint.
+        must_commit: The end offset of the second to last append. The high watermark must reach this
+            offset before the partition is fetched again.
+        is_consistent: Whether a forced promotion has found nothing to roll back: copying has ended,
+            and no transactional record is beyond the link's checkpoint.
     """
 
     def __init__(self, node: Node, replica: Replica) -> None:
@@ -96,7 +100,7 @@ class LedCopy:
         return self._leading.high_watermark
 
     def end(self) -> LogEnd:
-        """Return the log's end offset and source epoch.
+        """Return the log end offset, and the last batch's leader epoch in the source cluster.
 
         Raises:
             StorageError: Its last batch cannot be read.
@@ -129,7 +133,8 @@ class LedCopy:
     def note_compaction(self, data: LinkData) -> None:
         """Track how far the source had compacted records before they were copied.
 
-        The first response is an upper bound for the records that earlier leaders copied.
+        The offset in the first fetch response also serves as an upper bound for the records that
+        this partition's earlier leaders copied.
         """
         if data.settled or self._compacted_to < 0:
             self._compacted_to = max(self._compacted_to, data.cleaning_to)
@@ -162,7 +167,8 @@ class LinkFetcher:
         node: This broker.
         link: The link.
         address: The address of the source's broker.
-        copies: The partitions that this source broker and the local broker both lead.
+        copies: The partitions that this broker leads locally and that the broker at ``address``
+            leads in the source cluster.
     """
 
     def __init__(self, node: Node, link: Link, address: str, copies: Sequence[LedCopy]) -> None:
@@ -214,7 +220,7 @@ class LinkFetcher:
             await asyncio.sleep(len(ready) * _PAUSE_S_PER_PARTITION)
 
     async def _admits(self, copy: LedCopy, offset: int, data: LinkData) -> bool:
-        """Whether a response may be appended now; stops the topic on a gap or divergence."""
+        """Whether fetched records may be appended now; a gap or divergence stops the copying."""
         node, link, number = self._node, self._link, copy.replica.partition
         moved = copy.replica.stored.log.next_offset != offset
         if moved or not copy.is_led or node.state.links.get(link.name) != link.record:

@@ -46,7 +46,7 @@ class Ranges:
         self._extends = False
 
     def add(self, header: BatchHeader, *, selected: bool) -> None:
-        """Process the next batch."""
+        """Add the next batch's offsets to the ranges if ``selected``; otherwise end the range."""
         if selected:
             start = self.found.pop()[0] if self._extends else header.base_offset
             self.found.append(OffsetRange(start, header.next_offset))
@@ -62,10 +62,11 @@ def in_ranges(ranges: Sequence[tuple[int, int]], offset: int) -> bool:
 class MarkerSearch:
     """Finds out whether a compacted log has transactions; reads each batch once at most.
 
-    Compaction clears the transactional flag of batches, but retains their markers like tombstones.
+    Compaction clears the transactional flag of batches, but retains the commit and abort markers,
+    as it retains tombstones.
 
     Attributes:
-        found: Whether the log has had a marker.
+        found: Whether a transaction marker was found.
         searched_to: The offset at which the search continues.
     """
 
@@ -74,7 +75,10 @@ class MarkerSearch:
         self.searched_to = 0
 
     async def advance(self, stored: ReplicaLog) -> None:
-        """Search up to the high watermark; raises as `scan_headers`."""
+        """Search for transaction markers up to the high watermark.
+
+        Raises the same errors as `scan_headers`.
+        """
         if self.found:
             return
         stop = stored.log.high_watermark

@@ -1,8 +1,8 @@
 """How far the copy of one partition is behind its source. Pure.
 
-The time lag is the age of the recovery point: the copy has committed everything that the source had
-committed at that time. It is measured on this broker's monotonic clock, and grows while the source
-is unreachable.
+A time lag of N seconds means that the copy has committed everything that the source had committed N
+seconds ago. The lag is measured on this broker's monotonic clock, and grows while the source is
+unreachable.
 """
 
 from __future__ import annotations
@@ -20,8 +20,10 @@ class Lag:
         complete_s: An estimate of when the copy was last caught up, on the monotonic clock.
 
     Attributes:
-        behind_bytes: Bytes that the source had not sent at its last response; UNKNOWN before one.
-        measured: Whether the copy has caught up once, so that the estimate is replaced.
+        behind_bytes: Bytes that the source had not sent at its last response; UNKNOWN before the
+            first response.
+        measured: Whether the copy has caught up at least once, so that the time lag is measured
+            instead of estimated from ``complete_s``.
     """
 
     def __init__(self, complete_s: float) -> None:
@@ -41,7 +43,7 @@ class Lag:
         self._goals.append((source_end, requested_s))
 
     def committed(self, high_watermark: int) -> None:
-        """Note the copy's high watermark."""
+        """Update the lag from the local copy's high watermark."""
         while self._goals and self._goals[0][0] <= high_watermark:
             _, self._complete_s = self._goals.popleft()
             self.measured = True

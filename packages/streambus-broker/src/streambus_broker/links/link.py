@@ -1,7 +1,7 @@
-"""One link on one broker: watch the source, and keep a task for each piece of work.
+"""Runs one cluster link on one broker: polls the source, and starts and stops the link's tasks.
 
-A task works for one revision of the link and a fixed set of partitions. When either changes, the
-task is cancelled and another one begins from the logs.
+Each task serves one revision of the link's settings and a fixed set of partitions. When either
+changes, the task is cancelled, and a new task resumes from the end of the local logs.
 """
 
 from __future__ import annotations
@@ -43,12 +43,13 @@ class RunningLink:
     Args:
         local: This cluster.
         name: The link's name.
-        begin: Runs a coroutine until it ends, or the broker does.
+        begin: Starts a background task, which is cancelled when the broker stops.
 
     Attributes:
         led: The copied partitions that this broker leads, by id.
-        conflicts: Why topics of the source are not copied, by their names.
-        group_count: How many groups the source showed in the last round here; -1 for unknown.
+        conflicts: For each source topic that cannot be copied, the reason, by topic name.
+        group_count: The number of consumer groups that the source last reported to this broker; -1
+            for unknown.
         problem: Why the last round failed; None after a success.
     """
 
@@ -169,8 +170,9 @@ class RunningLink:
     async def _watch(self, link: Link) -> None:
         """Poll the source's topic list; the controller reconciles after each poll.
 
-        Returns when the credential files change, so that the caller reconnects. Waiting for an
-        error would not work, because a user without grants only gets empty lists.
+        Returns when the credential files change, so that the caller reconnects. Outdated
+        credentials may cause no error, because the source returns empty lists to a user without
+        permissions.
         """
         request = LinkTopicsRequest(link.record.topics)
         is_atomic = link.name in self._node.state.checkpoints
@@ -234,7 +236,7 @@ class RunningLink:
                     led.problem = str(error)
 
     async def _rewind(self, link: Link) -> None:
-        """Rewind the partitions that this broker leads, one after the other."""
+        """Truncate the partitions that this broker leads for a link reversal, one at a time."""
         node = self._node
         async with open_source(node, link.record) as client:
             for led in list(self.led.values()):

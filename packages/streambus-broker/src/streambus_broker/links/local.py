@@ -23,12 +23,13 @@ _ResponseT = TypeVar("_ResponseT", bound=tuple[Any, ...])
 
 
 class Survey(NamedTuple):
-    """The brokers' reports on a link.
+    """The status of a cluster link, as reported by the brokers of the local cluster.
 
     Attributes:
-        partitions: By id; a partition whose leader did not respond is missing.
+        partitions: The copying progress, by partition id; a partition whose leader did not respond
+            is missing.
         problems: Problems that affect the whole link, the controller's first.
-        group_count: How many groups the source showed last; -1 for unknown.
+        group_count: The number of consumer groups that the source last reported; -1 for unknown.
     """
 
     partitions: dict[int, LinkProgress]
@@ -77,7 +78,7 @@ class Local(NamedTuple):
             raise RefusedError(ErrorCode.NO_QUORUM, "this broker cannot reach the controller")
 
     async def survey(self, name: str) -> Survey:
-        """Ask every live broker about a link."""
+        """Collect the named link's progress and problems from every live broker."""
         state = self.node.state
         request = LinkProgressRequest(self.node.config.node_id, state.index, name)
 

@@ -3,10 +3,10 @@
 Rules:
     1. An offset never points beyond the committed end of the copy.
     2. A group with members in the target cluster keeps its own offsets.
-    3. The source sets an offset back only by a commit that is newer than the one here.
-    4. Offsets of a transactional group wait until the copy has every record that the source had
-       when they were read. Otherwise a failover would skip input whose output was never copied.
-       An atomic link takes them from its checkpoint instead.
+    3. A local offset moves backwards only if the source's commit is newer than the local commit.
+    4. Offsets that a group commits in transactions are applied only once the copy has every record
+       that the source had when the offsets were read. Otherwise a failover would skip input whose
+       output was never copied. An atomic link reads these offsets from its checkpoint instead.
 """
 
 from __future__ import annotations
@@ -32,7 +32,9 @@ if TYPE_CHECKING:
 
 
 class OffsetBarrier:
-    """Delays transactional groups' offsets until the copies have caught up with them (rule 4).
+    """Delays transactionally committed group offsets until the topic copies have caught up.
+
+    See rule 4 in the module docstring.
 
     Partitions are identified by their topic's id in the source and their number.
     """
@@ -43,13 +45,16 @@ class OffsetBarrier:
 
     @property
     def is_empty(self) -> bool:
-        """Whether no offsets wait."""
+        """Whether no group offsets are being delayed."""
         return not self._offsets
 
     def hold(
         self, offsets: Sequence[LinkOffset], source_ends: Mapping[tuple[bytes, int], int]
     ) -> None:
-        """Hold offsets; ``source_ends`` are high watermarks that were read after them."""
+        """Delay group offsets until the local copies reach ``source_ends``.
+
+        ``source_ends`` are the source's high watermarks, read after the group offsets.
+        """
         self._offsets, self._source_ends = offsets, source_ends
 
     def release(self, copied: Mapping[tuple[bytes, int], int]) -> Sequence[LinkOffset]:
@@ -61,7 +66,10 @@ class OffsetBarrier:
 
 
 def committed_offsets(group: Group, topic_ids: Mapping[int, bytes]) -> Iterator[LinkOffset]:
-    """A source group's offsets in some partitions; ``topic_ids`` is keyed by partition id."""
+    """Return a source group's committed offsets for the partitions in ``topic_ids``.
+
+    ``topic_ids`` maps partition ids to topic ids.
+    """
     for partition_id, claim in group.claims.items():
         if claim.offset >= 0 and partition_id in topic_ids:
             yield LinkOffset(
@@ -80,7 +88,8 @@ def follow(group: Group, offsets: Mapping[int, LinkOffset], now_ms: int) -> list
 
     ``offsets`` is keyed by partition id.
 
-    The group counts as used: its offsets do not expire here while the source has them.
+    The entries also restart the group's retention period, so its local offsets do not expire while
+    the source still has them.
     """
     value = group.value or GroupValue("consumer", 0, now_ms)
     epoch, entries = value.epoch, []
@@ -106,8 +115,9 @@ def set_back(group: Group, common: Mapping[int, int]) -> list[Entry]:
     """Build the log entries that rewind a group after a truncation, so it skips no new records.
 
     Args:
-        group: A group of the former source.
-        common: The last common offset of each rewound partition, by its id.
+        group: A consumer group in the cluster that was the source before the link was reversed.
+        common: For each truncated partition, by id, the offset up to which both clusters' logs
+            agree.
     """
     entries = []
     for partition_id, old in group.claims.items():

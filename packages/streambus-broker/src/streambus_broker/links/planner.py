@@ -35,14 +35,14 @@ class Link(NamedTuple):
     record: LinkRecord
 
     def copies(self, state: ClusterState) -> Iterator[tuple[TopicRecord, CopyRecord]]:
-        """The topics of this link that are not promoted."""
+        """Return the local topics that this link copies and that are not yet promoted."""
         for topic in list(state.topics.values()):
             copy = topic.read_only_copy
             if copy is not None and copy.link == self.name:
                 yield topic, copy
 
     def checkpoint_of(self, state: ClusterState, topic: TopicRecord) -> TopicCheckpoint | None:
-        """The state to which a forced promotion rolls a copy back; None if there is none."""
+        """Return the checkpoint to which a forced promotion rolls this topic back, or None."""
         checkpoint = state.checkpoints.get(self.name)
         if checkpoint is None or topic.copy is None:
             return None
@@ -57,7 +57,7 @@ class Link(NamedTuple):
         forks: tuple[LogEnd, ...] = (),
         cleaned: tuple[tuple[int, int], ...] = (),
     ) -> ChangeCopy:
-        """Create the command that moves a copy from its present state to another."""
+        """Create the metadata command that changes a copied topic's state to ``after``."""
         assert topic.copy is not None
         return ChangeCopy(
             self.name, self.record.revision, topic.name, topic.topic_id, topic.copy.state, after,
@@ -65,17 +65,17 @@ class Link(NamedTuple):
         )  # fmt: skip
 
     def stop(self, topic: TopicRecord, why: str) -> ChangeCopy:
-        """Create the command that stops a copy."""
+        """Create the metadata command that stops copying a topic, and records the reason."""
         remedy = f"to copy it from the beginning: `streambus topic delete {topic.name}` here"
         return self.change(topic, STOPPED, f"{why}; {remedy}")
 
 
 class Plan(NamedTuple):
-    """The changes that follow from a list of the source's topics.
+    """The metadata changes needed to make the local copies match the source's topics.
 
     Attributes:
-        commands: For the controller to propose.
-        conflicts: Why topics of the source cannot be copied, by their names.
+        commands: The metadata commands for the controller to propose.
+        conflicts: For each source topic that cannot be copied, the reason, by topic name.
     """
 
     commands: list[CopyTopic | ChangeCopy]
@@ -83,7 +83,7 @@ class Plan(NamedTuple):
 
 
 def matches(name: str, patterns: Iterable[str]) -> bool:
-    """Whether a pattern covers a name; ``*`` stands for any text, and is the only wildcard."""
+    """Whether any pattern matches the name; the only wildcard is ``*``, for any text."""
     return any(_covers(each, name) for each in patterns)
 
 
@@ -102,10 +102,10 @@ def _covers(pattern: str, name: str) -> bool:
 
 
 def check_patterns(*patterns: str) -> None:
-    """Limit the work that a request's patterns cause.
+    """Check the limits on a request's name patterns, which bound the cost of matching.
 
     Raises:
-        RefusedError: They are too many, or too long.
+        RefusedError: The patterns are too numerous or too long.
     """
     text = "".join(patterns)
     if max(len(patterns), text.count("*")) > PATTERNS_MAX or len(text) > PATTERNS_MAX * 250:
@@ -121,7 +121,7 @@ def plan(
     Args:
         state: This cluster's metadata.
         link: The link.
-        listed: The source's topics that match its patterns.
+        listed: The source's topics that match the link's patterns.
         factor: The replication factor of new copies.
         partitions_max: How many partitions this cluster may have.
     """

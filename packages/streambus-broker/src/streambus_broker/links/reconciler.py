@@ -1,15 +1,16 @@
 """The controller's reconciliation of a link. Each round starts with a fresh topic list.
 
-A promotion without loss takes these steps, and any controller can continue with them:
+A promotion makes the copied topics writable. A lossless promotion has these steps, and a new
+controller can resume at any step:
 
-1. Wait until every copy is healthy and nearly complete. Producers are not disturbed before that.
+1. Wait until every copy is healthy and has almost caught up. Producers are unaffected meanwhile.
 2. Close the source's topics to producers.
-3. Wait until each copy has committed all that its closed source has.
-4. Copy the schemas and the groups' offsets once more, and seal the link.
-5. Record where each log ends, and open the topics.
+3. Wait until each copy has committed every record of its source topic.
+4. Copy the schemas and the groups' offsets once more, and seal the link (stop copying).
+5. Record where each log ends, and open the local topics to producers.
 
-A forced promotion (``--now``) runs only the last step. With a checkpoint, each topic first waits
-for its leaders to roll it back, and its groups get the checkpoint's offsets.
+A forced promotion (``--now``) runs only the last step. If the link has a checkpoint, the leaders
+first roll each topic back to the checkpoint, and consumer groups get the offsets stored in it.
 """
 
 from __future__ import annotations
@@ -68,7 +69,7 @@ _OFFSETS_MAX = 1_000
 
 
 def plan_for(node: Node, link: Link, listing: Listing) -> Plan:
-    """Plan with this broker's metadata and limits."""
+    """Plan the changes to a link's topic copies, using this broker's metadata and limits."""
     factor, limit = node.default_replication_factor(), node.config.partitions_max
     return plan(node.state, link, listing.topics.values(), factor, limit)
 
@@ -105,14 +106,17 @@ def _is_filled(source: SourceTopic) -> bool:
 
 
 class Reconciliation:
-    """One reconciliation round. Methods raise one of `FAILURES` if the next round must retry.
+    """One round in which the controller updates a link's topics and groups from the source.
+
+    Methods raise an error from `FAILURES` if the next round must retry.
 
     Args:
         local: This cluster, of which this broker is the controller.
         link: The link.
         schemas: Copies the link's schemas.
         barrier: Holds the offsets of transactional groups between rounds.
-        checkpointer: Advances the checkpoint of an atomic link, which replaces the barrier.
+        checkpointer: Advances the checkpoint of an atomic link. Such a link does not use
+            ``barrier``.
     """
 
     def __init__(
@@ -136,7 +140,7 @@ class Reconciliation:
         """Bring topics and groups in line with the source, and continue with a promotion.
 
         Returns:
-            How many groups the source reported; -1 if it was not asked.
+            How many groups the source reported; -1 if no groups were requested.
         """
         node, link = self._node, self._link
         brokers = tuple(sorted(listing.addresses.values()))
@@ -192,7 +196,7 @@ class Reconciliation:
         await self._node.propose(SetLink(self._link.name, record.revision, record))
 
     async def _end_rewinding(self) -> None:
-        """Rewind the groups of fully truncated topics, and then resume following the source."""
+        """Rewind group offsets for topics that a reversal has truncated, then resume copying."""
         done = [
             topic
             for topic, copy in self._link.copies(self._node.state)

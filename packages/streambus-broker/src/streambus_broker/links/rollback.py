@@ -1,9 +1,10 @@
 """Rolls a partition back to its link's checkpoint during a forced promotion.
 
 The leader drops the batches of transactions that were open at the checkpoint, and all records from
-the first transactional batch after it. It saves them to a file, and proposes their ranges. Each
-replica deletes them when it applies that command (`ReplicaLog.erase`). If the leader fails earlier,
-its successor starts over.
+the first transactional batch after it. The leader saves the dropped records to a file, and proposes
+a metadata command with their offset ranges. Each replica deletes the records when it applies that
+command (`ReplicaLog.erase`). If the leader fails before the command is committed, its successor
+starts over.
 
 Dropped records leave gaps. No offset is reused, so the positions of consumers stay valid.
 """
@@ -71,7 +72,7 @@ async def roll_back(node: Node, link: Link, copy: LedCopy, checkpoint: TopicChec
 async def _select(
     stored: ReplicaLog, checkpoint: TopicCheckpoint
 ) -> tuple[tuple[OffsetRange, ...], int]:
-    """Return the ranges to drop, and the end of the last retained record among them."""
+    """Return the offset ranges to drop, and the end offset of the last scanned batch to keep."""
     log, dropped = stored.log, Ranges()
     end, undecided = checkpoint.of(log.partition)
     marks = {each.offset for each in log.compaction.marks}

@@ -34,8 +34,8 @@ def next_own_id(schemas: Schemas, source_ids: Collection[int], *, is_greater: bo
     Args:
         schemas: This cluster's registry.
         source_ids: The ids that the source is known to use.
-        is_greater: Whether this cluster's id sorts after the source's; two clusters that copy
-            each other then differ, as one takes odd ranges and the other even ones.
+        is_greater: Whether this cluster's id sorts after the source's. This selects odd or even id
+            ranges, so two clusters that copy each other never choose the same range.
     """
     next_id = schemas.next_id
     new = [each for each in source_ids if each not in schemas.records]
@@ -48,9 +48,9 @@ def next_own_id(schemas: Schemas, source_ids: Collection[int], *, is_greater: bo
 
 
 def to_copy(versions: Versions, topics: Sequence[str]) -> list[tuple[str, int]]:
-    """Choose the versions to copy, each after those that it refers to.
+    """Choose the schema versions to copy; referenced versions precede those that use them.
 
-    These are the subjects of the link's topics, and all that are not named after a topic.
+    A subject is copied if it belongs to one of the link's topics, or is not named after any topic.
     """
     waiting = [
         (key, False)

@@ -34,7 +34,7 @@ PROBLEM = "schemas: "
 _PAGE = 250
 _PAUSE_S_MIN, _PAUSE_S_MAX = 1.0, 60.0
 _BYTES_PER_S = 256 * 1024
-"""A large registry is listed less often, so that its listing takes about this bandwidth."""
+"""The approximate bandwidth limit for polling the registry; larger ones are polled less often."""
 _OK, _NOT_FOUND = 200, 404
 
 
@@ -94,10 +94,11 @@ class SchemaCopier:
     async def _add(
         self, client: AsyncLinkClient, subject: str, sent: Sent, versions: Versions
     ) -> None:
-        """Add a version unless it exists.
+        """Add a source schema version to the local registry, unless it already exists.
 
         Raises:
-            SchemaError: Its id stands for another schema here, or the registry refuses it.
+            SchemaError: A different local schema has the same id, or the registry rejects the
+                version.
         """
         while True:
             schemas = self._registry.schemas

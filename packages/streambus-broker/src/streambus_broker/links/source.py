@@ -1,7 +1,8 @@
 """How a broker reaches the source of a link.
 
-A link stores only the name of a profile. Each broker reads the profile's files from its own disk,
-whenever it opens a client. So no secret enters the metadata, a backup or a response.
+A link stores only the name of a client profile (a folder of credentials). Each broker reads the
+profile's files from its own disk, whenever it opens a client. So no secret enters the metadata, a
+backup or a response.
 """
 
 from __future__ import annotations
@@ -68,9 +69,10 @@ class Listing:
     """The source's response to LINK_TOPICS, arranged for look-ups.
 
     Attributes:
-        topics: By name.
+        topics: The source's topics, by name.
         addresses: The addresses of the source's brokers, by id.
-        coordinators: The leader of each partition of its coordination log.
+        coordinators: The leader of each partition of the source's coordination log, which stores
+            group offsets.
     """
 
     def __init__(self, response: LinkTopicsResponse) -> None:
@@ -93,7 +95,7 @@ class Listing:
     async def ends(
         self, client: AsyncLinkClient, partitions: Iterable[tuple[SourceTopic, int]]
     ) -> dict[tuple[str, int], LinkData]:
-        """Ask the source's leaders where partitions begin and end now.
+        """Fetch the partitions' current start and end offsets from the source's leaders.
 
         Raises:
             ClientError, RefusedError: A leader is unreachable, or returns an error.
@@ -102,7 +104,10 @@ class Listing:
         return await self._probe(client, positions)
 
     async def has_lost(self, client: AsyncLinkClient, positions: Iterable[LinkPosition]) -> bool:
-        """Whether the source has lost records before one of these positions; raises as `ends`."""
+        """Whether the source has lost records that were copied before one of these positions.
+
+        Raises the same errors as `ends`.
+        """
         found = await self._probe(client, positions, ErrorCode.IMPORT_CONFLICT)
         return any(each.error for each in found.values())
 

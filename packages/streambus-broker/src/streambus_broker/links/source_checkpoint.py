@@ -1,14 +1,15 @@
 """Takes a checkpoint in the source cluster: a state in which no transaction is partly committed.
 
-The broker that receives LINK_CHECKPOINT takes all leaders through four steps, so the pause includes
-no round trip between the clusters:
+Transaction commits are paused meanwhile. To keep round trips between the clusters out of that
+pause, the source broker that receives LINK_CHECKPOINT runs these four steps on all leaders:
 
 1. ``prepare``: check that every leader is ready, so that a failed broker delays no commit.
-2. ``pause``: defer new commits, and deliver the markers of earlier ones.
+2. ``pause``: defer new commits, and write the transaction markers of earlier commits.
 3. ``read``: report end offsets, open transactions and the offsets of transactional groups.
 4. ``resume``: end the pause, then locate the batches of the open transactions.
 
-The checkpoint is valid if no pause has expired and no leader has changed. It relies on no clock.
+The checkpoint is valid if no pause has expired and no leader has changed. Clocks need not be
+synchronized.
 """
 
 from __future__ import annotations
@@ -48,7 +49,10 @@ _EMPTY = LinkCheckpointResponse((), ())
 
 
 class SourceCheckpoints:
-    """Coordinates checkpoints, and takes part in those that other brokers coordinate.
+    """Takes transaction-consistent checkpoints of this cluster's offsets for atomic links.
+
+    The broker coordinates the checkpoints requested from it, and takes part in those that other
+    brokers coordinate.
 
     Args:
         local: This cluster.
@@ -64,7 +68,8 @@ class SourceCheckpoints:
         """Take a checkpoint of the topics that ``is_linked`` accepts.
 
         Raises:
-            RefusedError: The cluster's level is too low, or a leader is unavailable or has changed.
+            RefusedError: The cluster's feature level is too low, or a leader is unavailable or has
+                changed.
         """
         await self._local.catch_up()
         node = self._node
@@ -122,10 +127,10 @@ class SourceCheckpoints:
     # --- on each leader ------------------------------------------------------------------------
 
     async def step(self, request: LinkPauseRequest) -> LinkCheckpointResponse:
-        """Handle LINK_PAUSE.
+        """Handle LINK_PAUSE: run one step of a checkpoint on this broker.
 
         Raises:
-            RefusedError: The step has failed, and the checkpoint with it.
+            RefusedError: The step failed, which invalidates the checkpoint.
         """
         commits = self._coordinators.commits
         match request.step:
@@ -188,7 +193,10 @@ class SourceCheckpoints:
         return offsets
 
     async def _locate_undecided(self, partition: CheckpointPartition) -> CheckpointPartition:
-        """Find the batches of the open transactions; a copy does not keep their producer ids."""
+        """Find the offset ranges of the batches that belong to open transactions.
+
+        The target cluster cannot find them itself, because copied batches have no producer ids.
+        """
         starts, end = dict(partition.open_transactions), partition.end.offset
         if not starts:
             return partition

@@ -247,7 +247,7 @@ class SourceHandlers:
     async def _sync(self, request: LinkFetchRequest) -> dict[LinkPosition, str | None]:
         """Wait until the readable records are synced; return any error for each partition.
 
-        A partition with one replica shows records before they are synced.
+        In a partition with one replica, records become readable before they are synced to disk.
         """
         unsynced = {}
         for requested in dict.fromkeys(request.partitions):
@@ -322,8 +322,9 @@ def _diverges(stored: ReplicaLog, copy: LogEnd) -> bool:
 def _replaced(stored: ReplicaLog, copy: LogEnd, fork: LogEnd) -> bool:
     """Whether a promoted log has lost copied records that its former source still has.
 
-    A former source knows no epoch of this log until it has copied a batch. But each batch before
-    the fork was imported, so one without a source epoch has taken the place of a lost batch.
+    Leader epochs cannot be compared until the former source has copied a batch from this log.
+    However, every batch before ``fork`` (the log end at the promotion) was copied, and so has a
+    source epoch. A batch in that range without a source epoch must have replaced a lost batch.
     """
     log = stored.log
     is_before_fork = copy.source_epoch < 0 and log.log_start_offset < copy.offset <= fork.offset

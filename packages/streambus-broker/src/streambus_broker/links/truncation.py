@@ -1,13 +1,13 @@
 """Truncation for a link reversal: find the last common record, save the tail, and truncate.
 
-The leader only proposes the truncation. Every replica truncates its own log when it applies that
-command
-(`ReplicaLog.rewind`), so no election brings the tail back. A leader that dies before then leaves a
-spare file, and its successor begins again.
+The leader proposes the truncation as a metadata command. Every replica truncates its own log when
+it applies the command (`ReplicaLog.rewind`), so a leader election cannot restore the tail. If the
+leader fails before the command is committed, its saved file remains, and the next leader starts
+over.
 
 If copying could not resume at the last common record, the log is truncated further back. The link
-then copies those common records again. They are saved, too, in case the new source is lost before
-that.
+then copies those common records again. They are also saved to the file, in case the new source is
+lost before they have been copied.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Delivers TLS alerts, so that clients learn why the broker rejected their certificate.
 
-OpenSSL writes an alert when a handshake fails. uvloop drops it, and closes the connection. To the
-client an expired certificate then looks like a broker at a limit.
+OpenSSL writes an alert when a handshake fails. uvloop drops it, and closes the connection. The
+client then cannot distinguish an expired certificate from a broker that has reached its connection
+limit.
 """
 
 from __future__ import annotations

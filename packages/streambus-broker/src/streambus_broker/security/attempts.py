@@ -3,8 +3,8 @@
 Rules:
 
 - The response to a failed login is delayed, longer with each failure from the same address.
-- During the delay the login holds one of a few slots, even if the client disconnects. While all
-  slots are held, no login from that address is checked.
+- During the delay the failed login occupies one of its address's few login slots, even if the
+  client disconnects. While all slots are held, no login from that address is checked.
 - A successful login is not delayed. So a client with an old password does not slow others at its
   address, and an attacker cannot lock a user out.
 """

@@ -4,11 +4,12 @@ Rules:
 
 - A change is logged before it is made, and its outcome afterwards. If the log is not writable,
   changes are rejected; producing and consuming continue.
-- Deleting a topic frees space on a full disk. So some space is reserved for its entries.
+- Deleting a topic frees space on a full disk. Disk space is therefore reserved for the audit
+  entries of topic deletions.
 - Logins and refusals that repeat are counted (`streambus_broker.security.tally`). Events that could
   not be written are counted, too, and the next entry says how many there were.
-- Callers choose names, so an entry holds only the beginning of a long one. Otherwise a few requests
-  could push all earlier entries out of the log.
+- Long names supplied by clients are truncated. Otherwise a few requests could push all earlier
+  entries out of the log.
 - Each file begins with a whole entry. The oldest files are deleted when the total size exceeds the
   limit; the deletion is logged first.
 
@@ -55,13 +56,13 @@ class AuditLog:
         node_id: This broker.
         clock_ms: The wall clock, milliseconds since 1970.
         bytes_max: The total size limit of the files.
-        logger: Logs when the log cannot be written, and when it can again.
+        logger: Reports when the audit log becomes unwritable, and when it recovers.
 
     Attributes:
         number: The number of the newest entry; 0 while there is none.
         seal: The newest entry's hash.
         synced: The number and hash of the newest durable entry.
-        lost: Events that could not be written since the newest entry.
+        lost: The number of events that could not be written since the newest entry.
         problem: Why the log is not writable; empty if it is writable.
     """
 
@@ -161,7 +162,7 @@ class AuditLog:
             is_new_directory: Whether the broker began with an empty data directory.
 
         Raises:
-            RefusedError: The finding cannot be logged; retry.
+            RefusedError: The result of the check cannot be logged; retry.
             OSError: A file cannot be read.
         """
         if not self._was_compared and number >= min(self._numbers(), default=0):
@@ -216,7 +217,7 @@ class AuditLog:
     # --- reading -------------------------------------------------------------------------------
 
     async def read(self, start: int, bytes_max: int) -> tuple[bytes, int]:
-        """Read whole lines.
+        """Read audit entries, each as a complete line.
 
         Args:
             start: The first entry's number; negative values count from the end.

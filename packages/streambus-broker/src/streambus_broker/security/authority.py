@@ -62,8 +62,9 @@ class Pair(NamedTuple):
 class Authority:
     """Signs the certificates of one cluster.
 
-    A new CA has the name of the old one and another key. The old CA cross-signs it, which creates
-    the *bridge*: a peer that knows only the old CA still trusts certificates from the new CA.
+    After a rotation, the new CA has the old CA's name but a different key. The old CA cross-signs
+    the new CA's certificate, which creates the *bridge*: a peer that knows only the old CA still
+    trusts certificates from the new CA.
 
     Args:
         certificate: The CA's own certificate.
@@ -73,7 +74,7 @@ class Authority:
         clock: Returns the issue time of certificates.
 
     Attributes:
-        domain: Its name, which every certificate carries.
+        domain: The CA's name, which every certificate carries.
     """
 
     def __init__(
@@ -104,7 +105,7 @@ class Authority:
 
         Raises:
             AuthorityError: The folder has no valid CA.
-            OSError: That write cannot be finished.
+            OSError: The interrupted write cannot be finished.
         """
         finish_writing(folder)
         bridge = folder / BRIDGE_FILE
@@ -186,7 +187,8 @@ class Authority:
             hosts: Names and addresses under which clients reach a broker.
 
         Raises:
-            AuthorityError: The request is malformed, or not signed by its own key. Or as `issue`.
+            AuthorityError: The request is malformed, or not signed by its own key, or the CA's
+                certificate has expired.
         """
         try:
             requested = x509.load_pem_x509_csr(request)
@@ -226,7 +228,7 @@ def read_authority(certificate: Path, key: Path, bridge: bytes = b"") -> Authori
     Args:
         certificate: The certificate file: this CA's first, then former ones that are still trusted.
         key: The key file, without a password.
-        bridge: See `Authority`.
+        bridge: This CA's certificate as cross-signed by the previous CA; see `Authority`.
 
     Raises:
         AuthorityError: The files are not a CA's, or do not belong together.
@@ -255,8 +257,8 @@ def make_request() -> Pair:
 def write_files(folder: Path, files: dict[str, bytes]) -> None:
     """Write a set of files atomically; `_inherit_access` sets their permissions.
 
-    Each file is synced as ``NAME.new``. A list of the names then commits them: after a crash,
-    `finish_writing` renames the rest.
+    Each file is synced as ``NAME.new``. Writing a list of the file names then commits the change,
+    and the files are renamed. After a crash, `finish_writing` completes the remaining renames.
     """
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     finish_writing(folder)
@@ -277,8 +279,9 @@ def write_files(folder: Path, files: dict[str, bytes]) -> None:
 def _inherit_access(descriptor: int, replaced: Path) -> None:
     """Give a newly written file the owner and mode of the file that it replaces.
 
-    This lets the broker's account read files written by root. A new file gets only the owner of the
-    folder's ``ca.crt``. A key stays private if everybody could read the old one.
+    This lets the broker's account read files written by root. A file that replaces nothing gets the
+    owner, but not the mode, of the folder's ``ca.crt``. A private key never inherits a
+    world-readable mode.
     """
     is_replacing = replaced.exists()
     with suppress(OSError):  # the folder is new, or this user may not give the file away

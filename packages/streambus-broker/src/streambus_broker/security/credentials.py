@@ -79,7 +79,8 @@ class Credentials:
 
     Attributes:
         optional: Whether clients and brokers without certificates are served as well.
-        revoked: Owner → second since 1970; the owner's certificates up to then are refused.
+        revoked: Each owner's revocation time, in Unix seconds. The owner's certificates issued up
+            to that time are refused.
         when_reloaded: Called after new files were loaded.
         folder: Where the files are.
         own: The certificate's owner.
@@ -178,7 +179,7 @@ class Credentials:
         """The owner of a verified certificate; None if it has none or was revoked.
 
         Args:
-            certificate: As ``ssl.SSLSocket.getpeercert`` gives it.
+            certificate: The certificate, as returned by ``ssl.SSLSocket.getpeercert``.
         """
         owner = principal_of(certificate)
         if owner is None or certificate is None:

@@ -1,4 +1,4 @@
-"""The text of a token with which a broker joins. Pure."""
+"""Formats and parses the token that authorizes a new broker to join a cluster. Pure."""
 
 from __future__ import annotations
 

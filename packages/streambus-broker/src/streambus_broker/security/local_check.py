@@ -66,7 +66,8 @@ def check_data(data_dir: Path) -> Iterator[Checked]:
 def check_backup(folder: Path) -> Iterator[Checked]:
     """Check that a backup's folder, if this machine has it, is closed to other users.
 
-    Its group may read it: the brokers that share it may run as different users.
+    Group read permission is allowed, because the brokers that share the folder may run as different
+    users.
     """
     if os.path.isdir(folder):
         problem = f"others on this machine may read it; chmod o= {folder}"
@@ -99,7 +100,7 @@ def _expiry_problem(certificate: x509.Certificate, path: Path, now: dt.datetime)
 
 
 def _key_problem(certificate: x509.Certificate, path: Path) -> str:
-    """Check the key beside a certificate; a CA's key may be elsewhere."""
+    """Check the private key file next to a certificate; a CA's key file may be absent."""
     key_path = path.with_suffix(".key")
     try:
         if stat.S_IMODE(key_path.stat().st_mode) & 0o077:

@@ -48,8 +48,8 @@ class Passed(NamedTuple):
     """A successful authentication.
 
     Attributes:
-        user: The name.
-        reply: The last message of the mechanism.
+        user: The authenticated user's name.
+        reply: The server's final SASL message.
         ends_ms: When the credential expires, in Unix milliseconds; None for never.
     """
 

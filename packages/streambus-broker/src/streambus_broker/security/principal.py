@@ -63,7 +63,7 @@ def principal_of(certificate: Mapping[str, Any] | None) -> Principal | None:
     """The principal in a verified certificate; None if it has no principal or several.
 
     Args:
-        certificate: As ``ssl.SSLSocket.getpeercert`` gives it.
+        certificate: The certificate, as returned by ``ssl.SSLSocket.getpeercert``.
     """
     names = (certificate or {}).get("subjectAltName", ())
     uris = [value for kind, value in names if kind == "URI"]

@@ -1,6 +1,6 @@
 """Renews certificates on a machine that has the CA private key.
 
-Needs neither a broker nor a quorum, so that it helps when all certificates have expired.
+Needs neither a broker nor a quorum, so it works even when all certificates have expired.
 """
 
 from __future__ import annotations

@@ -3,7 +3,8 @@
 Rules:
 
 - Issuer, audience, expiry and user name are required.
-- The key decides the algorithm, never the token. Symmetric keys are not accepted.
+- The signature algorithm is determined by the issuer's key, never by the token's header. Symmetric
+  keys are not accepted.
 - Keys come only from the configured location. If a refresh fails, the old keys stay valid.
 - A token never identifies the administrator, because its issuer controls the names.
 

@@ -83,7 +83,10 @@ class _AclRequest(GroupRequest):
             return self.with_error(KafkaErrorCode.REQUEST_TIMED_OUT, str(error))
 
     def refused(self, code: ErrorCode, detail: str) -> Any:
-        """Refuse the whole request. In Kafka, ACL requests need a cluster permission."""
+        """Build a response that rejects the whole request.
+
+        As in Kafka, an authorization failure is reported as a missing cluster permission.
+        """
         found = kafka_code(code)
         if code == ErrorCode.NOT_ALLOWED:
             found = KafkaErrorCode.CLUSTER_AUTHORIZATION_FAILED
@@ -153,7 +156,7 @@ class CreateAcls(_AclRequest):
         return self.with_error(KafkaErrorCode.NONE, None)
 
     def with_error(self, code: KafkaErrorCode, detail: str | None) -> Any:
-        """Give every ACL the same result."""
+        """Build a response with the same error code and message for every ACL."""
         result = create_acls.AclCreationResult(code, detail)
         return create_acls.CreateAclsResponse(results=(result,) * len(self.request.creations))
 
@@ -162,7 +165,7 @@ class DeleteAcls(_AclRequest):
     """Deletes the ACLs that match the filters."""
 
     async def serve(self, call: Any) -> Any:
-        """Delete the matches of all filters, or none."""
+        """Atomically delete all ACLs that match the request's filters."""
         filters = [_filter(each) for each in self.request.filters]
         return await self.change(
             call,
@@ -212,7 +215,7 @@ class DeleteAcls(_AclRequest):
             await self.node.propose(AlterGrants(holder, (), tuple(tuple(g) for _, g in pairs)))
 
     def with_error(self, code: KafkaErrorCode, detail: str | None) -> Any:
-        """Give every filter the same result."""
+        """Build a response with the same error code and message for every filter."""
         result = delete_acls.DeleteAclsFilterResult(code, detail)
         return delete_acls.DeleteAclsResponse(filter_results=(result,) * len(self.request.filters))
 

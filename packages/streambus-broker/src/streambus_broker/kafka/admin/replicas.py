@@ -1,7 +1,7 @@
 """Moves replicas and leaders: the APIs for reassignments and elections.
 
-An item that names a partition that does not exist, or is otherwise invalid, is refused by itself.
-The rest of a request is applied atomically.
+An item that names a partition that does not exist, or is otherwise invalid, gets its own error. The
+rest of a request is applied atomically.
 """
 
 from __future__ import annotations

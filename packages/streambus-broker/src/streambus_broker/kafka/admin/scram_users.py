@@ -94,7 +94,7 @@ class AlterScramUsers(GroupRequest):
             self.native = AlterUserRequest("password", self._names[0], ())
 
     async def serve(self, call: Any) -> Any:
-        """Change one user after the other; each has a result of its own."""
+        """Change each user's credentials in turn, and report a separate result for each user."""
         results, turn = [], Turn(self.node.server, self.node.steady_s)
         for name in self._names:
             await turn.wait_if_over()  # a refused change would never yield otherwise

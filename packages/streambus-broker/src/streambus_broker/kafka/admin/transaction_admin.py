@@ -1,7 +1,7 @@
 """ListTransactions, DescribeTransactions and DescribeProducers: find a transaction that hangs.
 
-The first two cover producers with a ``transactional.id``. Transactions of StreamBus's own clients
-have no name: `streambus transaction list` shows them.
+ListTransactions and DescribeTransactions cover producers with a ``transactional.id``. Transactions
+of StreamBus's own clients have no such id; `streambus transaction list` shows them.
 
 Source: KIP-664 (tools for hanging transactions).
 """

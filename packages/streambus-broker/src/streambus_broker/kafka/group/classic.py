@@ -7,8 +7,8 @@ So any protocol type works, including those of Connect and schema registries. Th
 
 Everything here is pure: the caller passes the time, and responses are delivered through callbacks.
 Each completed generation is stored in the coordination log (`last_generation`). So members of a
-stable group notice nothing when their coordinator changes: their heartbeats continue at the next
-one.
+stable group notice nothing when their coordinator changes: their heartbeats continue at the new
+coordinator.
 
 Source: KIP-62 (session and rebalance timeouts), KIP-345 (static members), KIP-394 (member ids).
 """
@@ -74,7 +74,7 @@ class Joining(NamedTuple):
     """The fields of a member's request to join.
 
     Attributes:
-        member_id: empty the first time.
+        member_id: the member's id; empty on its first join.
         name: a static member's ``group.instance.id``, or None.
         client_id: the name that the client reports.
         host: the client's address.
@@ -111,7 +111,8 @@ class Joining(NamedTuple):
     def wants_the_same(self, other: Joining) -> bool:
         """Whether a restarted member can keep its predecessor's assignment.
 
-        A consumer's metadata also names the partitions that it owns, which a restart forgets.
+        A consumer's metadata cannot be compared byte for byte, because it includes the owned
+        partitions, which the consumer forgets on restart.
         """
         topics = self.topics()
         if topics is None:

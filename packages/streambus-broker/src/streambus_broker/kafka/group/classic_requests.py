@@ -39,8 +39,8 @@ class GroupRequest(Translation):
     """A request that the Kafka listener serves itself, without a native handler.
 
     Attributes:
-        groups: The groups of this broker; set before it is served.
-        pipeline: Authorises and audits its changes; set before it is served.
+        groups: The Kafka groups that this broker coordinates; set before `serve` is called.
+        pipeline: Authorises and audits the request's changes; set before `serve` is called.
     """
 
     api = ApiKey.COMMIT_OFFSETS
@@ -76,7 +76,7 @@ class GroupRequest(Translation):
         raise NotImplementedError
 
     async def described(self, names: Iterable[str], one: Callable[[str], Any]) -> tuple[Any, ...]:
-        """Describe each group with ``one``, yielding to other requests in between."""
+        """Call ``one`` to describe each group, yielding to the event loop between groups."""
         requested = self.request.include_authorized_operations
         groups, turn = [], Turn(self.node.server, self.node.steady_s)
         for name in names:

@@ -2,9 +2,10 @@
 
 Pure.
 
-KIP-848 messages refer to partitions, while native groups refer to claims: each ownership has its
-own epoch. The broker keeps a member's claims for it, so that both kinds of client are members of
-the same groups. A new coordinator restores the claims from its log.
+KIP-848 messages refer to partitions, while native groups refer to claims. A claim is a member's
+ownership of one partition, and has its own epoch. The broker tracks the claims on behalf of a
+KIP-848 member, so that Kafka and native clients can share a group. A new coordinator restores the
+claims from its log.
 """
 
 from __future__ import annotations
@@ -59,7 +60,7 @@ class MemberAssignment:
     def inherit(self, claims: Mapping[int, Partition]) -> None:
         """Restore the partition ownerships that a previous coordinator gave this member.
 
-        The member may already have received them.
+        The member may already have received that assignment.
         """
         self._claims, self._may_read = dict(claims), set(claims.values())
         self.is_partial = True
@@ -92,7 +93,7 @@ class MemberAssignment:
     ) -> frozenset[Partition] | None:
         """Apply the coordinator's response; return the partitions that the member may now read.
 
-        Returns None if the assignment is unchanged, unless the member ``wants_all``.
+        Returns None if the assignment is unchanged, unless ``wants_all`` is set.
         """
         for claim in response.gained:
             self._claims[claim.epoch] = (claim.topic, claim.partition)

@@ -119,7 +119,10 @@ class OffsetCommit(GroupRequest):
         return None
 
     async def _serve_large(self, call: Any, coordinator: Coordinator) -> Any:
-        """Commit in time slices; the connection's later requests wait until the write."""
+        """Commit many offsets, yielding to the event loop periodically.
+
+        The connection's later requests wait until the offsets are written.
+        """
         turn = Turn(self.node.server, self.node.steady_s)
         try:
             await turn.wait()  # decoding has used up the first time slice
@@ -247,8 +250,9 @@ class OffsetCommit(GroupRequest):
 def _kept_epoch(offset: int, leader_epoch: int) -> int:
     """The leader epoch to store with a committed offset.
 
-    No partition has the epoch 0: Sarama and kafka-go send it if they know no epoch. A consumer that
-    validated its position with it (KIP-320) would return to the start of the log.
+    Epoch 0 is treated as unknown: no partition has that epoch, and Sarama and kafka-go send it when
+    they know none. A consumer that validated its position against epoch 0 (KIP-320) would return to
+    the start of the log.
     """
     if offset == _EARLIEST:
         return _EARLIEST

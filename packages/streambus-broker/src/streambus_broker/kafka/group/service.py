@@ -139,7 +139,7 @@ class KafkaGroups:
     def respond_later(self, response: Callable[[str | None], None]) -> None:
         """Call ``response`` once the next group change is stored.
 
-        Its argument is None on success, or an error message.
+        The callback's argument is None on success, or an error message.
         """
         self._responses.append(response)
 
@@ -191,7 +191,10 @@ class KafkaGroups:
         return assignment
 
     def _drop_departed(self, coordinator: Coordinator) -> None:
-        """Prune expired and refused members whenever the number of assignments has doubled."""
+        """Drop the cached assignments of members that have expired or were refused.
+
+        This runs only when the number of cached assignments has doubled.
+        """
         known, groups = self._assignments[coordinator], coordinator.shard.groups
         if len(known) > 2 * self._kept.get(coordinator, 0):
             for name, member_id in list(known):
