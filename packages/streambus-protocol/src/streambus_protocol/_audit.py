@@ -1,11 +1,11 @@
 """The audit log: JSON lines, each sealed with a hash of the line and the previous hash.
 
-A line ends with ``,"hash":"H"}``. H is the SHA-256, in hex, of the hash before it followed by the
-line up to that comma. The first line of each file also has ``"follows"``, the hash before it, so
-that a file can be checked alone. docs/formats/audit.md has an example.
+A line ends with ``,"hash":"H"}``. H is the SHA-256, in hex, of the previous line's hash
+concatenated with this line up to that comma. The first line of each file also has ``"follows"``,
+the previous line's hash, so that a file can be checked alone. docs/formats/audit.md has an example.
 
-An attacker who can write all lines can reseal them. So the cluster remembers the newest hash of
-each broker, and `AuditReader` verifies that the chain reaches that hash.
+An attacker who can write all lines can recompute every hash. So the cluster records the newest hash
+of each broker, and `AuditReader` verifies that the chain reaches that hash.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ def seal_entry(entry: Mapping[str, Any], before: str) -> tuple[bytes, str]:
 
     Args:
         entry: Names and JSON values. Control characters are escaped.
-        before: The hash of the entry before it.
+        before: The hash of the previous entry.
     """
     body = json.dumps(entry, separators=(",", ":"), default=repr).encode()[:-1]
     seal = sha256(before.encode() + body).hexdigest()

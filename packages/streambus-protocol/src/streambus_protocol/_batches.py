@@ -65,8 +65,8 @@ def thin_batch(columns: Columns, kept: Sequence[bool]) -> bytes:
     """Re-encode a decoded batch without some of its records.
 
     The result covers the offsets and sequence numbers of the removed records, and keeps its codec,
-    even if that makes it larger. Kafka's records become columns, unless they exceed the limits of
-    columns: then they stay in Kafka's format.
+    even if compression enlarges the batch. Records in Kafka's format are converted to the native
+    columnar format, unless they exceed its limits.
 
     The result depends only on the original batch and the remaining records, not on the number of
     compaction passes, so replicas that compacted at different times are identical.
@@ -151,9 +151,9 @@ def set_producer(data: bytes, producer_id: int, producer_epoch: int, base_sequen
 def detach_batch(data: bytes | memoryview, *, was_transactional: bool = False) -> bytes:
     """Convert a batch for import into another cluster, with a new checksum.
 
-    Offsets, timestamps and records stay. The producer id is removed, because it names another
-    producer in the other cluster. So is the flag *transactional*: only committed records are
-    imported. The leader epoch is kept as ``BatchHeader.source_epoch``.
+    Offsets, timestamps and records stay. The producer id is removed, because the same id identifies
+    a different producer in the other cluster. The transactional flag is cleared, because only
+    committed records are imported. The leader epoch is kept as ``BatchHeader.source_epoch``.
     ``was_transactional`` sets the header property of that name.
 
     Cost: a copy of the batch and its checksum; the columns are not decoded.

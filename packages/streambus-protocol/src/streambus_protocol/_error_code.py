@@ -1,8 +1,8 @@
 """The protocol's error codes, and which of them are retriable.
 
 A code never changes its meaning and is never reused. ``retriable`` says that the same request may
-succeed later or at another broker without intervention. Whether it is safe to send it again is the
-sender's decision (see the idempotent producer).
+succeed later or at another broker without intervention. The sender must decide whether resending
+the request is safe (see the idempotent producer).
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """A replacement for `typing.NamedTuple` whose subclasses are faster to define at import time.
 
-The standard class compiles a constructor for each class, and the annotation of each field. For
-the messages and records of a broker that took a fifth of the start-up time. This one compiles one
-constructor for each number of fields, and renames its parameters. Type checkers see the standard
-class, and a test checks that both behave alike.
+The standard class compiles each subclass's constructor and field annotations, which took a fifth of
+a broker's start-up time. This replacement compiles one constructor for each number of fields, and
+renames its parameters. Type checkers see the standard class, and a test checks that both behave
+alike.
 """
 
 from __future__ import annotations

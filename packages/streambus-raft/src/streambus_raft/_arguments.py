@@ -98,7 +98,7 @@ def take_address(value: object) -> tuple[str, int]:
 def check_part(name: str, part: object, protocol: type) -> None:
     """Check that an application object implements every method of its protocol.
 
-    Otherwise the first command would fail, on all nodes at once.
+    Without this check, a missing method would make the first command fail on all nodes at once.
 
     Raises:
         ConfigError: the object is a class, lacks a method, or a method is a coroutine or a

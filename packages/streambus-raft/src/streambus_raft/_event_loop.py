@@ -1,9 +1,9 @@
 """Adapters for each event loop: waiters, timers, background tasks, wake-ups from threads.
 
-An anyio event is too slow for each proposal: it takes two objects and three checkpoints. asyncio
-has futures, and this module gives trio an equivalent. A node on asyncio also avoids importing
-anyio, which would take a third of a broker's start-up time. Other modules use anyio only on rare
-paths.
+Creating an anyio event per proposal is too slow: each costs two objects and three checkpoints.
+asyncio has futures, and this module gives trio an equivalent. A node on asyncio also avoids
+importing anyio, which would take a third of a broker's start-up time. Other modules use anyio only
+on rare paths.
 """
 
 from __future__ import annotations

@@ -15,7 +15,7 @@ Index: TypeAlias = int
 """A position in the log, from 1; 0 stands before the first entry.
 
 An alias and not a ``NewType``, because every function of the core does arithmetic with indexes.
-Casts would hide it and catch no mistake.
+The required casts would obscure that arithmetic without catching any mistakes.
 """
 
 NUMBER_MAX = 2**63 - 1

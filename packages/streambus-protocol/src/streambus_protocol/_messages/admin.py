@@ -185,7 +185,7 @@ class AlterGrantsRequest(NamedTuple):
     """Change a user's grants atomically. If both lists are empty, only read the grants.
 
     A grant is ``RIGHT`` or ``RIGHT [KIND:]PATTERN``, as in ``write orders.*``, or ``role:NAME``.
-    The grants of a role are those of the user ``role:NAME``.
+    A role's own grants are stored under the user name ``role:NAME``.
     """
 
     user: str
@@ -226,7 +226,7 @@ class AlterQuotaResponse(NamedTuple):
 
 
 class RenewCertificateRequest(NamedTuple):
-    """Certify a new key for the owner of the caller's certificate.
+    """Request a certificate for a new key, with the identity of the caller's certificate.
 
     ``request``: a PKCS #10 signing request as PEM; empty to request only the CA certificates.
     """
@@ -321,9 +321,10 @@ class ImportRequest(NamedTuple):
     ``topic_id``: the topic's id; empty to match by name only. ``start_offset``: the expected log
     end offset; -1 only queries the progress. ``end_offset``: the new log end offset, at or after
     the end of the last batch. ``log_start_offset``: drop the records before it; -1 drops nothing.
-    ``source_epoch``: the leader epoch in the source before ``end_offset``; -1 for none.
-    ``batches``: concatenated, each with its own ``base_offset`` and without a producer.
-    ``verbatim``: the batches are those of a backup, and keep producer, transaction and epoch.
+    ``source_epoch``: the source cluster's leader epoch at the offset before ``end_offset``; -1 for
+    none. ``batches``: concatenated, each with its own ``base_offset`` and without a producer.
+    ``verbatim``: the batches come from a backup, and keep their producer id, transactional flag and
+    leader epoch.
 
     Without ``sync``, a partition with one replica responds before it has synced, and drops no
     records. A later request with ``sync`` syncs the log and drops the records.
@@ -345,7 +346,8 @@ class ImportRequest(NamedTuple):
 class ImportResponse(NamedTuple):
     """The log's start and end offsets, also returned with most errors; -1 if unknown.
 
-    ``source_epoch``: the leader epoch that its last record had in the source; -1 for none.
+    ``source_epoch``: the leader epoch that the log's last record had in the source cluster; -1 for
+    none.
     """
 
     error: UInt16

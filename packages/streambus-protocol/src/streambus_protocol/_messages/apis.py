@@ -1,7 +1,7 @@
 """The table of APIs and their versions, and version negotiation.
 
-A change to a message that old receivers cannot read gets a new version. The ranges of both sides
-overlap for as long as a rolling upgrade needs.
+A change to a message that old receivers cannot read gets a new version. Old versions stay supported
+for as long as rolling upgrades need them.
 """
 
 from __future__ import annotations
@@ -102,7 +102,7 @@ class Api(NamedTuple):
     Attributes:
         key: its number.
         version_min: the oldest version that is still read and written.
-        version_max: the newest one.
+        version_max: the newest supported version.
         request: the type of the request's body.
         response: the type of the response's body.
     """

@@ -53,8 +53,8 @@ class PasswordKeys(NamedTuple):
 class AlterUserRequest(NamedTuple):
     """Manage users who authenticate with a password.
 
-    ``action``: ``add`` (a new user), ``password`` (another password), ``remove`` (the user, the
-    grants and all sessions), or ``list`` (no change).
+    ``action``: ``add`` (create a user), ``password`` (change the password), ``remove`` (delete the
+    user with its grants and sessions), or ``list`` (only list the users).
     """
 
     action: str

@@ -1,7 +1,7 @@
 """The messages of backup and restore.
 
-The controller asks every leader where its partitions end, and has it save the new records.
-Operators send `BackupRequest` and `RestoreRequest`.
+The controller requests the end offsets from every partition leader, and then instructs the leaders
+to back up the new records. Operators send `BackupRequest` and `RestoreRequest`.
 """
 
 from typing import Annotated
@@ -53,7 +53,7 @@ class BackupEndsResponse(NamedTuple):
 class BackupPauseRequest(NamedTuple):
     """Ask a broker to pause new transaction commits, and to finish those already decided.
 
-    ``broker_id``: the sender. ``duration_ms``: the pause ends by itself after that; 0 ends it now.
+    ``broker_id``: the sender. ``duration_ms``: how long the pause lasts; 0 ends the current pause.
     """
 
     broker_id: Int32
@@ -78,8 +78,8 @@ class BackupSpan(NamedTuple):
 class BackupSaveRequest(NamedTuple):
     """Ask a leader to save committed batches as one object.
 
-    ``broker_id``: the sender. ``url``: the backup's location. ``bytes_max``: stop before a batch
-    that would exceed it; the first batch is always included.
+    ``broker_id``: the sender. ``url``: the backup's location. ``bytes_max``: the size limit for the
+    saved batches; the first batch is always included.
     """
 
     broker_id: Int32
@@ -185,7 +185,8 @@ class BackupResponse(NamedTuple):
 class RestoreRequest(NamedTuple):
     """Load a backup's metadata into an empty cluster, or open the restored topics to clients.
 
-    ``action``: ``begin``, or ``end`` once all records are there. ``metadata``: the saved state.
+    ``action``: ``begin`` loads the metadata; ``end`` opens the topics once all records are
+    restored. ``metadata``: the cluster metadata from the backup.
     """
 
     action: str

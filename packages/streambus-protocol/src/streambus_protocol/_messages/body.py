@@ -2,8 +2,8 @@
 
 A message is a NamedTuple; its body is the msgpack array of its fields in their order, so that
 encoding is one C call. A field added in a later version comes last, has a default and is
-annotated with ``Since(version)``. A body of an earlier version ends before it, on the wire in both
-directions and at every depth.
+annotated with ``Since(version)``. Earlier versions omit that field, in requests, responses and
+nested structures alike.
 """
 
 from __future__ import annotations

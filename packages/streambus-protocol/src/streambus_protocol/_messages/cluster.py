@@ -1,6 +1,6 @@
 """Messages for replication, cluster administration and idempotent producers.
 
-Requests between brokers name the sender with the epoch of its registration and its incarnation
+Requests between brokers identify the sender by its broker epoch and its incarnation id
 (random bytes that only brokers know). So a client cannot pretend to be a replica.
 """
 
@@ -74,11 +74,11 @@ class ClusterMember(NamedTuple):
 
     ``state`` is ``alive``, ``fenced``, ``leaving``, ``maintenance`` or ``read_only``.
 
-    ``role`` in the metadata quorum: ``voter``, ``learner`` or ``none``. ``metadata_lag``: entries
-    of the metadata that it lacks, -1 if the responding broker does not know. ``pending``: a
-    pending change of its role, and what the change waits for. ``replaced_by``: the broker that
-    takes over from it. ``level_min`` and ``level_max``: the cluster versions that its release
-    supports.
+    ``role`` in the metadata quorum: ``voter``, ``learner`` or ``none``. ``metadata_lag``: the
+    number of metadata log entries that the broker lacks; -1 if the responding broker does not know.
+    ``pending``: a pending change of its role, and what the change waits for. ``replaced_by``: the
+    id of this broker's replacement. ``level_min`` and ``level_max``: the cluster versions that its
+    release supports.
     """
 
     broker_id: Int32
@@ -139,7 +139,7 @@ class AlterMemberRequest(NamedTuple):
     ``action`` is one of:
 
     - ``add``: add the broker to the metadata quorum, as a learner at ``host`` and ``port``.
-    - ``moved``: a member that cannot be reached listens at ``host`` and ``port`` now.
+    - ``moved``: change the address of an unreachable member to ``host`` and ``port``.
     - ``promote``: make it a voter as soon as it has caught up.
     - ``transfer``: make it the controller.
     - ``restart``: restart its process cleanly.
@@ -258,8 +258,8 @@ class ReplicaFetchRequest(NamedTuple):
 class ReplicaData(NamedTuple):
     """The new records and the watermarks of one partition.
 
-    A ``diverging_end`` of 0 or more means that the logs differ. It is the leader's end offset of
-    ``diverging_epoch``, and the response then holds nothing else.
+    A ``diverging_end`` of 0 or more means that the logs differ. The value is then the leader's end
+    offset for ``diverging_epoch``, and the response carries no other data for the partition.
     """
 
     partition_id: Int64
@@ -342,8 +342,8 @@ class KeepaliveResponse(NamedTuple):
     """The keepalive's acknowledgement, or the reason why the registration has ended.
 
     ``lease_ms``: for how long after it sent the request the broker may act as a leader. The value
-    -1 means its whole timeout. ``time_ms``: the time according to a majority of brokers; -1 if
-    that is not known.
+    -1 means that the broker uses its maximum lease duration. ``time_ms``: the time according to a
+    majority of brokers; -1 if that is not known.
     """
 
     error: UInt16

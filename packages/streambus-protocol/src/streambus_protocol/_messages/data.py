@@ -175,9 +175,9 @@ class FetchRequest(NamedTuple):
     aborted.
 
     ``session_epoch`` is -1 without a fetch session, 0 to start one, and then counts its requests.
-    In a session, ``partitions`` are added under the numbers in ``slots``, the slots in ``moved``
-    continue at ``offsets``, and those in ``forgotten`` are removed
-    (docs/formats/fetch-sessions.md).
+    A session identifies each partition by a slot number. ``slots`` assigns numbers to the newly
+    added ``partitions``. ``moved`` lists the slots whose fetch offset changes, and ``offsets``
+    their new offsets. ``forgotten`` lists the slots to remove (docs/formats/fetch-sessions.md).
     """
 
     wait_max_ms: UInt32
@@ -196,13 +196,12 @@ class FetchRequest(NamedTuple):
 class FetchedPartition(NamedTuple):
     """Concatenated batches; the first may start before the requested offset.
 
-    With a ``preferred_read_replica`` there are no batches: read from that broker instead. If it is
-    -1, keep reading from this broker. ``next_offset``: the next fetch offset, after records that
-    were left out; -1 means after the last batch. ``high_watermark``: the end offset visible to this
-    reader.
+    If ``preferred_read_replica`` is not -1, there are no batches, and the client should fetch from
+    that broker instead. ``next_offset``: the next fetch offset, after records that were left out;
+    -1 means after the last batch. ``high_watermark``: the end offset visible to this reader.
 
-    With FENCED_LEADER_EPOCH, ``next_offset`` is the offset from which the log of the request's
-    leader epoch was lost, by an unclean election or a repair; -1 for no loss.
+    With FENCED_LEADER_EPOCH, ``next_offset`` is the first offset at which records of the request's
+    leader epoch were lost through an unclean election or a repair; -1 if none were lost.
     """
 
     error: UInt16
@@ -243,7 +242,8 @@ class OffsetQuery(NamedTuple):
 class ListOffsetsRequest(NamedTuple):
     """Ask for offsets by time.
 
-    With ``committed`` the log ends where the first open transaction begins.
+    With ``committed``, the last stable offset (the start of the first open transaction) is treated
+    as the end of the log.
     """
 
     partitions: tuple[OffsetQuery, ...]

@@ -1,7 +1,7 @@
 """Messages for consumer groups: membership, partition assignment and committed offsets.
 
-A partition is given to a member as a *claim*. Its epoch is unique within the group and never
-reused, so a delayed message cannot affect a newer claim.
+A *claim* is the assignment of one partition to one member. Each claim has an epoch that is unique
+within the group and never reused, so a delayed message cannot affect a newer claim.
 """
 
 from typing import Annotated
@@ -61,9 +61,9 @@ class GroupHeartbeatRequest(NamedTuple):
 
     Three fields list claims by epoch. ``held``: claims that the member reads. ``returning``: claims
     that end once the current record is finished. ``returned``: claims that the member releases.
-    ``takes_more`` false: the member keeps its claims and gets no new ones. ``busy_ms``: how long
-    the application has been processing one record. ``busy_at``: the records that the application
-    has taken and not finished; empty during the first second.
+    If ``takes_more`` is false, the member keeps its claims and gets no new ones. ``busy_ms``: how
+    long the application has been processing one record. ``busy_at``: the records that the
+    application has received and is still processing; empty during the first second of processing.
     """
 
     group: str
@@ -88,10 +88,11 @@ class GroupHeartbeatRequest(NamedTuple):
 class GroupHeartbeatResponse(NamedTuple):
     """The changes of the member's assignment.
 
-    The next heartbeat may wait for ``interval_ms``; after ``session_ms`` without one the member's
-    session expires. ``gained``: new claims (assigned partitions). ``asked_back``: claims that the
-    member must release, after it has finished its current record and committed. ``taken``: claims
-    that the member has lost. ``unmatched``: topics and patterns that match nothing.
+    The next heartbeat may wait for ``interval_ms``. The member's session expires after
+    ``session_ms`` without a heartbeat. ``gained``: new claims (assigned partitions).
+    ``asked_back``: claims that the member must release, after it has finished its current record
+    and committed. ``taken``: claims that the member has lost. ``unmatched``: topics and patterns
+    that match nothing.
     """
 
     error: UInt16
@@ -109,8 +110,8 @@ class ClaimOffset(NamedTuple):
 
     ``epoch`` identifies the assignment (see `GroupClaim`). ``offset`` is the next record to read.
 
-    An offset below the committed one is accepted only with ``rewinds``, because the message may be
-    delayed.
+    An offset below the committed offset is accepted only if ``rewinds`` is set, so that a delayed
+    commit cannot move the group backwards.
     """
 
     epoch: Int64
@@ -177,9 +178,9 @@ class GroupPartition(NamedTuple):
 
     ``member_id`` is empty if the partition is unassigned. ``offset`` is as in ``GroupClaim``.
     ``finished_count``: the number of later offsets that are already processed. ``committed_ms``:
-    the commit time, -1 for never. ``moving``: its member was asked to release it. ``epoch`` is -1
-    if a member of one of Kafka's classic groups is assigned the partition, and the group has no
-    offset for it yet. ``finished``: the ranges that ``finished_count`` counts.
+    the commit time, -1 for never. ``moving``: the owner was asked to release the partition.
+    ``epoch`` is -1 if a member of one of Kafka's classic groups is assigned the partition, and the
+    group has no offset for it yet. ``finished``: the ranges that ``finished_count`` counts.
     """
 
     topic: str
@@ -216,7 +217,8 @@ class CountMarkersRequest(NamedTuple):
 class CountMarkersResponse(NamedTuple):
     """The marker count of each range, in request order; 0 if the broker lacks the partition.
 
-    One request reads a limited amount. So a long range may need several requests.
+    The broker scans a limited part of the log per request, so a long range may need several
+    requests.
     """
 
     counts: tuple[Int64, ...]

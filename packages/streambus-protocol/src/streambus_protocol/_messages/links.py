@@ -103,7 +103,8 @@ class DescribeLinksResponse(NamedTuple):
 class LinkTopicsRequest(NamedTuple):
     """Ask any broker for the topics that match patterns, and that the caller may read.
 
-    With ``promoted_link`` the patterns are those of the source's own promoted link of that name.
+    If ``promoted_link`` is set, the receiving cluster uses the patterns of its own cluster link of
+    that name, which has been promoted (failed over).
     """
 
     patterns: tuple[str, ...]
@@ -351,8 +352,8 @@ class LinkProgress(NamedTuple):
     """The progress of one mirrored partition; the lags are as in ``CopyDescription``.
 
     ``compacted_to``: the log cannot be rolled back below this offset, because of compaction; -1 for
-    unknown. ``consistent``: the sealed copy has no transactional record beyond its link's
-    checkpoint.
+    unknown. ``consistent``: mirroring has stopped for a promotion, and the partition has no
+    transactional record beyond the link's checkpoint.
     """
 
     partition_id: Int64

@@ -1,7 +1,7 @@
 """The messages of transactions: ending them, adding partitions, and writing markers.
 
-A transaction has an id that is never used again; its records carry it as their producer id. The id
-names its coordinator, too: see `transaction_coordinator`.
+Each transaction has a unique id, which its records carry as their producer id. The id also encodes
+the transaction's coordinator: see `transaction_coordinator`.
 """
 
 from typing import Annotated
@@ -33,7 +33,7 @@ def transaction_id(producer_id: int, number: int, coordinator: int) -> int:
         producer_id: The unique id that the cluster assigned to the producer.
         number: The transaction's number within the producer, from 0 to below
             `TRANSACTIONS_PER_PRODUCER`.
-        coordinator: The partition of the coordination log that it belongs to.
+        coordinator: The partition of the coordination log that stores the transaction's state.
     """
     slots = 1 << _SLOT_BITS
     first = producer_id % (slots // 2) // COORDINATION_PARTITIONS  # keeps ids hard to guess
@@ -44,8 +44,8 @@ def transaction_id(producer_id: int, number: int, coordinator: int) -> int:
 class EndTransactionRequest(NamedTuple):
     """Commit a transaction or abort it. A retry gets the original response.
 
-    ``wrote``: whether it has written records. With a ``group``, ``claims`` holds the member's
-    offsets, which are stored atomically with the commit.
+    ``wrote``: whether the transaction has written records. With a ``group``, ``claims`` holds the
+    member's offsets, which are stored atomically with the commit.
     """
 
     transaction_id: Int64

@@ -1,9 +1,10 @@
 """The columns of a record batch: encode many records at once, decode them at once.
 
 One msgpack array of five columns: values, keys, timestamp deltas, headers, offset deltas. A column
-that is all default is nil: no values, no keys, every record at the base timestamp, no headers,
-offsets without gaps. Null and empty are different, and headers keep their order and repetitions.
-A record's headers are one flat array: name, value, name, value ...
+is stored as nil if every record has the default. The defaults are: no values, no keys, every record
+at the base timestamp, no headers, offsets without gaps. Null and empty are different, and headers
+keep their order and repetitions. A record's headers are one flat array of alternating names and
+values.
 """
 
 from __future__ import annotations
@@ -161,8 +162,9 @@ def encode_batch(
         codec: a Codec number; the batch stays uncompressed if compression would enlarge it.
         flags: BatchFlags bits.
         producer: the producer id, epoch and sequence number, for deduplication.
-        base_offset: for a caller that writes a log itself; a leader overwrites it.
-        leader_epoch: the epoch of that log's writer; a leader overwrites it, too.
+        base_offset: the first record's offset. A partition leader overwrites it on append, so it
+            matters only if the caller writes a log directly.
+        leader_epoch: the batch's leader epoch, which a partition leader overwrites on append.
         verify: check the types of values, keys and headers; False only if the caller has done
             so for each record. A batch with a wrong type in it cannot be read.
 

@@ -1,7 +1,7 @@
 """Compression of a batch's columns, and the one place where anything is decompressed.
 
-Decompression writes into a buffer of the size that the batch declares, which was checked against
-the cap before. So a decompression bomb cannot enlarge the output. Neither ``zstandard`` nor
+Decompression writes into a buffer of the size that the batch declares, after checking that size
+against a cap. So a decompression bomb cannot enlarge the output. Neither ``zstandard`` nor
 cramjam's ``output_len`` enforces such a cap.
 """
 

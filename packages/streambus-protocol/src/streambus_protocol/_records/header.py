@@ -87,7 +87,7 @@ class BatchHeader(NamedTuple):
 
     Attributes:
         base_offset: offset of the first record.
-        leader_epoch: epoch of the leader that appended the batch; -1 before that.
+        leader_epoch: epoch of the leader that appended the batch; -1 until it is appended.
         checksum: xxh3-64 of the batch from byte 20 on.
         length: bytes of the whole batch, header included.
         magic: 1 for native columns, 2 for Kafka records.
@@ -100,8 +100,8 @@ class BatchHeader(NamedTuple):
         base_timestamp_ms: the timestamp that the timestamp deltas count from.
         max_timestamp_ms: the largest timestamp of a record.
         producer_id: -1, or the id of an idempotent producer.
-        base_sequence: -1, or the producer's sequence number of the first record; in an imported
-            batch the leader epoch that it had in its source.
+        base_sequence: -1, or the producer's sequence number of the first record. An imported batch
+            uses this field for its leader epoch in the source cluster.
         producer_epoch: -1, or the producer's epoch.
         reserved: 0.
     """
@@ -204,7 +204,7 @@ def check_produced_batch(data: bytes | memoryview, batch_bytes_max: int) -> Batc
 
     Raises:
         BatchTooLargeError: it is over the limit, or expands to more than 4 times the limit.
-        CorruptBatchError: checksum, layout, or more bytes than the one batch.
+        CorruptBatchError: the checksum or layout is invalid, or extra bytes follow the batch.
         UnsupportedBatchError: a control batch (only brokers write those), a compacted batch, a
             transactional batch without its id, or an unsupported header.
     """

@@ -1,10 +1,10 @@
 """A decoder's memory budget, which is checked before allocating.
 
 One byte of msgpack can become a list of 72 bytes, so a frame of 16 MiB could become a gigabyte of
-objects. A small body is always harmless. A large message is scanned first. It consists mostly of
-batches, which are one object each, so the scan is short or ends early. A large batch has too many
-objects for that. Its records are bytes, and every list or map beyond its columns is refused while
-it is decoded.
+objects. A small body is always harmless. The objects in a large message are counted before
+decoding. Such a message consists mostly of batches, which are one object each, so the scan is short
+or ends early. A large record batch has too many objects to count in advance. Instead, decoding
+fails at the first list or map that the batch's columns do not account for.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Compiles message shapes into the decoders that validate every body.
+"""Compiles the field types of messages into the decoders that validate every body.
 
 As dataclasses and NamedTuples do, a function is written as source and compiled once for each
 message and version. A body of a produce request is validated and built in half a microsecond, four
@@ -102,8 +102,9 @@ def _expressions(
 def _element_decoder(shape: Shape, version: int) -> Callable[[Any], Any]:
     """Compile the decoder of one entry of an array or a map.
 
-    The message's decoder holds the result. Shapes cannot be cache keys: an optional and a list of
-    the same inner shape are equal, because NamedTuples compare as tuples.
+    The result is not cached here; the message's decoder keeps a reference to it. Shapes (type
+    descriptions) cannot be cache keys: an optional and a list of the same inner shape are equal,
+    because NamedTuples compare as tuples.
     """
     if isinstance(shape, MessageShape):
         return compiled_decoder(shape.type, version)

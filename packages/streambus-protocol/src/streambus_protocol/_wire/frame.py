@@ -46,7 +46,7 @@ _new_tuple = tuple.__new__
 _LONG_FRAME_BYTES = 64 * 1024
 """Frames of at least this length are buffered as a list of chunks, to avoid copying."""
 _PIECE_BYTES_MIN = 4096
-"""Smaller chunks are coalesced."""
+"""Received chunks below this size are merged when buffered."""
 _KNOWN_FLAGS = int(FrameFlags.RESPONSE | FrameFlags.ERROR | FrameFlags.TRACED)
 
 
@@ -101,8 +101,8 @@ class Pieces:
 class FrameDecoder:
     """Splits one direction of a connection into frames. Not thread-safe.
 
-    A long frame is copied once: its pieces are kept as they came, and joined when it is whole.
-    After an error the stream is out of sync: every later call raises the same error again.
+    A long frame is copied once: its chunks are buffered separately, and joined when the last one
+    arrives. After an error the stream is out of sync: every later call raises the same error again.
     """
 
     def __init__(self, frame_bytes_max: int = FRAME_BYTES_MAX) -> None:

@@ -1,7 +1,7 @@
 """A pool of msgpack packers: creating a packer costs more than packing a small message.
 
-Each call has a packer to itself. Packing can start the garbage collector, whose finalizers let
-other threads run or encode something themselves. A shared buffer would then mix two values.
+Each call has exclusive use of one packer. Packing can start the garbage collector, whose finalizers
+let other threads run or encode something themselves. A shared buffer would then mix two values.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ _idle: list[msgpack.Packer] = []
 
 
 def pack_value(value: Any) -> bytes:
-    """Encode a value as msgpack: the bytes of ``msgpack.packb``, faster. Thread-safe.
+    """Encode a value as msgpack; a faster equivalent of ``msgpack.packb``. Thread-safe.
 
     Raises:
         TypeError: a value that msgpack has no type for.

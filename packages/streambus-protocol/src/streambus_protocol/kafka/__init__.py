@@ -3,7 +3,8 @@
 Start here: ``FrameDecoder`` splits a stream into frames. A broker calls ``decode_request`` and
 ``encode_response``, a client ``encode_request`` and ``decode_response``. Messages are NamedTuples,
 one module for each API: ``streambus_protocol.kafka.messages.fetch`` and so on.
-``encode_record_batch`` and ``iterate_records`` do the same for the records in them.
+``encode_record_batch`` and ``iterate_records`` encode and decode the record batches inside
+messages.
 
     from streambus_protocol import kafka
 

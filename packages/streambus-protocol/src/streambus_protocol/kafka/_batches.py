@@ -73,8 +73,8 @@ def encode_record_batch(
         producer: the producer id, epoch and sequence number, for deduplication.
         base_offset: offset of the first record; a leader overwrites it.
         leader_epoch: epoch of the leader; a leader overwrites it.
-        max_timestamp_ms: the time of every record, with BatchFlags.LOG_APPEND_TIME; None for the
-            largest timestamp.
+        max_timestamp_ms: the header's maximum timestamp; None computes it from the records. With
+            BatchFlags.LOG_APPEND_TIME, it is the timestamp of every record.
 
     Raises:
         InvalidRecordError: columns of different lengths, none or too many records, or a value,
@@ -160,7 +160,7 @@ def open_records(header: RecordBatchHeader, section: memoryview, bytes_max: int)
     columns = decode_records(records, header.record_count, header.last_offset_delta)
     last = columns.offset_deltas[-1] if columns.offset_deltas else header.record_count - 1
     if last > header.last_offset_delta:
-        raise CorruptBatchError("a record lies beyond the last offset of its batch")
+        raise CorruptBatchError("a record's offset exceeds the last offset of its batch")
     return Columns(native_header(header), *columns)
 
 

@@ -1,8 +1,8 @@
 """Kafka's frames: a length, a header, and the body of a request or a response.
 
-The client id of a request keeps its old length of 16 bits in every version. So a broker can read
-the header of a request that is newer than itself. Responses to ApiVersions never have the newer
-header, because the client does not know the broker's versions yet (KIP-511).
+A request's client id has a 16-bit length prefix in every version, so a broker can read the header
+even of a request version that it does not support. Responses to ApiVersions never have the flexible
+header (with tagged fields), because the client does not know the broker's versions yet (KIP-511).
 """
 
 from __future__ import annotations
@@ -71,8 +71,8 @@ class Response(NamedTuple, Generic[_MessageT]):
 def read_request_header(frame: bytes) -> RequestHeader:
     """Read the header of a request, even of an unknown API or version.
 
-    The body of an unknown API begins where its client id ends: only a known API says whether tags
-    follow.
+    For an unknown API, the body is assumed to begin after the client id, because the codec cannot
+    know whether the header has tagged fields.
 
     Raises:
         MalformedKafkaMessageError: the frame has no valid request header.

@@ -7,8 +7,8 @@
     12  u32 crc                 18  i64 timestamp_ms (magic 1 only)
 
 The checksum is CRC-32 of every byte from 16 on. The value of a compressed message holds further
-messages. With magic 1 their offsets count from the first of them, and the outer offset is the last
-message's.
+messages. With magic 1, the inner messages have relative offsets, and the wrapper has the absolute
+offset of the last inner message.
 """
 
 from __future__ import annotations

@@ -1,14 +1,14 @@
 """A broker's codec for Produce, in every version, without building the nested messages.
 
-librdkafka sends a request for each batch, so a request's fixed cost limits a broker. Two facts
-keep it low:
+librdkafka sends a request for each batch, so per-request overhead limits a broker's throughput. Two
+facts keep that overhead low:
 
 - A producer's requests all begin with the same bytes, which are decoded once.
 - A response repeats the topics and partitions of its request in the same encoding, with a result
   in place of each batch. Those bytes are copied from the request.
 
-The compiled codec is the reference. It names the fault of a malformed request, and removes unknown
-tagged fields.
+Unusual requests fall back to the general codec, which reports what is wrong with a malformed
+request, and removes unknown tagged fields.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ _READ_ERRORS = (_IrregularError, IndexError, struct.error, UnicodeDecodeError, V
 
 
 class ProduceCodec:
-    """Reads the produce requests that begin like ``frame``, and writes their responses.
+    """Decodes produce requests with the same leading fields as ``frame``; encodes responses.
 
     Args:
         frame: a produce request, without its length.
@@ -94,11 +94,11 @@ class ProduceCodec:
         return frame[_ID_TO : self._topics_at] == self._head and frame[:_ID_FROM] == self._api
 
     def read(self, frame: bytes) -> tuple[_Batches, list[bytes]]:
-        """Decode the request that made this codec, or one that it ``reads``.
+        """Decode the constructor's request, or any request for which ``reads`` returns True.
 
         Returns:
             The topic name (from version 13, the id), partition and records of each batch; and
-            the outline of the response, for ``acknowledge``. Null records are empty.
+            a response template to pass to ``acknowledge``. Null records are empty.
 
         Raises:
             MalformedKafkaMessageError: the bytes are not a produce request.
@@ -183,8 +183,9 @@ class ProduceCodec:
         """Encode a response without errors as a whole frame, its length included.
 
         Args:
-            outline: from ``read``.
-            results: one for each batch, ending in its base offset, append time and log start.
+            outline: the response template that ``read`` returned.
+            results: one result per batch, whose last three items are the base offset, the append
+                time and the log start offset.
             throttle_ms: how long the client is asked to wait.
         """
         pieces = [outline[0]]

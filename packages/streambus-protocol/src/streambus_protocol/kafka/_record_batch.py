@@ -8,7 +8,8 @@ Everything is big-endian::
     16  i8  magic (2)           27  i64 base_timestamp_ms   57  i32 record_count
                                 35  i64 max_timestamp_ms    61  records
 
-The checksum is CRC32C of every byte from 21 on, so a leader may write base offset and leader epoch.
+The checksum is CRC32C of every byte from 21 on, so a leader can set the base offset and the leader
+epoch without recomputing it.
 """
 
 from __future__ import annotations
@@ -68,7 +69,7 @@ class RecordBatchHeader(NamedTuple):
     Attributes:
         base_offset: offset of the first record.
         length: bytes of the batch after this field; ``size`` is the total.
-        leader_epoch: epoch of the leader that appended the batch; -1 before that.
+        leader_epoch: epoch of the leader that appended the batch; -1 until it is appended.
         magic: 2.
         crc: CRC32C of the batch from its attributes on.
         attributes: codec, timestamp type and kind of the batch, as bits.
@@ -177,7 +178,7 @@ def set_record_batch_producer(batch: bytes | memoryview, producer_id: int) -> by
 
     Args:
         batch: one whole batch of magic 2; its checksum is verified.
-        producer_id: 63 bits.
+        producer_id: the new producer id, which must fit in 63 bits.
 
     Raises:
         BatchError: as for ``check_record_batch``.

@@ -4,8 +4,8 @@ A record is ``length, attributes, timestamp delta, offset delta, key, value, hea
 but the attributes are zigzag varints, and -1 as a length is None. The columns are those of
 StreamBus's own batches; all but the values are None if they hold only defaults.
 
-Most numbers take one or two bytes. The loops below read those in place and call a function for the
-others. That makes them four times faster than a call for each number.
+Most numbers take one or two bytes. The loops below decode such numbers inline, and call a function
+only for longer ones. This is four times faster than a call for each number.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Builds the straight-line Python source that the encoder and decoder compilers generate.
 
-Every line remembers the field that it serves. When it fails, the line number of the traceback names
-the field. So no second implementation is needed to find the fault.
+Each generated line is mapped to the message field that it handles. If a line raises, the line
+number in the traceback identifies the invalid field, so errors need no separate validator.
 """
 
 from __future__ import annotations

@@ -3,8 +3,8 @@
 A stored batch of magic 2 has StreamBus's own header, so that a broker handles it like any other.
 Kafka's attributes and checksum follow, then Kafka's records (``docs/formats/batch.md``). Those 78
 bytes determine every field of Kafka's header, so the original batch can be restored exactly. No
-record is
-decoded: 1,000 of them take 20 µs, compared with 600 µs to translate them.
+record is decoded: wrapping a batch of 1,000 records takes 20 µs, compared with 600 µs to convert it
+to the native format.
 """
 
 from __future__ import annotations
@@ -266,7 +266,7 @@ def seal_again(header: BatchHeader, payload: bytes | memoryview) -> bytes:
 
     Args:
         header: the header as it is now.
-        payload: everything after it, with the old attributes and checksum.
+        payload: the bytes after the header, with the old attributes and checksum.
 
     Raises:
         ModuleNotFoundError: the package ``crc32c`` is missing; the extra ``kafka`` installs it.

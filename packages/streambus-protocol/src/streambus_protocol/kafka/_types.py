@@ -10,7 +10,8 @@ if a field is not in every version::
     topics: Annotated[tuple[Topic, ...] | None, "null 1+"] = ()  # may be None from version 1 on
 
 An ignorable field is left out of older versions whatever its value is. Any other field must have
-its default there, because leaving it out would change the message's meaning.
+its default value when encoded in a version that lacks the field, because leaving it out would
+change the message's meaning.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Checks the records of a produced batch without copying a key or a value.
 
-Records of one size have their lengths at the same places. A run of them is checked a column at a
-time: one slice holds the same byte of each record. Other records are walked one by one. Headers
-that repeat those of the record before are only compared.
+Records of equal size usually have their length fields at the same positions. A run of such records
+is validated in bulk, with strided slices that each select the same byte of every record. Other
+records are validated one by one. Headers identical to the previous record's are not parsed again.
 """
 
 from __future__ import annotations

@@ -96,7 +96,7 @@ def false_keys(mechanism: str, secret: bytes, user: str) -> ScramKeys:
 
     Args:
         mechanism: As in `make_keys`.
-        secret: Known to the servers alone, and the same on all of them.
+        secret: A secret shared by all servers, from which the fake salt is derived.
         user: The name.
     """
     digest = hmac.digest(secret, f"{mechanism} {user}".encode("utf-8", "surrogatepass"), "sha512")

@@ -1,7 +1,7 @@
 """The client's half of a SCRAM login (RFC 5802, 7677). Bytes in, bytes out.
 
 Authentication is mutual: the server has to know the password's keys. An impostor that pretends to
-be the broker learns nothing that helps to log in there.
+be the broker learns nothing that helps it log in to the real broker.
 """
 
 from __future__ import annotations
@@ -66,7 +66,8 @@ class ScramClient:
         It hashes the password, which takes milliseconds: keep it off an event loop.
 
         Raises:
-            SaslError: The server did not keep the nonce, or its iteration count is out of range.
+            SaslError: The server's nonce does not extend the client's, or its iteration count is
+                out of range.
         """
         text = text_of(answer)
         nonce, salt, count = attributes_of(text, "r", "s", "i")

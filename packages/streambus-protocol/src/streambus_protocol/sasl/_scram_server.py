@@ -41,7 +41,7 @@ class ScramServer:
         offers_binding: Whether the server advertised a mechanism with ``-PLUS``.
 
     Attributes:
-        user: The user's name; proven only once `step` has given the last message.
+        user: The user's name; authenticated only once `step` has returned the final message.
         is_done: Whether the client has authenticated.
     """
 

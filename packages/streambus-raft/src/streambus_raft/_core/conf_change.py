@@ -5,10 +5,10 @@ Rules:
 - A leader changes the members only after it has committed an entry of its own term, and makes one
   change at a time. Otherwise two leaders could each remove a different node, and both find a
   majority (the bug of 2015 in single-server changes).
-- Exactly one more entry ends a joint configuration. The leader appends it once the joint
-  configuration is committed; a new leader that finds it committed does so, too.
-- A leader that is being removed keeps leading until the new configuration is committed. It does not
-  count for the majority meanwhile, and then transfers leadership.
+- A joint configuration is ended by exactly one further configuration entry. The leader appends that
+  entry once the joint configuration is committed, even if an earlier leader committed it.
+- A leader that is being removed keeps leading until the new configuration is committed. Until that
+  commit, the leader does not count towards the new majority. Afterwards it transfers leadership.
 """
 
 from __future__ import annotations

@@ -12,8 +12,8 @@ if TYPE_CHECKING:
 class MembershipHistory:
     """The membership configurations in the snapshot and the log, ordered by log index.
 
-    The last one is active, committed or not. When its entry is truncated, the one before it is
-    active again (paper, section 6).
+    The newest configuration is active, even if uncommitted. If its entry is truncated, the previous
+    configuration becomes active again (paper, section 6).
     """
 
     def __init__(self, index: Index, membership: Membership) -> None:
@@ -59,8 +59,8 @@ class MembershipHistory:
     def may_campaign(self, node: NodeId, commit: Index) -> bool:
         """Whether ``node`` is a voter now, or would be if uncommitted entries were truncated.
 
-        A leader that removes itself and crashes may be the only node that holds that entry. It must
-        campaign so that the others can continue (thesis, section 4.2.2).
+        A leader that removes itself and crashes may be the only node that has the removal entry.
+        That node must campaign so that the others can continue (thesis, section 4.2.2).
         """
         for index, membership in reversed(self._history):
             if membership.is_voter(node):

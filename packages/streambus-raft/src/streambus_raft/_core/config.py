@@ -26,7 +26,7 @@ class Config:
     election_ticks: int = 10
     """The election timeout. Each actual timeout is random, between this value and twice it.
 
-    More than ``2 * heartbeat_ticks``, so that one lost heartbeat causes no election.
+    Must exceed ``2 * heartbeat_ticks``, so that one lost heartbeat causes no election.
     """
     priority: int = PRIORITY_MAX
     """0 to 100. A node with a lower priority waits longer before its first campaign: up to twice
@@ -45,8 +45,9 @@ class Config:
 
     Applies only with ``check_quorum``, and only if greater than ``election_ticks``.
 
-    Followers on busy machines respond late, and re-electing the same leader gains nothing. A
-    partitioned leader takes longer to step down; its followers' election timeout is unaffected.
+    Raise this value on busy machines, where late responses would cause needless elections. The cost
+    is that a partitioned leader takes longer to step down. The followers' election timeout is
+    unaffected.
     """
     storage_stall_ticks: int = 20
     """A leader steps down if its own write takes longer than this, and another voter has made

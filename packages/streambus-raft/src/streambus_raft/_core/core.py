@@ -277,9 +277,9 @@ class RaftCore:
             now_seconds: a fresh reading of the clock that is used for ``tick``.
 
         Returns:
-            An index: serve the read once it is applied. None if no lease holds, because this
-            node is not the leader, has lost contact with a quorum, tried a transfer, or its clock
-            jumped. Use ``read_index`` then.
+            The log index that must be applied before serving the read. None if there is no valid
+            lease, because this node is not the leader, has lost contact with a quorum, tried a
+            transfer, or its clock jumped. Use ``read_index`` then.
         """
         if self._node.quarantine is not None:
             return None
@@ -297,8 +297,8 @@ class RaftCore:
                 last tick's time.
 
         Returns:
-            A time by the clock of ``tick``. None if this node is not the leader in ``term``, or has
-            not committed an entry of it yet.
+            A time on the clock that is used for ``tick``. None if this node is not the leader in
+            ``term``, or has not yet committed an entry in that term.
         """
         node = self._node
         if node.quarantine is not None or node.term != term:

@@ -8,9 +8,9 @@ Rules:
   (thesis, section 9.6).
 - A node that has heard from a leader within ``election_ticks`` ignores candidates and their terms.
   The exception is a leadership transfer (thesis, section 4.2.3).
-- A node votes by its log and its earlier vote alone. It ignores its own configuration, which may
-  be older than the candidate's. The candidate counts only the voters and storage ids recorded in
-  its own log.
+- A node's vote depends only on its log and on any vote that it has already cast. The node ignores
+  its own configuration, which may be older than the candidate's. The candidate counts only the
+  voters and storage ids recorded in its own log.
 - An election waits for slow disks. A node does not time out while it persists its vote, and then
   allows the others as much time to persist their votes. A candidate that times out waits longer
   next time.

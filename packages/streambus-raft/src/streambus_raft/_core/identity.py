@@ -45,9 +45,10 @@ def check_storage_ids(node: Node) -> None:
 
 
 def renew_sessions(node: Node, before: Membership) -> None:
-    """Reset the replication progress of members whose storage id left the configuration.
+    """Reset replication progress for members whose recorded storage id has been removed.
 
-    Otherwise the leader would register the lost disk again, and ignore its replacement.
+    Otherwise the leader would record the lost disk's storage id in the configuration again, and
+    exclude the replacement disk from quorums.
     """
     after = node.track.current
     for member in node.progress:

@@ -88,8 +88,9 @@ def step_down(node: Node) -> None:
 def should_step_down(node: Node) -> bool:
     """Whether this leader's own disk is too slow, and another voter's is not.
 
-    The other voter has made entries durable that this node has not. If the disks of all nodes hang,
-    as on one shared machine, no other leader would do better, and elections would add writes.
+    Another voter counts as faster if it has synced entries that this node has not. If every node's
+    disk hangs, as can happen on a shared machine, the leader stays: an election would only add
+    writes.
     """
     voters, stable = node.track.current.voters, node.log.stable
     return node.is_stalled() and any(

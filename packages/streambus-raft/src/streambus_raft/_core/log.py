@@ -9,8 +9,8 @@ Invariants::
     ``handed``                      the last index that was put into a ``Write``
     offset - 1 <= stable <= handed <= last
 
-While a received snapshot is being installed, ``base`` holds its metadata. Nothing before it is
-read, and ``stable`` is 0: nothing is durable before the snapshot is.
+While a received snapshot is being installed, ``base`` holds its metadata. Entries before the
+snapshot are not read, and ``stable`` is 0 until the snapshot is durable.
 """
 
 from __future__ import annotations

@@ -39,9 +39,10 @@ class ProgressState(IntEnum):
 class Window:
     """In-flight appends, bounded in number and bytes.
 
-    The number adapts as TCP's window does: a rejection halves it, each success adds one. A network
-    that reorders makes the follower reject each append that overtakes another. With a fixed window
-    each of these rejections would cause a whole window of new appends, and so on without end.
+    The limit on appends adapts like TCP's congestion window: a rejection halves it, and each
+    success adds one. If the network reorders messages, the follower rejects every append that
+    arrives early. With a fixed window, each rejection would trigger a full window of new appends,
+    and the retransmissions would never stop.
     """
 
     __slots__ = ("appends_max", "bytes_max", "limit", "sent")

@@ -4,9 +4,10 @@ The leader records its commit index when a read arrives. The read may be served 
 acknowledges a heartbeat round that began *afterwards*, which confirms leadership. A new leader
 defers reads until it commits an entry of its own term, because its commit index may be stale.
 
-A lease avoids the round. After acknowledging a round, a quorum refuses other candidates for some
-time, so no other node can become leader. Leases assume bounded clock drift. Telling a member to
-campaign disables leases for the rest of the term.
+A leader lease serves reads without waiting for a heartbeat round. After acknowledging a round, a
+quorum refuses other candidates for some time, so no other node can become leader. Leases assume
+bounded clock drift. A leadership transfer's ``TimeoutNow`` message disables leases for the rest of
+the term.
 """
 
 from __future__ import annotations

@@ -10,9 +10,8 @@
 Three jobs may run concurrently: step 1, step 2, and steps 3 to 5. Each job may lag by any number of
 ``Ready`` batches, but must process them in order.
 
-The core hands out nothing that depends on a write before ``persisted`` has reported that write.
-This holds for votes, acknowledgements and entries to apply. So no driver can send a message too
-early.
+The core withholds votes, acknowledgements and committed entries until ``persisted`` has reported
+the write that they depend on. So the caller cannot send a message too early.
 """
 
 from __future__ import annotations
@@ -60,7 +59,7 @@ class Ready(NamedTuple):
     """
     committed: list[Entry]
     """Apply each entry once, in order; only those of kind ``COMMAND`` are for the state machine.
-    The owner must call ``applied``, or no more entries will come."""
+    The caller must report progress with ``applied``, or the core stops returning entries."""
     reads: list[ReadState]
     """Serve each read when its index is applied, not earlier."""
     reads_failed: list[int]

@@ -143,7 +143,7 @@ class Node:
         """On a leader: ticks without contact to a quorum, in whole election timeouts."""
         self.timeout_ticks = 0
         self.lost_campaigns = 0
-        """Campaigns in a row that timed out; each doubles the wait of the next one."""
+        """Consecutive campaigns that timed out; each doubles the next election timeout."""
         self.heartbeat_elapsed_ticks = 0
         self.grace = state.hard_state.term > 0
         """Set after a restart: a leader's lease may still rely on this node refusing votes."""
@@ -229,9 +229,9 @@ class Node:
         """Choose a random election timeout; a node with a lower priority waits longer.
 
         Args:
-            again: whether this node is already campaigning, in which case priority adds no delay.
-                The nodes with a higher priority have had their chance. A quicker candidate that
-                cannot win would otherwise always be a term ahead, and keep this one from winning.
+            again: whether this node is already campaigning. If so, a low priority adds no delay.
+                Otherwise a higher-priority candidate that cannot win would always time out first,
+                stay a term ahead, and keep this node from winning.
         """
         ticks = self.config.election_ticks
         penalty = 0 if again else (PRIORITY_MAX - self.config.priority) * 2 * ticks // PRIORITY_MAX

@@ -99,7 +99,7 @@ def _columns(value: object) -> tuple[list[int], bytes, tuple[bytes, ...]]:
     if sum(run[0] for run in runs) != count or any(a[1] >= b[1] for a, b in pairwise(runs)):
         raise MessageMalformedError("the runs of terms do not ascend, or do not cover the entries")
     if not _KINDS.issuperset(kinds):
-        raise MessageMalformedError("an entry of unknown kind")
+        raise MessageMalformedError("a log entry in the message has an unknown kind")
     if not set(map(type, payloads)) <= {bytes}:
         raise MessageMalformedError("an entry's data must be bytes")
     return list(chain.from_iterable(repeat(term, n) for n, term in runs)), kinds, payloads

@@ -6,7 +6,7 @@ results to its callers, even if another node appended the entry.
 
 Grammar (msgpack): ``[version, node, ticket, commands]``, or ``[version, node, ticket, commands,
 requests]`` if a command belongs to a client session. ``requests[i]`` is ``nil`` or ``[session,
-sequence, acknowledged_below]``. A dedicated command opens a session: it is empty, and
+sequence, acknowledged_below]``. A session is opened by an empty command with
 ``requests[i] = [0, expire_after_entries, 0]``.
 """
 
@@ -34,7 +34,8 @@ class SessionRequest(NamedTuple):
 
     Attributes:
         session: The number that opening the session returned, from 1.
-        sequence: The number of the request within its session, from 1. A retry repeats it.
+        sequence: The number of the request within its session, from 1. A retry uses the same
+            number.
         acknowledged_below: The client has the results of all requests below this number, so no
             node needs to keep them. At most ``sequence``.
     """
@@ -67,7 +68,7 @@ class Envelope(NamedTuple):
 
     Attributes:
         node: The node whose callers wait for the results.
-        ticket: That node's number for this group of proposals; 0 if no caller waits.
+        ticket: The id that the proposing node gave to this batch; 0 if no caller waits.
         commands: The commands, in the order in which they are applied.
         requests: For each command its session request or None; None if no command has one.
     """

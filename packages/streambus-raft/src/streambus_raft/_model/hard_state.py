@@ -12,9 +12,9 @@ class HardState(NamedTuple):
 
     The term and vote must be durable before they are sent to another node.
 
-    ``commit`` may lag behind the true commit index. It never exceeds the index that was durable
-    when it was written. So a log that ends before ``commit`` has lost acknowledged entries, and the
-    core goes into quarantine.
+    ``commit`` may lag behind the true commit index. However, it only ever covers entries that are
+    already durable. So a log that ends before ``commit`` has lost acknowledged entries, and the
+    node is quarantined (stops participating).
     """
 
     term: Term = Term(0)

@@ -2,8 +2,8 @@
 
 A configuration is active at a node as soon as it is in the node's log, committed or not. When
 its entry is truncated, the previous one is active again (paper, section 6). While ``outgoing``
-is not empty, the configuration is *joint*: each decision needs a majority of ``voters`` and one
-of ``outgoing``.
+is not empty, the configuration is *joint*: each decision needs a majority of ``voters`` and a
+majority of ``outgoing``.
 
 The configuration also has the identity of each member's storage, once that is known. A member whose
 disk was replaced has forgotten its votes and acknowledgements. It does not count towards quorums
@@ -123,7 +123,8 @@ def new_membership(voters: Iterable[int], learners: Iterable[int] = ()) -> Membe
 
     Raises:
         InvalidTypeError: an id is not an integer.
-        MembershipError: no voter, a duplicate, a node that is both, or an id out of range.
+        MembershipError: there is no voter, a node is listed twice or as both voter and learner, or
+            an id is out of range.
     """
     try:
         voting, learning = list(map(take_node, voters)), list(map(take_node, learners))

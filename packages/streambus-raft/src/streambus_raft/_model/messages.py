@@ -5,7 +5,7 @@ pre-vote it is the term that the candidate would enter. A network may lose, repe
 reorder messages, so each one is self-contained.
 
 A leader has a numbered replication *session* with each member, and replies echo the number. A new
-session begins when a node was removed and added again. Replies of an earlier session do not count.
+session begins when a node was removed and added again. Replies from an earlier session are ignored.
 """
 
 from __future__ import annotations
@@ -61,10 +61,10 @@ class AppendRequest(NamedTuple):
 class AppendReply(NamedTuple):
     """A follower's response to an append.
 
-    Accepted: everything up to ``index`` matches the leader's log and is durable. ``rejected``:
-    the follower appended nothing. Its entry at ``index``, the request's ``prev_index``, is
-    missing or has another term. The logs may match at ``hint_index``, whose term is
-    ``hint_term``.
+    If the append was accepted, the follower's log is durable and matches the leader's up to
+    ``index``. If ``rejected`` is set, the follower appended nothing, because its entry at ``index``
+    (the request's ``prev_index``) is missing or has a different term. The logs may match at
+    ``hint_index``, whose term is ``hint_term``.
     """
 
     sender: NodeId
@@ -81,8 +81,9 @@ class AppendReply(NamedTuple):
 class Heartbeat(NamedTuple):
     """The leader's periodic heartbeat.
 
-    ``commit`` never exceeds the index that the storage ``storage_id`` has acknowledged in this
-    session. So a follower with that storage and a shorter log has lost entries.
+    ``commit`` never exceeds the index that the follower has acknowledged, with the disk identified
+    by ``storage_id``, in this replication session. So if the follower still has that disk but its
+    log ends before ``commit``, it has lost entries.
     """
 
     sender: NodeId

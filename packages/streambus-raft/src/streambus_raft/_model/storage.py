@@ -127,7 +127,7 @@ class LogReader(Protocol):
     def entries(self, start: Index, stop: Index, bytes_max: int) -> list[Entry]:
         """Return the entries from ``start`` to before ``stop``, in a new list.
 
-        It has at least one entry, and as many more as ``limit_bytes`` allows.
+        The list has as many entries as fit into ``bytes_max``, but at least one.
 
         Raises:
             CompactedError: ``start`` was compacted.
@@ -173,7 +173,8 @@ class LogStorage(LogReader, Protocol):
         It may run on a different thread from the other methods.
 
         Args:
-            index: the last applied entry; from ``snapshot().index`` to the commit.
+            index: the index of the last applied entry, between ``snapshot().index`` and the commit
+                index.
             membership: ``RaftCore.membership_at(index)``.
             chunks: the bytes, in chunks of any size.
         """

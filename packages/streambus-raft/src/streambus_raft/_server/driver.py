@@ -165,8 +165,9 @@ class Driver:
     def tick(self, now_seconds: float) -> None:
         """Advance by one tick.
 
-        A tick that causes no work is handled here without scheduling :meth:`turn`. If the loop is
-        late or a message is queued, the next turn handles the tick after the messages.
+        A tick that causes no work is handled here without scheduling :meth:`turn`. If the event
+        loop is running behind or a message is queued, the next turn handles the tick after the
+        messages.
         """
         self._now_seconds = now_seconds
         self._ticks_due += 1
@@ -245,7 +246,8 @@ class Driver:
         """Append a command immediately as the leader of ``term``; never forward it.
 
         Raises:
-            RaftError: this node is not the leader in that term, or cannot append it. Not proposed.
+            RaftError: this node is not the leader in that term, or cannot append the command. The
+                command was not proposed.
         """
         status = self.core.status()
         if status.role != Role.LEADER or status.term != term:

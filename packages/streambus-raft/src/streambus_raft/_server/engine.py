@@ -59,7 +59,7 @@ class Engine:
     Attributes:
         loop: The event loop.
         clock: The clock used for leases, in seconds.
-        signal: Set it when the driver has something to do.
+        signal: Wakes the driver's task when there is new work.
         driver: Drives the core.
         proposals: The pending proposals and their waiting callers.
         replica: The state machine and client sessions.
@@ -118,7 +118,7 @@ class Engine:
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """Run until the context is left; callers that still wait get an error then."""
+        """Run the node until the context exits, then fail all pending calls."""
         persister = Persister(self._storage, self.loop, self.driver.persisted)
         self.driver.persister = persister
         try:

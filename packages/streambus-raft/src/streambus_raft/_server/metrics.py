@@ -34,7 +34,7 @@ class ServerMetrics(NamedTuple):
             replication progress.
         applied_index: The last entry that the state machine has applied.
         commands_applied: Commands applied since the start of the server.
-        proposals_pending: Groups of proposals without a result.
+        proposals_pending: Batches of proposals that are waiting for a result.
         reads_pending: Reads without a result.
         sessions: Open client sessions.
         snapshots_saved: Snapshots written since the start.

@@ -1,17 +1,17 @@
 """Pending proposals, and the callers that wait for their results.
 
 Pure bookkeeping. A *group* is a size-limited batch of the proposals of one event-loop turn, stored
-as one log entry. The entry carries the group's id, its *ticket*, by which the proposing node finds
-the waiting callers when it applies the entry.
+as one log entry. The entry carries the group's id, called its *ticket*. When the proposing node
+applies the entry, it uses the ticket to find the waiting callers.
 
-How a group ends:
+A group has these possible outcomes:
 
 - Its own entry is applied. Each waiter gets its result.
 - An entry of a later term is applied first. The group is certainly *dropped*. The leader of that
-  term did not have the group's entry, and no later leader can commit an older term's entry after
-  it.
-- A leader refuses a forwarded group. This node sends it again, there or to another leader.
-- None of that happens in time, or a snapshot replaces its place in the log. Its outcome is
+  term did not have the group's entry, and no later leader can commit an older term's entry after a
+  newer term's.
+- A leader refuses a forwarded group. This node resends the group to the current leader.
+- The group times out, or a restored snapshot covers its log index. Its outcome is
   *unknown*.
 """
 
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 
 GROUP_BYTES: Final = 256 * 1024
-"""An entry gets no more commands after this size, so that the leader can split appends."""
+"""The size at which batching starts a new log entry, so that append messages can stay small."""
 GROUP_COMMANDS: Final = 4096
 TURN_BYTES: Final = 4 << 20
 _HEAD_BYTES: Final = 32
@@ -49,12 +49,11 @@ class Group:
         ticket: The group's id, which is stored in its log entry.
         data: The encoded envelope.
         waiters: The futures that receive the results, one per command.
-        term: The term in which it was appended; 0 while that is unknown, because it was
-            forwarded.
+        term: The term of the group's entry; 0 if unknown because the group was forwarded.
         index: The entry's index; 0 while that is unknown.
         deadline_tick: The tick at which a forwarded group times out.
-        pause_until_tick: This node does not send it again before this tick.
-        unanswered: Leaders that were asked to append it and have not refused.
+        pause_until_tick: The earliest tick at which the group may be resent.
+        unanswered: Leaders to which the group was forwarded, and that have not rejected it.
         repeatable: All its commands belong to client sessions, so a duplicate entry is harmless.
     """
 
@@ -115,8 +114,8 @@ class Proposals:
     def take_groups(self) -> list[Group]:
         """Batch the queued proposals into groups, which the caller appends or forwards.
 
-        One call takes about ``TURN_BYTES`` at most, so that many proposals do not delay
-        heartbeats. The next call takes the rest.
+        One call batches at most about ``TURN_BYTES``, so that a large backlog does not delay
+        heartbeats. The remaining proposals stay queued for the next call.
         """
         commands, waiters = self._commands, self._waiters
         if not commands:
@@ -184,8 +183,8 @@ class Proposals:
     def jumped_over(self, index: int, term: int) -> list[Group]:
         """Return the groups that this node will not apply, because it restored a snapshot.
 
-        A group of an older term after the snapshot is certainly lost. A group before the snapshot's
-        index may be included in the snapshot.
+        A group (batch of proposals) with a higher index but an older term than the snapshot is
+        certainly lost. A group before the snapshot's index may be included in the snapshot.
         """
         jumped = [group for group in self._appended if group.index <= index or group.term < term]
         self._appended = deque(group for group in self._appended if group not in jumped)

@@ -1,8 +1,8 @@
 """Routes proposals to the leader: appends them locally, or forwards them.
 
-The leader responds to a forwarded group only to reject it. After a leader change, this node resends
-groups of session requests to the new leader, since sessions deduplicate them. Other groups wait
-until they are applied or time out.
+The leader responds to a forwarded group (batch of proposals) only to reject it. After a leader
+change, this node resends groups of session requests to the new leader, since sessions deduplicate
+them. Other groups wait until they are applied or time out.
 """
 
 from __future__ import annotations
@@ -44,7 +44,8 @@ class Relay:
         proposals: The groups and their waiters.
         forward: Whether groups are forwarded.
         patience_ticks: How long a group may wait for a leader and its response.
-        bytes_max: How many bytes may wait for a leader. Above it, proposals get ``BusyError``.
+        bytes_max: Maximum bytes of proposals waiting for a leader. Further proposals fail with
+            ``BusyError``.
     """
 
     def __init__(

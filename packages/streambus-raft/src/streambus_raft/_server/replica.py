@@ -1,7 +1,7 @@
 """The replicated state: the program's state machine, and the table of client sessions.
 
-Both change by committed entries alone, and a snapshot holds both. Its bytes are ``[length u32
-little-endian][sessions][the state machine's bytes]``.
+Both are changed only by committed entries, and both are included in a snapshot. The snapshot layout
+is ``[length u32 little-endian][sessions][the state machine's bytes]``.
 """
 
 from __future__ import annotations

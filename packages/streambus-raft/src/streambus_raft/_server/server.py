@@ -84,7 +84,8 @@ class RaftServer:
         node_id: This node's number, from 1.
         peers: The initial voters, including this node; must be identical on all of them.
             Has no effect once the storage has a log. Empty with ``join``.
-        state_machine: The state to replicate. Pass an empty one: the log restores it.
+        state_machine: The state to replicate. Pass an empty state machine; the server rebuilds its
+            state from the snapshot and the log.
         storage: The log of this node, new or from an earlier run.
         transport: The network to the other nodes.
         config: The core's settings; by default ``Config(node_id=node_id)``.
@@ -219,8 +220,8 @@ class RaftServer:
         """Replicate ``command``, and return its result once this node has applied it.
 
         The proposals of one turn of the event loop share a log entry and a sync. Concurrent
-        proposals therefore cost little more than one. Cancelling ends the waiting, not the
-        proposal.
+        proposals therefore cost little more than one. Cancelling the call does not withdraw the
+        proposal, which may still be applied.
 
         Args:
             command: The bytes for ``StateMachine.apply``; at most ``config.command_bytes_max``
@@ -256,8 +257,9 @@ class RaftServer:
     async def propose_in_term(self, command: BytesLike, term: int) -> Any:
         """Propose a command only if this node is the leader of ``term``; never forward it.
 
-        Use it for a decision that may be wrong under the next leader. Once appended, the command
-        may still be applied under a later leader, but before that leader serves its first read.
+        Use this method for a command that a leader change could invalidate. Once appended, the
+        command may still be applied under a later leader, but before that leader serves its first
+        read.
 
         Raises:
             RaftError: as :meth:`propose`; NotLeaderError if the term is over. Not proposed.
@@ -316,9 +318,9 @@ class RaftServer:
     async def read(self, query: Any, *, lease: bool = False) -> Any:
         """Serve a query from a state that includes everything acknowledged before the call.
 
-        It works at every node, and writes nothing. The leader confirms its leadership with a
-        majority once for all reads of an event-loop turn. A follower first requests a read index
-        from the leader.
+        Any node can serve the read, and nothing is written to the log. The leader confirms its
+        leadership with a majority once for all reads of an event-loop turn. A follower first
+        requests a read index from the leader.
 
         Args:
             query: The argument for ``StateMachine.query``.
@@ -364,7 +366,7 @@ class RaftServer:
 
         Returns:
             A time on the server's ``clock``, in seconds. None if this node is not the leader in
-            ``term``, or has not committed an entry of it yet.
+            ``term``, or has not yet committed an entry in that term.
 
         Raises:
             StoppedError: the server is not running, or has failed.
@@ -379,8 +381,8 @@ class RaftServer:
         """Add, promote, demote or remove members, and return the new configuration.
 
         It returns once the new configuration is committed. Several changes take effect together.
-        While another change or a transfer is in progress, or the leader is new, this waits for its
-        turn. Call it at the leader.
+        The call waits while another change or a leadership transfer is in progress, or until a new
+        leader has committed its first entry. Call this method on the leader.
 
         Raises:
             NotLeaderError: this node is not the leader.
@@ -414,8 +416,8 @@ class RaftServer:
     async def promote(self, node: int) -> Membership:
         """Give a learner a vote; raises as :meth:`change_membership`.
 
-        A node that is not a member is refused: a voter that does not exist, because of a mistyped
-        number, would stop a small cluster.
+        The node must already be a member. Otherwise a mistyped id would add a nonexistent voter,
+        and a small cluster could lose its quorum.
         """
         changes = take_changes([Change(ChangeKind.VOTER, NodeId(node))])
         self._check_running()
@@ -433,8 +435,8 @@ class RaftServer:
 
         Proposals and membership changes are refused meanwhile; reads continue. The transfer times
         out after ``config.election_ticks``. A call with another target redirects the transfer. A
-        call with this node's own id cancels the transfer. The earlier caller gets ``TransferError``
-        then.
+        call with this node's own id cancels the transfer. In both cases, the earlier call raises
+        ``TransferError``.
 
         Raises:
             NotLeaderError: this node is not the leader.
@@ -450,8 +452,8 @@ class RaftServer:
 
         Call it at every node whose operating system reports the exit, for example by a refused
         connection. Has no effect if that node is not the leader, or this server does not run. A
-        leader that is still alive is deposed; its lease reads (:meth:`read`) may be outdated for a
-        while.
+        false report deposes a live leader, whose lease reads (:meth:`read`) may then briefly return
+        stale data.
         """
         leader = take_node(leader)
         if self._stopped is None:
@@ -559,8 +561,8 @@ class ClientSession:
     Create it with :meth:`RaftServer.open_session`. Any number of tasks may share it.
 
     Attributes:
-        number: The session's number, equal at every node. A client that talks to several nodes
-            over a network of its own sends it with each request.
+        number: The session's number, identical on every node. A remote client that contacts several
+            nodes through the application's own protocol sends this number with each request.
     """
 
     def __init__(self, server: RaftServer, number: int) -> None:

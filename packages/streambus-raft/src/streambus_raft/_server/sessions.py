@@ -2,12 +2,12 @@
 
 These rules depend only on the log, so every node applies them identically:
 
-- A command opens a session. The session's number follows from the position of that command.
-- Each node keeps a result until the client acknowledges it, and ``RESULTS_MAX`` results at
-  most. A retry gets the kept result and changes nothing.
+- A command opens a session. The session's number is derived from that command's log index.
+- Each node caches up to ``RESULTS_MAX`` results per session, until the client acknowledges them. A
+  retry returns the cached result and changes nothing.
 - A session expires when it is not used for ``expire_after_entries`` log positions. The least
-  recently used one also expires when there are ``SESSIONS_MAX``. A request of an expired session
-  is *refused*, never applied: no node could tell whether it is a retry.
+  recently used session also expires when the table is full (``SESSIONS_MAX``). A request of an
+  expired session is *refused*, never applied: no node could tell whether it is a retry.
 - A retry whose result is no longer kept is refused, too.
 """
 

@@ -18,7 +18,7 @@ class StateMachine(Protocol):
     such mistakes.
 
     The event loop's thread calls ``apply``, ``query`` and ``snapshot``, one at a time.
-    Everything else waits meanwhile. Another thread calls ``restore``, and reads the result of
+    Each call blocks the event loop. Another thread calls ``restore``, and reads the result of
     ``snapshot``.
     """
 
@@ -27,7 +27,7 @@ class StateMachine(Protocol):
 
         Args:
             index: The log position that the commands share. It rises with each call.
-            commands: One or more.
+            commands: The commands to apply; at least one.
 
         Returns:
             As many results as commands. A result that is an exception is raised to the

@@ -5,8 +5,8 @@ loop. :meth:`FileLogStorage.sync` does the queued work with one ``fdatasync`` (g
 may run in another thread. Writes can be read at once. ``docs/formats/raft-log.md`` has the
 format.
 
-A failed write or sync is final. The kernel may have dropped the unwritten pages, so all bytes since
-the last good sync are uncertain. Later writes are refused.
+A failed write or sync cannot be retried. The kernel may have dropped the unwritten pages, so all
+bytes since the last good sync are uncertain. Later writes are refused.
 """
 
 from __future__ import annotations
@@ -314,7 +314,8 @@ class FileLogStorage:
         """See ``LogStorage``. Blocks on disk I/O.
 
         Raises:
-            StorageFailedError: this sync or an earlier one failed. This is final.
+            StorageFailedError: this sync or an earlier one failed. The storage accepts no more
+                writes.
         """
         with self._flush_lock:
             self._usable()

@@ -34,7 +34,7 @@ class AppendFile(Protocol):
         """Append all of ``data``. A failure may leave it partially written."""
 
     def sync(self) -> None:
-        """Make all bytes so far durable. After failure: never call it again."""
+        """Make all bytes written so far durable. Never retry a failed sync."""
 
     def close(self) -> None:
         """Close the file without a sync. Closing twice is harmless."""

@@ -1,6 +1,7 @@
 """The file that names the owner of a log's directory.
 
-It reveals a mixed-up or emptied disk. It is written when the log is created, and never changes.
+The file lets a node detect a swapped or wiped disk. It is written when the log is created, and
+never changes.
 """
 
 from __future__ import annotations

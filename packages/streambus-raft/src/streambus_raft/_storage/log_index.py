@@ -177,8 +177,8 @@ class LogIndex:
             flushed: Segment and position up to which records have been written to the files. Later
                 entries stay in the cache.
 
-        Cost: linear in the cache. Each call drops up to half of it, so the cost is constant on
-        average.
+        Cost: linear in the cache. Each eviction drops up to half of the cache, so the amortized
+        cost is constant.
         """
         if self.cached_bytes <= bytes_max:
             return

@@ -4,8 +4,8 @@ The outcomes, worst first:
 
 - *Corruption*: synced data is corrupt. ``LogDamagedError`` names file and offset. Nothing is
   changed on the disk, so the files can still be backed up or inspected.
-- *Torn tail*: a power cut has left a part of the last writes. It is truncated and reported; no
-  node had acknowledged it.
+- *Torn tail*: a power cut left the last writes incomplete. Recovery truncates and reports these
+  writes, which were never acknowledged.
 """
 
 from __future__ import annotations

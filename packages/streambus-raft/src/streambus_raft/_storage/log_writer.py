@@ -5,9 +5,9 @@ the queue. ``LogWriter.flush`` does the queued work in order, and may run on ano
 record's segment and position are assigned when it is queued, so segment rolls are decided before
 anything is written.
 
-The order of disk writes makes a crash between any two system calls safe. Data comes before its
-directory entry. A snapshot comes before the record that drops the log. A compaction's record comes
-before the removal of segments.
+The order of disk writes makes a crash between any two system calls safe. File data is synced before
+its directory entry. A snapshot is synced before the record that discards the log. A compaction
+record is synced before any segment is deleted.
 """
 
 from __future__ import annotations

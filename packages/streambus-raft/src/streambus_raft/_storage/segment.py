@@ -9,9 +9,9 @@ block, for example, or from a misdirected write.
 Every record has ``synced``, the position up to which the segment was durable when the record was
 written. This distinguishes a torn tail from corruption. A power cut may change anything after the
 last synced position, and nothing before it. So a bad record at position p is *corruption* in two
-cases: a valid record after it has ``synced > p``, or a later segment exists. (A segment is synced
-whole before the next one begins, whose header has its length.) Otherwise it is a *torn tail*, which
-no node had acknowledged.
+cases: a valid record after it has ``synced > p``, or a later segment exists. (A segment is fully
+synced before the next segment is created, and its length is stored in the next segment's header.)
+Otherwise the bad record is a *torn tail*, which no node had acknowledged.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Snapshots as files: one with the state machine's bytes, one with the metadata.
 
-``snapshot-<index>-<term>.data`` has the bytes. ``snapshot-<index>-<term>.meta`` is written when
-they are durable; without it there is no snapshot. It has the metadata, and a checksum for each
-block of ``BLOCK_BYTES``. So each part can be checked alone when it is read.
+``snapshot-<index>-<term>.data`` contains the state. ``snapshot-<index>-<term>.meta`` is written
+once the data file is durable, and marks the snapshot as complete. The meta file contains the
+metadata and a checksum for each block of ``BLOCK_BYTES``, so that partial reads can be verified.
 
 ``incoming.data`` collects the chunks from a leader, and ``incoming.pieces`` has their checksums.
 After a crash a transfer continues after the last durable, valid chunk.

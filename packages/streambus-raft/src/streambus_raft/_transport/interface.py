@@ -42,7 +42,8 @@ class Transport(Protocol):
 class TransportMetrics:
     """A transport's counters since its creation.
 
-    A transport may have these as its attribute ``metrics``. The server's metrics include them then.
+    If a transport exposes these counters as its ``metrics`` attribute, the server's metrics include
+    them.
 
     Attributes:
         messages_sent: Messages given to the network.

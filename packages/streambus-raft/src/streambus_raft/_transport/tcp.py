@@ -133,7 +133,7 @@ class TcpTransport:
 
     Attributes:
         metrics: Counts messages, bytes and connections.
-        port: The port that it listens on; 0 before it runs.
+        port: The port on which the transport listens; 0 until it has started.
 
     Raises:
         ConfigError: an argument is out of range.

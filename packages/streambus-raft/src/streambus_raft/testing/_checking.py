@@ -44,7 +44,8 @@ def check_state_machine(
 ) -> int:
     """Run a state machine on simulated clusters that crash, restart, and restore snapshots.
 
-    Each seed is one cluster in virtual time, with faults of its own. Four rules are checked:
+    Each seed simulates one cluster in virtual time, with different injected faults. Four rules are
+    checked:
 
     - Every node gives the same results.
     - A restored state machine behaves like the original.

@@ -1,9 +1,9 @@
 """A simulated log storage that loses unsynced writes at a power cut.
 
-It has two images of the log. The core reads the one in memory, and a restart finds the one on
-disk. ``write`` changes the memory and adds to a queue. ``sync`` moves the queue to the disk. A
-crash keeps a prefix of the queue, chosen by the caller, and at most a beginning of the next
-write, as ``Write`` allows.
+The storage keeps two copies of the log: the core reads the in-memory copy, and a restart loads the
+on-disk copy. ``write`` updates the in-memory copy and queues the write. ``sync`` applies the queued
+writes to the on-disk copy. In a crash, the caller chooses how many queued writes survive. The next
+write may survive partially, as ``Write`` allows.
 """
 
 from __future__ import annotations

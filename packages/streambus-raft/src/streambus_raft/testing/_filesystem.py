@@ -1,8 +1,9 @@
 """A file system in memory, with power cuts and disk failures on demand.
 
-It loses as much as POSIX allows. At a power cut a file keeps its synced bytes and a random part of
-the rest. That part is a prefix, or any set of sectors with zeros between them. A name that was
-created, renamed or removed since the last sync of its directory may or may not keep that change.
+The simulation can lose any data that POSIX does not guarantee to be durable. At a power cut a file
+keeps its synced bytes and a random part of the rest. That part is a prefix, or any set of sectors
+with zeros between them. A name that was created, renamed or removed since the last sync of its
+directory may or may not keep that change.
 """
 
 from __future__ import annotations

@@ -70,7 +70,7 @@ def _without_unseen(history: list[Operation]) -> list[Operation]:
     """Drop operations of unknown outcome that cannot affect the verdict, to shorten the search.
 
     Reads of unknown outcome never matter. A write of unknown outcome does not matter if no
-    operation has seen its value, unless a comparison failed: that write may be the reason.
+    operation has seen its value, unless a compare-and-set failed, which that write could explain.
     """
     seen = {each.result for each in history if each.kind == "read" and each.end != FOREVER}
     seen |= {each.expected for each in history if each.kind == "cas"}

@@ -1,7 +1,7 @@
 """Checks the rules of Raft from outside, in a simulated cluster.
 
-After every event it checks the rules that the event can break. So it finds a violation at its
-cause. The rules are those of figure 3 of the paper, and their consequences:
+After every event it checks the rules that the event can break. So a violation is reported at the
+event that caused it. The rules are those of figure 3 of the paper, and their consequences:
 
 - *Election safety*: at most one leader in a term.
 - *One vote*: a storage gives at most one vote in a term.
