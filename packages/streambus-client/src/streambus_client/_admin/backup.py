@@ -23,8 +23,8 @@ class BackupStatus:
     Attributes:
         url: the backup's folder or bucket; empty if there is no backup.
         keep_ms: how long restore points are retained; None for no limit.
-        first_ms: the oldest restore point, milliseconds since 1970-01-01 UTC; None before there is
-            one.
+        first_ms: the oldest restore point, milliseconds since 1970-01-01 UTC; None if there is no
+            restore point yet.
         last_ms: the newest restore point.
         verified_ms: the newest restore point that the brokers have verified by sampling; None if
             there is none.

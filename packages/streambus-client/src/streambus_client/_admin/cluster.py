@@ -44,7 +44,7 @@ class ClusterMember:
 
     Attributes:
         state: ``alive``, ``fenced``, ``leaving``, ``maintenance`` or ``read_only`` (its storage
-            rejects writes, so it leads only if no other replica can).
+            rejects writes, so it leads a partition only if no other replica can).
         role: in the metadata quorum: ``voter``, ``learner`` or ``none``.
         epoch: the epoch of its current or last registration.
         leaders: the number of partitions that it leads.

@@ -70,7 +70,7 @@ class GroupListing:
     Attributes:
         name: its name.
         kind: the group's protocol type, such as ``consumer``.
-        state: ``active``, or ``empty`` without members.
+        state: ``active``, or ``empty`` if the group has no members.
         member_count: how many members it has.
         partition_count: the number of partitions with an owner or an offset.
     """
@@ -92,7 +92,7 @@ class MemberInfo:
         client_id: the member's client id.
         host: where it connects from.
         rack: its rack, or None.
-        topics: names and patterns that it reads.
+        topics: the topic names and patterns that the member subscribes to.
         state: ``reading``, or ``stalled``: processing one record for longer than a minute.
         busy_ms: how long its program has been processing one record.
         silent_ms: the time since its last heartbeat; -1 in Kafka's classic groups.
@@ -154,7 +154,7 @@ class GroupInfo:
     Attributes:
         name: its name.
         kind: ``consumer``.
-        state: ``active``, or ``empty`` without members.
+        state: ``active``, or ``empty`` if the group has no members.
         empty_since_ms: when the last member left; None while the group has members.
         members: its members, ordered by id.
         partitions: its partitions that the caller may see, ordered by topic and number.
@@ -232,7 +232,7 @@ def describe_group(
 
     Raises:
         GroupNotFoundError: the group does not exist.
-        ClientError: its coordinator could not be reached before the deadline.
+        ClientError: the responsible coordinator could not be reached before the deadline.
     """
     group = yield from _described(session, name, deadline)
     queries = {TopicPartition(each.topic, each.partition): LATEST for each in group.partitions}
@@ -309,7 +309,7 @@ def reset_offsets(
 
     Raises:
         GroupNotEmptyError: the group has members.
-        OffsetOutOfRangeError: an offset lies beyond the end of its partition.
+        OffsetOutOfRangeError: an offset is beyond the end of its partition.
         ClientError: as for ``at_coordinator``.
     """
     name, dry_run = text_of("name", name), flag_of("validate_only", dry_run)

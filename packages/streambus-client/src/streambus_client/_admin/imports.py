@@ -49,7 +49,7 @@ class LogSlice:
     Attributes:
         batches: concatenated batches; the first may begin before the offset asked for.
         next_offset: the offset for the next read.
-        end_offset: where the committed records end.
+        end_offset: the offset after the last committed record.
     """
 
     batches: bytes

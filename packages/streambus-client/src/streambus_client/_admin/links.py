@@ -30,13 +30,15 @@ class LinkTopic:
     Attributes:
         topic: its name in both clusters.
         state: ``following``, ``rewinding``, ``stopped``, ``promoted``, ``conflict`` or ``local``.
-            In a ``conflict``, another topic of this cluster has the name. A ``local`` topic was
-            left unchanged when the link was reversed, because the new source lacks it.
-        partition_count: how many partitions the copy has.
-        lag_records: offsets that the copy lacked at the source's last response.
+            In a ``conflict``, an unrelated topic in this cluster has the same name. A ``local``
+            topic was left unchanged when the link was reversed, because the new source lacks it.
+        partition_count: how many partitions the mirror topic has.
+        lag_records: how many offsets the mirror topic was behind when the source last responded.
         lag_bytes: bytes that the source had not sent at its last response.
-        lag_ms: the copy holds everything that the source had committed this many milliseconds ago.
-        measured: False while ``lag_ms`` is an estimate, until a new leader has caught up once.
+        lag_ms: the lag in time. The mirror topic contains everything that the source had committed
+            this many milliseconds ago.
+        measured: whether ``lag_ms`` is measured rather than estimated. After a leader change it is
+            estimated until the new leader first catches up with the source.
         problem: why the topic is not being copied; None while it is.
         cut_records: the number of records moved from the log into files when the link was reversed.
         cut_files: the files with the truncated records, each as ``broker ID: PATH``.
@@ -74,7 +76,7 @@ class LinkStatus:
         profile: the name of the brokers' credentials for the source; empty for none.
         problem: a problem of the whole link, or None.
         group_count: how many groups of the source have offsets to replicate; None while unknown.
-        topics: sorted by name.
+        topics: the status of each of the link's topics, sorted by name.
         atomic: whether a forced promotion rolls transactions back to a checkpoint.
         checkpoint_age_ms: the age of that checkpoint; None while there is none.
     """

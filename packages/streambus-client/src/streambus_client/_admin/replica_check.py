@@ -1,8 +1,9 @@
 """The operation that compares a partition's replicas.
 
-Committed records must be identical on every replica: batches are copied unchanged. The comparison
-covers the committed range that all replicas hold, by digests. If two digests differ, the range is
-divided until the batch is found. The replicas outside the majority are reported.
+Committed records must be identical on every replica: batches are copied unchanged. The operation
+compares digests of the committed offset range that all replicas have. If two digests differ, the
+range is subdivided until the differing batch is found. Replicas that disagree with the majority are
+reported.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ if TYPE_CHECKING:
     from streambus_client._types import TopicPartition
 
 RANGE_BYTES = 8 * 1024 * 1024
-"""The bytes that one request reads, which takes a broker a few milliseconds."""
+"""How many log bytes one digest request covers; a broker hashes them in a few milliseconds."""
 RESPONSE_TIMEOUT_S = 30.0
 """How long a broker may take to hash one offset range before it is reported as a problem."""
 DIFFERENCES_MAX = 10
@@ -51,7 +52,7 @@ def compare_replicas(
 ) -> Operation[tuple[int, tuple[ReplicaDifference, ...]]]:
     """Compare replicas; return the bytes that were compared, and the differences.
 
-    A replica that is unreachable, or that is corrupt, is a difference too.
+    A replica that is unreachable, or that is corrupt, is also reported as a difference.
     """
     [partition] = partitions_of([partition])
     replicas = nodes_of(replicas)

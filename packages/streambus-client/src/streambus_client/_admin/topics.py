@@ -73,8 +73,8 @@ def create_topic(
     Return False if the topic already exists and ``if_not_exists`` is set.
 
     The topic's id is generated here, so that a retry after a lost response recognises its own
-    topic. The id includes the time, because a seeded client repeats its random numbers. It must not
-    mistake an earlier run's topic for its own.
+    topic. The id includes the time, because a client with a fixed random seed would otherwise
+    repeat an id, and mistake a topic from an earlier run for the topic that it just created.
     """
     check_topic(name)
     partitions = _count_of("partitions", partitions)
@@ -308,7 +308,7 @@ def at_controller(
         session: The client's session.
         request: The request, the same at every attempt.
         subject: The request's subject, for error messages.
-        code_of: Finds the code and the detail in a response.
+        code_of: Extracts the error code and the error message from a response.
         deadline: When to give up, in seconds of the session's clock.
         done_code: The error code that means success if an earlier attempt may have taken effect.
         repeatable: Whether the request is idempotent: if so, the first attempts time out sooner.

@@ -31,8 +31,8 @@ class TransactionInfo:
         client: the address that its first records came from.
         began_ms: the time of its first write, in milliseconds since 1970-01-01 UTC.
         expires_ms: how long until it is aborted, in ms; None once it has ended.
-        partitions: the partitions that it has written to; after its end, the partitions that still
-            lack the marker.
+        partitions: the partitions that it has written to; once the transaction has ended, the
+            partitions that still lack its commit or abort marker.
     """
 
     transaction_id: int

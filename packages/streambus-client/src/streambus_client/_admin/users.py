@@ -22,7 +22,7 @@ class User(NamedTuple):
     """A user who has a password or grants.
 
     Attributes:
-        name: The name.
+        name: The user's name.
         has_password: Whether there is a password; otherwise the user authenticates with a
             certificate.
         grants: The user's grants, such as ``write orders.*``.

@@ -3,7 +3,8 @@
 Each leader that has batches gets a sender task. A maintenance task refreshes metadata and expires
 overdue batches.
 
-The same loops as in the blocking I/O layer; ``_producer.sender`` makes all decisions.
+The tasks run the same loops as the blocking producer's threads. They only perform I/O;
+``_producer.sender`` decides what to send and when.
 """
 
 from __future__ import annotations
@@ -36,13 +37,13 @@ _log = logging.getLogger("streambus_client")
 
 
 class AsyncBackground:
-    """The tasks of one producer; they begin with the first submit.
+    """The background tasks of one producer, which start when the first record is submitted.
 
     Args:
-        core: the producer's pure core, which makes all decisions.
+        core: the producer's state machine, which decides what to send and performs no I/O.
         pool: the connections for batches, separate from those for single sends and metadata.
         tasks: the client's tasks.
-        carry_out: executes operations.
+        carry_out: the function that performs the I/O of an operation, such as a metadata refresh.
     """
 
     def __init__(

@@ -261,8 +261,8 @@ class AsyncConnection:
     ) -> Any:
         """Send a request and wait for its response; return None if ``answered`` is false.
 
-        The response is overdue after ``overdue_s``. From then on, ``gives_up`` is called
-        periodically, and True ends the wait.
+        If no response has arrived after ``overdue_s`` seconds, ``gives_up`` is called periodically.
+        The request is abandoned when that callback returns True.
 
         Raises:
             ConnectionLostError: the connection was lost before the response arrived.

@@ -54,7 +54,7 @@ class Flight:
 
 
 class AsyncFetchingClient(AsyncClient):
-    """Sends fetches during the caller's calls; responses are received in the background.
+    """Sends fetch requests when the application polls, and receives responses in the background.
 
     Args:
         client_options: the options that all clients have.
@@ -184,7 +184,7 @@ class AsyncFetchingClient(AsyncClient):
     # --- Waiting ----------------------------------------------------------------------------------
 
     async def _send_prefetch(self) -> None:
-        """Prefetch the next records while the caller processes these."""
+        """Prefetch the next records while the application processes the current records."""
         if self._options.prefetch_bytes_max:
             await self._send_due()
 

@@ -32,7 +32,8 @@ _log = logging.getLogger("streambus_client")
 class AsyncRunner:
     """Executes the operations of one client.
 
-    Background tasks hold the runner, never the client. So a client that is dropped is collected.
+    Background tasks reference the runner instead of the client, so that they do not prevent an
+    unused client from being garbage collected.
 
     Args:
         name: the client's class name, for messages.
@@ -42,8 +43,8 @@ class AsyncRunner:
 
     Attributes:
         closed: whether the client is closed.
-        home: the event loop of the first call; None before it.
-        process: the process id of the first call; None before it.
+        home: the event loop in which the client was first used; None until then.
+        process: the process id in which the client was first used; None until then.
     """
 
     def __init__(
@@ -146,7 +147,7 @@ class AsyncRunner:
 class AsyncClient:
     """The base class of the async clients; owns the session, connections and background tasks.
 
-    These exist from ``start``, or the first call, until ``close``.
+    These resources exist from ``start``, or the client's first use, until ``close``.
 
     Args:
         options: the client's options.
@@ -164,7 +165,7 @@ class AsyncClient:
         return self._runner.closed
 
     def __del__(self) -> None:
-        """Close a client that was dropped, if its event loop still runs."""
+        """Close a client that is being garbage collected, if its event loop still runs."""
         runner: AsyncRunner | None = getattr(self, "_runner", None)
         if runner is not None and not runner.closed and runner.process == os.getpid():
             start_in(runner.home, self.close)
@@ -185,7 +186,7 @@ class AsyncClient:
         The first call also opens the client. ``close`` may be called from another task.
 
         Raises:
-            ClientClosedError: it was closed before, or belongs to another event loop.
+            ClientClosedError: the client is already closed, or belongs to another event loop.
         """
         self._check_open()
         return self

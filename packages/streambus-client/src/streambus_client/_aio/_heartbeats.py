@@ -1,8 +1,8 @@
 """The two background tasks of an async group member.
 
-One sends heartbeats, so that a slow program's session does not expire. The other commits the
-finished records each second. ``_group.core`` makes all decisions. Callbacks run in the program's
-task, within its calls.
+One task sends heartbeats, so that a slow application's session does not expire. The other commits
+the offsets of processed records each second. The membership logic is in ``_group.core``. Rebalance
+callbacks run in the application's task, during its calls to the consumer.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ _log = logging.getLogger("streambus_client")
 CHECK_S = 0.1
 """How often a consumer that waits for records checks for assignment changes."""
 WORK_CHECK_S = 0.02
-"""The check interval while workers wait for a retry."""
+"""How often, in seconds, the consumer checks for work during ``run``, such as a due retry."""
 
 
 class AsyncDeadLetterSink(Protocol):
@@ -88,7 +88,7 @@ class AsyncHeartbeats:
                 self._client._tasks.keep(step, self._repeat, step)
 
     async def part(self) -> None:
-        """Commit the finished records, and leave the group."""
+        """Commit the offsets of processed records, and leave the group."""
         if self._running:
             self.stop()
             with anyio.move_on_after(self._session.options.request_timeout_s):
@@ -126,7 +126,10 @@ class AsyncHeartbeats:
         timeout: float | None,
         can_take: Callable[[], bool] | None = None,
     ) -> T | None:
-        """Finish the records in progress, and wait for more; None on timeout.
+        """Wait for the next records and return the result of ``take``; None on timeout.
+
+        Unless commits are manual or transactional, this call marks the previously delivered records
+        as processed.
 
         Nothing is awaited after records are taken: a cancelled call loses no record.
         ``can_take`` says whether ``take`` would succeed; by default, if any record is buffered.

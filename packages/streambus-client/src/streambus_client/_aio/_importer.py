@@ -23,8 +23,9 @@ class AsyncImporter(AsyncClient):
     For the tasks of one event loop. Use it in an ``async with`` block, or ``await close()`` it.
 
     A topic that is imported has the setting ``importing``. Producers cannot write to it until that
-    setting is removed. The log's end is the checkpoint: an importer that was killed asks
-    ``position``, and continues there. Every call is retried until ``request_timeout_ms`` expires.
+    setting is removed. The log end offset records the import's progress: after a crash, call
+    ``position`` and resume from the offset that it reports. Every call is retried until
+    ``request_timeout_ms`` expires.
 
     Args:
         brokers: ``"host:port,host:port"``, or a sequence of such strings; any brokers of the
@@ -88,22 +89,23 @@ class AsyncImporter(AsyncClient):
 
         Args:
             partition: the target partition; its log must end at ``start``.
-            batches: concatenated batches, each from ``streambus_protocol.detach_batch``, or for
-                Kafka's from ``streambus_protocol.kafka.detach_record_batch``; 15 MiB at most.
+            batches: concatenated batches, each produced by ``streambus_protocol.detach_batch`` or,
+                for Kafka batches, by ``streambus_protocol.kafka.detach_record_batch``; 15 MiB at
+                most.
             start: the position at which to continue, from ``position`` or the last call.
-            end: where the log ends afterwards: after the last batch, or later if the source has no
-                records there.
+            end: the log end offset after this call. It is the offset after the last batch, or a
+                higher offset if the source has a gap after that batch.
             log_start: drop records before this offset, as the source has done; -1 drops none.
-            source_epoch: leader epoch of the source before ``end``; -1 for none.
+            source_epoch: the source's leader epoch for the last record before ``end``; -1 for none.
             topic_id: the topic's id when the import began; empty accepts any topic of this name.
-            verbatim: the batches come from a backup, and keep their producers, transactions and
-                leader epochs; only in a cluster that is restored.
-            sync: if False, a partition with one replica does not wait for its disk, and a power
-                cut may shorten it. The last call must sync, even without batches.
+            verbatim: whether the batches come from a backup and keep their producer ids,
+                transactions and leader epochs. Allowed only while the cluster is being restored.
+            sync: if False, a partition with one replica does not wait for fsync, so a power failure
+                may lose its newest records. The last call must sync, even without batches.
 
         Raises:
-            ImportConflictError: the log ends elsewhere or holds other records, or the topic was
-                re-created. Nothing was appended.
+            ImportConflictError: the log ends at an unexpected offset or contains different records,
+                or the topic was re-created. Nothing was appended.
             TopicNotFoundError, PartitionNotFoundError: the topic or the partition does not exist.
             NotAllowedError: the caller may not operate the cluster.
             InvalidArgumentError: a batch is corrupt. Nothing was appended.
@@ -134,7 +136,8 @@ class AsyncImporter(AsyncClient):
         Args:
             partition: the partition to read, of any topic.
             offset: where to begin.
-            bytes_max: stop before a batch that would exceed it; the first batch is always returned.
+            bytes_max: the size limit of the result; the first batch is returned even if it is
+                larger.
 
         Raises:
             OffsetOutOfRangeError: the log begins after ``offset``, or ends before it.

@@ -64,7 +64,8 @@ class AsyncLinkClient(AsyncClient):
             request: an idempotent request.
             response: the type of the response.
             timeout_s: how long to wait, in seconds.
-            address: the broker to ask, once; None tries the brokers in turn.
+            address: the broker to send the request to, without retries; None tries the brokers in
+                turn.
 
         Raises:
             ClientError: no response came in time, or the broker refused the request as a whole.

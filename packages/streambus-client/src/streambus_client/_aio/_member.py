@@ -53,17 +53,18 @@ class AsyncMemberClient(AsyncFetchingClient):
             self._subscribe(topics)
 
     async def _leave(self, exc_type: type[BaseException] | None) -> None:  # noqa: ARG002 - either way
-        """Commit the done records, and leave the group; also after an error."""
+        """Commit processed offsets and leave the group, even if the block raised an exception."""
         if self._member is not None and not self._closed:
             with anyio.CancelScope(shield=True), suppress(ClientClosedError, OtherProcessError):
                 await self._member.part()
 
     async def close(self) -> None:
-        """Commit the done records, leave the group, and close the connections. Idempotent.
+        """Commit processed offsets, leave the group, and close the connections. Idempotent.
 
         During ``run`` the workers first finish the records in progress; then ``run`` returns.
-        A call from another task waits for that, up to the request timeout. A call from a record's
-        handler returns at once, and ``run`` closes the consumer.
+        If called from another task, ``close`` waits up to the request timeout for ``run`` to
+        return. If called from a record handler, ``close`` returns immediately, and ``run`` closes
+        the consumer.
         """
         if self._member is not None and self._member.runs_here():
             self._closes_after_run = True

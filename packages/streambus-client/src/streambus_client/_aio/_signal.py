@@ -10,9 +10,10 @@ import anyio
 class Signal:
     """A condition without a lock, for the tasks of one loop.
 
-    A task that checks its state and then waits, without an await in between, misses nothing. Every
-    batch and every response passes through a signal, so on asyncio a waiter is a bare future and a
-    timer. An event in a cancel scope costs three times as much.
+    A task that checks its state and then waits, without an await in between, cannot miss a
+    notification. Signals are used for every batch and response, so waiting must be cheap. On
+    asyncio, a wait therefore uses a plain future and a timer, at a third of the cost of an anyio
+    event in a cancel scope.
     """
 
     __slots__ = ("_event", "_waiters")

@@ -1,8 +1,8 @@
 """A client's background tasks, which are independent of the callers' tasks and end on close.
 
-So a client may be opened in one task and closed in another, as test fixtures and the hooks of web
-frameworks do. Work continues when the caller that began it is cancelled. A fault in the background
-is logged, and cancels no caller.
+Because the tasks are independent, a client may be opened in one task and closed in another, as test
+fixtures and the hooks of web frameworks do. Work continues when the caller that began it is
+cancelled. An exception in a background task is logged and does not cancel any caller.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ class Work:
     """The job of one client task; it counts as running until its function has ended.
 
     Attributes:
-        begun: whether its function was called; then it is not called again.
+        begun: whether the job's function has been called; this flag prevents a second call.
         kept: whether the job runs until the client ends; such a job is restarted after a failure.
         ended: set when the job has finished.
         scope: the task's cancel scope, once it has begun.
@@ -118,7 +118,8 @@ class Tasks:
     ) -> None:
         """Ensure that exactly one task runs ``function(*arguments)``.
 
-        The check uses the running tasks, so the next call repeats an interrupted start.
+        A task is started whenever none is running for ``key``. If an exception interrupts the
+        start, the next call therefore tries again.
         """
         if self._kept.get(key) not in self._works:
             work = self._kept[key] = Work(function, arguments)
@@ -187,10 +188,10 @@ class Tasks:
         """Run a job in a client task, and wait for it.
 
         Concurrent callers with the same ``key`` share one job. The job continues if a caller is
-        cancelled, so the next caller finds it done, or nearly.
+        cancelled, so the next caller does not have to start the work again.
 
         Raises:
-            ClientClosedError: the client was closed before it was done.
+            ClientClosedError: the client was closed before the job finished.
         """
         while True:
             shared_call: _SharedCall[T] | None = self._shared_calls.get(key)

@@ -115,7 +115,8 @@ class AsyncTransaction:
     """A set of records that is committed atomically; from ``AsyncProducer.transaction``.
 
     Attributes:
-        committed: whether it is committed; None while it is open, or if the outcome is unknown.
+        committed: whether the transaction is committed; None while it is open, or if the outcome is
+            unknown.
     """
 
     def __init__(
@@ -172,7 +173,7 @@ class AsyncTransaction:
         Waits while the producer's buffer is full. The arguments are those of ``Producer.send``.
 
         Raises:
-            TransactionStateError: the transaction has ended, also while this call waited.
+            TransactionStateError: the transaction ended before or during this call.
             InvalidArgumentError, RecordTooLargeError: the record is invalid, and was not added.
             TopicNotFoundError, PartitionNotFoundError: the record was not added.
         """
@@ -226,7 +227,7 @@ class AsyncTransaction:
             self._client.transactions.ended()
 
     async def _abort(self, error: BaseException | None = None) -> None:
-        """Abort the transaction. After an error during the commit, this may be too late."""
+        """Try to abort the transaction; a commit that raised may already have taken effect."""
         self.committed = None if self._client.transactions.may_be_committed(error) else False
         try:
             with contextlib.suppress(ClientClosedError), anyio.CancelScope(shield=True):

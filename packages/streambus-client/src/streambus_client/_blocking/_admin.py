@@ -159,7 +159,7 @@ class Admin(Client):
             validate_only: only check the request: raise the same errors, but create nothing.
 
         Returns:
-            Whether it was created; False only with ``if_not_exists``.
+            Whether the topic was created; False only with ``if_not_exists``.
 
         Raises:
             TopicExistsError: a topic of this name exists.
@@ -181,7 +181,7 @@ class Admin(Client):
         )
 
     def list_topics(self) -> list[TopicListing]:
-        """List all topics, by name.
+        """List all topics, sorted by name.
 
         Raises:
             BrokerUnreachableError: no broker responded in time.
@@ -270,13 +270,13 @@ class Admin(Client):
         return self._run(broker_health(self._session, self._deadline()))
 
     def cluster_health(self, topics: Sequence[str] | None = None) -> ClusterHealth:
-        """Check whether clients can write and read, and would survive the loss of one broker.
+        """Check whether clients can write and read now, and still could if one broker failed.
 
         One responding broker is enough. A broker that is silent for three seconds counts as down.
         Without the grant ``monitor``, only the caller's own topics are assessed.
 
         Args:
-            topics: report only the problems of these topics, and those of the quorum.
+            topics: report only the problems of these topics, and of the metadata quorum.
 
         Raises:
             BrokerUnreachableError: no broker at all responded in time.
@@ -297,11 +297,11 @@ class Admin(Client):
 
         Args:
             node_id: the broker to change.
-            action: ``promote`` makes it a voter of the metadata quorum, once it has caught up;
-                ``demote`` undoes that. ``remove`` removes a broker without replicas. ``transfer``
-                makes it the controller. ``maintenance_on`` stops it from leading partitions and
-                receiving new replicas, until ``maintenance_off``. ``restart`` restarts its process
-                cleanly, with the installed release.
+            action: ``promote`` makes the broker a voter of the metadata quorum, once it has caught
+                up; ``demote`` makes it a non-voter again. ``remove`` removes a broker without
+                replicas. ``transfer`` makes it the controller. ``maintenance_on`` stops it from
+                leading partitions and receiving new replicas, until ``maintenance_off``.
+                ``restart`` restarts its process cleanly, with the installed release.
 
         Raises:
             BrokerError: the change was rejected; the message says why.
@@ -381,12 +381,13 @@ class Admin(Client):
     ) -> tuple[ReplicaMove, ...]:
         """Move all duties of one broker to another, then remove the old broker.
 
-        The cluster continues by itself; ``copy_progress`` and ``describe_cluster`` show the
-        progress.
+        The replacement continues in the background after this call returns; ``copy_progress`` and
+        ``describe_cluster`` show the progress.
 
         Args:
             old_id: the broker to replace, alive or dead.
-            new_id: the broker that takes its replicas, its leaderships and its vote.
+            new_id: the broker that takes over the old broker's replicas, partition leaderships and
+                vote in the metadata quorum.
             dry_run: only report the planned moves.
 
         Raises:
@@ -434,7 +435,7 @@ class Admin(Client):
             replicas: the brokers whose replicas to compare.
 
         Returns:
-            How many bytes of each were compared, and the differences.
+            The number of bytes compared per replica, and the differences that were found.
         """
         return self._run(compare_replicas(self._session, partition, replicas, self._deadline()))
 
@@ -453,7 +454,7 @@ class Admin(Client):
 
         Raises:
             GroupNotFoundError: the group does not exist.
-            ClientError: its coordinator could not be reached.
+            ClientError: the responsible coordinator could not be reached.
         """
         return self._run(describe_group(self._session, name, wall_clock_ms(), self._deadline()))
 
@@ -473,9 +474,9 @@ class Admin(Client):
 
         Raises:
             GroupNotEmptyError: the group has members: stop them first.
-            OffsetOutOfRangeError: an offset lies beyond the end of its partition.
+            OffsetOutOfRangeError: an offset is beyond the end of its partition.
             TopicNotFoundError, PartitionNotFoundError: there is no such partition.
-            ClientError: its coordinator could not be reached.
+            ClientError: the responsible coordinator could not be reached.
         """
         self._run(
             reset_offsets(self._session, name, offsets, self._deadline(), dry_run=validate_only)
@@ -487,7 +488,7 @@ class Admin(Client):
         Raises:
             GroupNotFoundError: the group does not exist.
             GroupNotEmptyError: the group has members: stop them first.
-            ClientError: its coordinator could not be reached.
+            ClientError: the responsible coordinator could not be reached.
         """
         self._run(delete_group(self._session, name, self._deadline(), dry_run=validate_only))
 
@@ -520,7 +521,7 @@ class Admin(Client):
         """Change a user's password; sessions that used the old one have to log in again.
 
         Args:
-            user: the name.
+            user: the user's name.
             password: any text.
 
         Raises:
@@ -545,10 +546,10 @@ class Admin(Client):
         return self._run(new_join_token(self._session, brokers, lasts_s, self._deadline()))
 
     def remove_user(self, user: str) -> None:
-        """Remove a user, with password and grants; the sessions end at once.
+        """Remove a user's password and grants, and end the user's sessions immediately.
 
         Args:
-            user: the name.
+            user: the user's name.
 
         Raises:
             BrokerError: there is no user of this name.
@@ -564,7 +565,8 @@ class Admin(Client):
 
         Args:
             user: the user's name; ``role:NAME`` for a role, empty to change nothing.
-            add: such as ``["write orders.*", "read group:billing"]``; see the security guide.
+            add: grants to add, such as ``["write orders.*", "read group:billing"]``; see the
+                security guide.
             remove: grants to revoke, in the same syntax.
 
         Raises:
@@ -617,7 +619,7 @@ class Admin(Client):
 
         Raises:
             NotAllowedError: the caller lacks the ``audit`` grant.
-            BrokerError: the cluster has no certificates, and keeps no such log.
+            BrokerError: the cluster has no TLS certificates, and therefore keeps no audit log.
             BrokerUnreachableError: a broker did not respond in time.
         """
         count = whole_number("last", last, 1, 1_000_000)
@@ -628,7 +630,7 @@ class Admin(Client):
 
         Raises:
             NotAllowedError: the caller lacks the ``audit`` grant.
-            BrokerError: the cluster has no certificates, and keeps no such log.
+            BrokerError: the cluster has no TLS certificates, and therefore keeps no audit log.
             BrokerUnreachableError: a broker did not respond in time.
         """
         return self._run(verify_audit(self._session, self._deadline()))
@@ -648,7 +650,7 @@ class Admin(Client):
 
         Raises:
             TransactionNotFoundError: no transaction has this id.
-            ClientError: its coordinator could not be reached.
+            ClientError: the responsible coordinator could not be reached.
         """
         number = whole_number("transaction_id", transaction_id, 0, INT_64_MAX)
         return self._run(describe_transaction(self._session, number, self._deadline()))
@@ -659,7 +661,7 @@ class Admin(Client):
         Raises:
             TransactionNotFoundError: no transaction has this id.
             TransactionAbortedError: the transaction is already committed.
-            ClientError: its coordinator could not be reached.
+            ClientError: the responsible coordinator could not be reached.
         """
         number = whole_number("transaction_id", transaction_id, 0, INT_64_MAX)
         self._run(abort_transaction(self._session, number, self._deadline()))
@@ -689,7 +691,7 @@ class Admin(Client):
             SchemaNotFoundError: there is no such schema, subject or version.
             IncompatibleSchemaError: the schema is incompatible with earlier versions.
             SchemaRegistryError: the registry refuses the request for another reason.
-            NotAllowedError: the caller may not do this with the subject.
+            NotAllowedError: the caller is not authorized for this operation on the subject.
             BrokerUnreachableError: no broker responded in time.
         """
         return self._run(request_schemas(self._session, method, path, body, self._deadline()))
@@ -737,14 +739,14 @@ class Admin(Client):
     def begin_restore(self, metadata: bytes) -> None:
         """Restore saved metadata into an empty cluster; ``Importer`` then loads the records.
 
-        Its topics accept only imports until ``end_restore``. A call that was interrupted may be
-        repeated.
+        The restored topics accept only imported records until ``end_restore`` is called. A call
+        that was interrupted may be repeated.
 
         Args:
             metadata: the metadata stored in the backup.
 
         Raises:
-            BrokerError: this cluster has had topics of its own.
+            BrokerError: the cluster is not new: topics have already been created in it.
             NotAllowedError: the caller is not an administrator.
             BrokerUnreachableError: no controller responded in time.
         """
@@ -779,14 +781,16 @@ class Admin(Client):
         Args:
             name: 1 to 100 letters, digits, ``.``, ``_`` or ``-``.
             source: addresses of the other cluster, as this cluster's brokers reach it.
-            topics: names, in which ``*`` stands for any text. Later topics are copied, too.
+            topics: names, in which ``*`` stands for any text. Matching topics that are created
+                later are also replicated.
             groups: the groups whose offsets are replicated, as patterns; ``[]`` for none.
             profile: for a secured source, the name of a folder in each broker's ``link_profiles``.
-            atomic: keep transactions whole in a forced promotion, by rolling back to a checkpoint.
+            atomic: whether a forced promotion (failover without the source) rolls back to a
+                checkpoint, so that no partially replicated transaction remains.
 
         Raises:
-            BrokerError: the source cannot be used, a topic's name is taken here, or the link exists
-                with other settings. Nothing was changed.
+            BrokerError: the source cannot be used, this cluster already has a topic of the same
+                name, or the link exists with other settings. Nothing was changed.
             NotAllowedError: the caller is not an administrator.
             BrokerUnreachableError: no controller responded in time.
         """
@@ -814,8 +818,8 @@ class Admin(Client):
     def wait_for_link(self, name: str, *, timeout: float | None = 300.0) -> LinkStatus:
         """Wait until a link has mirrored all records that the source committed before this call.
 
-        It returns early if waiting cannot help, because a topic has stopped or is promoted: see
-        ``problems`` and ``state`` of the result.
+        The call returns early if a topic's replication has stopped or the topic has been promoted.
+        To detect these cases, check ``problems`` and ``state`` of the result.
 
         Args:
             name: the link's name.
@@ -845,7 +849,8 @@ class Admin(Client):
             topics: patterns that cover at least the topics copied so far.
             groups: patterns of the groups whose offsets are replicated.
             profile: the name of the new credentials profile for the source; empty for none.
-            atomic: keep transactions whole in a forced promotion, by rolling back to a checkpoint.
+            atomic: whether a forced promotion (failover without the source) rolls back to a
+                checkpoint, so that no partially replicated transaction remains.
 
         Raises:
             LinkNotFoundError: there is no such link.
@@ -859,7 +864,8 @@ class Admin(Client):
     ) -> LinkStatus:
         """Stop replicating, and make the mirrored topics writable. Idempotent.
 
-        By default the link closes the source's topics to producers, and copies all that is left.
+        By default the link closes the source's topics to producers, and replicates the remaining
+        records first.
 
         Args:
             name: the link's name.
@@ -869,7 +875,8 @@ class Admin(Client):
 
         Raises:
             RequestTimedOutError: the timeout expired. The brokers continue with the promotion.
-            BrokerError: the source is unreachable or a copy has stopped, and ``now`` is not set.
+            BrokerError: the source is unreachable or a topic's replication has stopped, and ``now``
+                is not set.
             LinkNotFoundError: there is no such link.
             NotAllowedError: the caller may not operate the cluster.
             BrokerUnreachableError: no controller responded in time.
@@ -899,8 +906,9 @@ class Admin(Client):
     ) -> None:
         """Reverse a link after a failover: this former source mirrors the promoted topics.
 
-        In the background the brokers close the topics to producers, and truncate them to the last
-        common record. They keep later records in files, which ``link_status`` names.
+        In the background, the brokers close the topics to producers and truncate each log after the
+        last record that both clusters have. The truncated records are saved in files, which
+        ``link_status`` lists.
 
         Args:
             name: the name of the promoted link in the other cluster; the new link gets the same
@@ -910,11 +918,12 @@ class Admin(Client):
             groups: patterns of groups; None for those of the promoted link, or for all groups if
                 ``topics`` is given.
             profile: for a secured source, the name of a folder in each broker's ``link_profiles``.
-            atomic: keep transactions whole in a forced promotion, by rolling back to a checkpoint.
+            atomic: whether a forced promotion (failover without the source) rolls back to a
+                checkpoint, so that no partially replicated transaction remains.
 
         Raises:
-            BrokerError: the other cluster has no promoted copies of the topics here, or cannot be
-                used. Nothing was changed.
+            BrokerError: the other cluster has no promoted copies of this cluster's topics, or
+                cannot be used. Nothing was changed.
             NotAllowedError, BrokerUnreachableError: as for ``create_link``.
         """
         settings = source, topics, groups, profile, atomic

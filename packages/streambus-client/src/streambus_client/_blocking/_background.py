@@ -44,11 +44,11 @@ if hasattr(os, "register_at_fork"):  # pragma: no branch - missing where nothing
 
 
 class Background:
-    """The threads of one producer; they begin with the first submit.
+    """The background threads of one producer, which start when the first record is submitted.
 
     Args:
-        core: the producer's pure core, which makes all decisions.
-        runner: the producer's runner; its lock guards ``core`` and everything here.
+        core: the producer's state machine, which decides what to send and performs no I/O.
+        runner: the producer's runner; its lock guards ``core`` and this object's state.
 
     Attributes:
         ended: notified when batches have completed, which also makes room in the buffer.
@@ -90,8 +90,8 @@ class Background:
     def stop(self) -> None:
         """Stop all threads. The pool is already closed, so no thread is waiting for a broker.
 
-        Returns when they have ended. A connecting thread cannot be interrupted. It ends by itself
-        when the attempt times out.
+        Returns when the threads have ended. A connecting thread cannot be interrupted. It ends by
+        itself when the attempt times out.
         """
         self._stopping = True
         self._wakeups.wake_all()
@@ -275,7 +275,10 @@ class Background:
                 wake(successor)
 
     def _deliver(self, call: ProduceCall) -> CallResult:
-        """Send a call; return its response or error, or None if there is neither."""
+        """Send a produce request, and return its response or error.
+
+        Return None if no batch could be encoded, or if no response is expected (``acks=0``).
+        """
         try:
             return self._exchange(call) if self._encode(call) else None
         except ClientError as error:

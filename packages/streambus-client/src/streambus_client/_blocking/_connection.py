@@ -4,9 +4,9 @@ Rules:
     1. The socket stays in blocking mode; timeouts are the kernel's (``SO_RCVTIMEO``), so that a
        request costs one ``send`` and one ``recv`` and nothing else. Windows lacks ``MSG_DONTWAIT``
        and uses Python's timeouts, where sending and receiving share one value.
-    2. One thread at a time uses a connection: ``_pool`` lends it.
+    2. One thread at a time uses a connection: the thread borrows the connection from ``_pool``.
     3. Any interruption of a request, including Ctrl-C, closes the connection: its response could
-       otherwise be mistaken for that of a later request. The next request opens a new one.
+       otherwise be mistaken for that of a later request. The next request opens a new connection.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ class BlockingConnection:
     Args:
         address: the broker's address.
         options: the client's options.
-        cluster_id: refuse another cluster; None accepts any.
+        cluster_id: the cluster id that the broker must report; None accepts any cluster.
     """
 
     socket: socket.socket
@@ -84,10 +84,10 @@ class BlockingConnection:
 
         Args:
             timeout_s: the time limit, in seconds.
-            endpoints: which addresses of the broker's name do not respond.
+            endpoints: tracks which of the host name's resolved addresses are unresponsive.
 
         Raises:
-            ConnectionLostError: the connection could not be opened, or was shut meanwhile.
+            ConnectionLostError: the connection could not be opened, or another thread closed it.
             RequestTimedOutError: the handshake timed out.
             ProtocolViolationError: the peer is not a StreamBus broker.
         """
@@ -207,10 +207,10 @@ class BlockingConnection:
             correlation_id: the request's correlation id.
             timeout_s: the time limit, in seconds.
             gives_up: called periodically while the response is overdue; True ends the wait.
-            overdue_s: seconds until the first such call.
+            overdue_s: seconds to wait before ``gives_up`` is first called.
 
         Raises:
-            ConnectionLostError: the connection ended; it is closed.
+            ConnectionLostError: the connection was lost; the socket is now closed.
             RequestTimedOutError: no response in time; the connection is closed.
         """
         now = time.monotonic()
@@ -230,7 +230,7 @@ class BlockingConnection:
             None on timeout; the response may still come.
 
         Raises:
-            ConnectionLostError: the connection ended; it is closed.
+            ConnectionLostError: the connection was lost; the socket is now closed.
         """
         try:
             if timeout_s != self._timeout_s:

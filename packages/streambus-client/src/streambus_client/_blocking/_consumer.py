@@ -40,14 +40,15 @@ if TYPE_CHECKING:
 class Consumer(MemberClient):
     """Reads records from topics. For one thread at a time.
 
-    Records of one partition come in the order of their offsets; partitions take turns. The consumer
-    prefetches up to ``prefetch_bytes_max`` while the caller processes records. A temporary broker
-    outage delays records but loses none. A topic that is deleted and re-created is read from its
-    first record.
+    Each partition's records are delivered in offset order, and partitions are served in rotation.
+    The consumer prefetches up to ``prefetch_bytes_max`` while the caller processes records. A
+    temporary broker outage delays records but loses none. A topic that is deleted and re-created is
+    read from its first record.
 
-    With ``group`` the partitions are shared among all consumers that name it. The offsets of done
-    records are committed, and a partition's next owner continues there. A record is done when the
-    program asks for the next one; if an exception closes the consumer first, it is delivered again.
+    With ``group`` the partitions are shared among all consumers in that group. A record counts as
+    processed ("done") when the program requests the next record. The offsets of done records are
+    committed, and a partition's next owner resumes from the committed offset. If an exception
+    closes the consumer before a record is done, that record is delivered again.
 
     Use it in a ``with`` block, or ``close`` it at the end.
 
@@ -62,8 +63,8 @@ class Consumer(MemberClient):
             when it calls ``done`` or ``commit``. Offsets are committed each second, and on closing.
         handler_timeout_ms: a program that spends longer on one record loses its partitions; it gets
             partitions again when it next asks for records.
-        on_assigned: called with a list of partitions before their first record comes. It is called
-            again if a cancellation or Ctrl-C has interrupted it.
+        on_assigned: called with a list of partitions before their first record comes. The callback
+            runs again if a cancellation or Ctrl-C interrupted it.
         on_revoked: called with a list of partitions before they go to another member, or as soon
             as their loss is known. Both run within calls of this consumer.
         start: where to begin: "earliest", "latest", an offset, a ``Timestamp`` or an aware
@@ -76,14 +77,15 @@ class Consumer(MemberClient):
         fetch_bytes_min: the broker holds a fetch until it has this many bytes.
         fetch_bytes_max: the size limit of one fetch response; one batch always fits.
         partition_bytes_max: the size limit for one partition in a fetch response.
-        prefetch_bytes_max: how many bytes to fetch ahead; 0 fetches only within the caller's calls.
+        prefetch_bytes_max: how many bytes to fetch ahead; 0 disables prefetching.
         request_timeout_ms: the time limit for one request, in addition to ``fetch_wait_ms``.
         connect_timeout_ms: the time limit for opening one connection.
         retry_backoff_ms: the initial retry delay, doubled after each failure.
         retry_backoff_ms_max: the maximum retry delay.
         metadata_age_ms_max: the maximum delay before new partitions are discovered.
         client_rack: this program's rack, matched against the brokers' ``rack``. Records are read
-            from an in-sync replica in that rack, if there is one. Empty reads from leaders.
+            from an in-sync replica in that rack, if there is one. With an empty string, records are
+            read from the leaders.
         isolation: "committed" leaves out records of transactions that are open or were aborted;
             "uncommitted" reads them all, as soon as they are available.
         client_id: the client's name in the brokers' logs.
@@ -171,7 +173,7 @@ class Consumer(MemberClient):
     def assign(self, partitions: Iterable[TopicPartition | tuple[str, int]]) -> None:
         """Read exactly these partitions; replaces a subscription.
 
-        Partitions that were read before continue where they were.
+        Partitions that were already assigned keep their positions.
 
         Raises:
             InvalidArgumentError: this consumer is in a group, which assigns its partitions.
@@ -253,7 +255,7 @@ class Consumer(MemberClient):
         Args:
             max_records: the most records to return, 1 or more.
             timeout: seconds to wait if no record is available; 0 does not wait. A request for
-                metadata that is in flight may take some seconds beyond that.
+                metadata that is in flight may extend the wait by a few seconds.
 
         Returns:
             Records of one or several partitions; an empty list on timeout.
@@ -263,9 +265,10 @@ class Consumer(MemberClient):
             TopicNotFoundError, PartitionNotFoundError: a topic or a partition to read does not
                 exist.
             BrokerUnreachableError: no broker has ever been reached. Later outages only delay
-                records. A member of a group waits instead, and says so in the log and in
+                records. A member of a group waits instead, and reports the outage in the log and in
                 ``health``.
-            ProtocolViolationError: a batch is corrupt. The position stays before it.
+            ProtocolViolationError: a batch is corrupt. The consumer's position does not advance
+                past that batch.
         """
         records_max = whole_number(
             "max_records", max_records, 1, INT_64_MAX, "to set a wait in seconds, pass timeout="
@@ -300,7 +303,8 @@ class Consumer(MemberClient):
         Finished records are not redelivered, even if an earlier record is still in progress. A
         topic that is deleted meanwhile causes a warning, and is read again when it is re-created.
 
-        With ``commit="manual"`` only ``done`` or ``commit`` finishes a handled record.
+        With ``commit="manual"`` a handled record counts as done only after a call to ``done`` or
+        ``commit``.
 
         Args:
             handler: called with each record, from several threads.
@@ -309,13 +313,14 @@ class Consumer(MemberClient):
                 sequentially, "partition" handles each partition sequentially, and "none" guarantees
                 no order.
             retry: how often a handler that raised is called again; None for never.
-            dead_letters: a topic for records whose handler raised each time, with the reason in
-                their headers; with None, ``run`` raises that error instead. The write and the
-                offset commit are one transaction, so a killed worker cannot duplicate a dead
-                letter.
+            dead_letters: the topic that receives records whose handler failed on every attempt;
+                their headers give the reason. With None, ``run`` raises the handler's error
+                instead. The write and the offset commit are one transaction, so a killed worker
+                cannot duplicate a dead letter.
 
         Raises:
-            Exception: the handler's error from its last attempt. Its record is not done.
+            Exception: the handler's error from its last attempt. The failed record is not marked as
+                done.
             InvalidArgumentError: an argument is invalid, or this consumer is not in a group.
             ClientError: as for ``poll``.
         """
@@ -336,10 +341,10 @@ class Consumer(MemberClient):
         self._stop()
 
     def commit(self, timeout: float | None = None) -> None:
-        """Mark all records delivered so far as done, and wait until that is committed.
+        """Mark all records delivered so far as done, and wait for the offset commit.
 
-        During ``run`` it commits only the records whose handlers have returned; with
-        ``commit="manual"`` also the record of the handler that calls it.
+        During ``run``, only records whose handlers have returned are committed. With
+        ``commit="manual"``, a handler that calls this method also commits its current record.
 
         Args:
             timeout: seconds; the request timeout by default.
@@ -352,7 +357,9 @@ class Consumer(MemberClient):
         self._commit(timeout_of(timeout))
 
     def done(self, record: Record) -> None:
-        """Mark one record as done, regardless of earlier ones; committed within a second.
+        """Mark one record as processed, even if earlier records are still unprocessed.
+
+        The consumer commits this progress within a second.
 
         Raises:
             PartitionLostError: the partition was reassigned; its new owner gets the record again.

@@ -1,8 +1,8 @@
 """The implementation of the blocking consumer's public methods (``_consumer``).
 
-An exception from a signal handler may come between any two steps. So a public call marks the
-consumer as *inside*. If the next call finds the mark, it abandons all requests and restarts at the
-last delivered positions.
+A signal handler may raise an exception between any two steps. Each public call therefore sets a
+flag while it runs. If a call finds the flag already set, the previous call was interrupted. The
+consumer then abandons all requests and restarts at the last delivered positions.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ T = TypeVar("T")
 
 
 class FetchingClient(Client):
-    """Sends fetches and receives their responses within the caller's own calls.
+    """Sends fetch requests and receives responses in the application's thread, when it polls.
 
     Args:
         client_options: the client's options.
@@ -204,10 +204,11 @@ class FetchingClient(Client):
         self._inside = True
 
     def _send_prefetch(self) -> None:
-        """Prefetch the next records while the caller processes these.
+        """Prefetch the next records while the application processes the current records.
 
-        At the end of a single partition there is nothing to prefetch. Asking would only delay the
-        records in progress, and keep the next call from using its prepared request.
+        Prefetching is skipped if the consumer has reached the end of its only partition. A fetch
+        would then delay the delivery of the current records, and prevent the next poll from using
+        the prebuilt fast path request.
         """
         if self._options.prefetch_bytes_max and not self._core.fetcher.is_at_the_end():
             self._send_due()

@@ -1,7 +1,7 @@
 """The thread that runs `_network.discovery` for a blocking client.
 
-It stops before a fork, so that a program without threads of its own can still fork safely. The
-client's next operation starts it again.
+The thread stops before a fork, so that a program without threads of its own can still fork safely.
+The client's next operation starts it again.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _running: dict[threading.Thread, SimpleQueue[None]] = {}
 class Discovery:
     """A thread that polls for new brokers while the client knows only a few.
 
-    It also stops when the client is closed or garbage collected.
+    The thread also stops when the client is closed or garbage collected.
 
     Args:
         session: the client's session.

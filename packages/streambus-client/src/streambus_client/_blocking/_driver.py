@@ -24,12 +24,12 @@ _log = logging.getLogger("streambus_client")
 
 
 class Runner:
-    """Executes the operations of one client, each in the thread that asks for it.
+    """Executes the operations of one client, each in its calling thread.
 
     Attributes:
         session: The client's session.
         lock: Guards the session and all client state that depends on it.
-        pool: Its connections.
+        pool: The client's connection pool.
         discovery: Watches for new brokers while the client is idle.
     """
 
@@ -42,7 +42,8 @@ class Runner:
     def run(self, operation: Operation[T]) -> T:
         """Execute each step that an operation yields, until the operation returns.
 
-        Its own steps run under the lock; requests and pauses do not.
+        The operation's code runs under the client's lock. The lock is released during network
+        requests and sleeps.
 
         Raises:
             ClientClosedError: the client was closed meanwhile, by a handler or another thread.

@@ -34,7 +34,7 @@ class FastPath:
     Attributes:
         where: The partition.
         address: The address of its leader.
-        idle: The pool's idle connections there.
+        idle: The pool's idle connections to the leader.
         template: The prebuilt frame, without the record.
         topic_id: The topic's id, as last known.
     """
@@ -61,12 +61,13 @@ class FastPaths:
 
     Args:
         runner: The producer's runner.
-        core: The producer's pure core.
+        core: The producer's state machine, which performs no I/O.
 
     Attributes:
         pool: The connections that carry the records.
-        single: The fast paths of topics with one partition, by topic: there is nothing to choose.
-        expire_at: When the metadata behind all fast paths is too old; monotonic, seconds.
+        single: The fast paths of topics with one partition, by topic name. These topics need no
+            partitioner.
+        expire_at: The monotonic time, in seconds, at which the fast paths' metadata expires.
     """
 
     def __init__(self, runner: Runner, core: ProducerCore) -> None:

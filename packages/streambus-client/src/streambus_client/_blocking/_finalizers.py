@@ -2,9 +2,11 @@
 
 Rules:
     1. A forked child leaves sockets, threads and unfinished records to its parent, and starts
-       afresh. A client that was made before the fork works on both sides.
-    2. A client that is dropped ends its threads, after they have sent the submitted records.
-    3. A program that ends waits `EXIT_S` at most for submitted records, and reports any losses.
+       afresh. A client that was created before the fork works in both parent and child.
+    2. A client that is garbage collected stops its threads, after they have sent the submitted
+       records.
+    3. At exit, the program waits up to `EXIT_S` seconds for submitted records to be sent, and
+       reports any losses.
 """
 
 from __future__ import annotations
@@ -22,7 +24,7 @@ from streambus_client._options import EXIT_S
 
 class _Client(Protocol):
     def _begin_in_child(self) -> None:
-        """After a fork: leave everything to the parent, and start afresh."""
+        """Reset the client in a forked child; the parent keeps its sockets, threads and records."""
 
 
 class Connections(Protocol):

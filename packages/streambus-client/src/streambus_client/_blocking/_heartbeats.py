@@ -1,7 +1,8 @@
 """The threads of a blocking consumer that is a member of a group.
 
-One sends heartbeats, so that a slow program's session does not expire; the other commits the done
-records each second. Neither makes decisions (``_group.core``), and both end with the consumer.
+One thread sends heartbeats, so that a slow application's session does not expire. The other commits
+the offsets of processed records each second. Both stop when the consumer closes. The membership
+logic is in ``_group.core``.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ class Heartbeats:
 
     Args:
         runner: the client's runner; its lock guards ``group``.
-        core: the consumer's pure core.
+        core: the consumer's state machine, which performs no I/O.
         options: the member's group options.
 
     Attributes:
@@ -66,7 +67,7 @@ class Heartbeats:
                 thread.start()
 
     def part(self) -> None:
-        """Commit the done records, and leave the group. Idempotent."""
+        """Commit processed offsets, and leave the group. Idempotent."""
         if self._threads and not self._parted:
             self._ending.set()
             self._runner.run(self.group.part())

@@ -1,7 +1,7 @@
 """The blocking consumer's behaviour as a member of a group.
 
-Callbacks run in the program's thread, within its calls. Without a group, all calls pass through to
-the fetching client.
+Rebalance callbacks run in the application's thread, during its calls to the consumer. Without a
+group, all calls pass through to the fetching client.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 WORK_CHECK_S = 0.02
-"""The check interval while workers wait for a retry."""
+"""How often, in seconds, the consumer checks for work during ``run``, such as a due retry."""
 CHECK_S = 0.1
 """How often a consumer that waits for records checks for assignment changes."""
 
@@ -103,11 +103,12 @@ class MemberClient(FetchingClient):
             self._member.group.membership.topics = member.group.membership.topics
 
     def close(self) -> None:
-        """Commit the done records, leave the group, and close the connections. Idempotent.
+        """Commit processed offsets, leave the group, and close the connections. Idempotent.
 
         During ``run`` the workers first finish the records in progress; then ``run`` returns.
-        A call from another thread waits for that, up to the request timeout. A call from a record's
-        handler or from a signal handler returns at once, and ``run`` closes the consumer.
+        If called from another thread, ``close`` waits up to the request timeout for ``run`` to
+        return. If called from a record handler or a signal handler, ``close`` returns immediately,
+        and ``run`` closes the consumer.
         """
         self._closing = True
         running = self._running
@@ -176,9 +177,9 @@ class MemberClient(FetchingClient):
     def __iter__(self) -> Iterator[Record]:
         """Iterate over records indefinitely.
 
-        In a group a record is done when the next one is asked for. After ``break``, or an
-        exception, the last record is not done: the partition's next owner gets it, unless this
-        consumer asks for more or calls ``done``.
+        In a group, a record counts as processed when the next record is requested. After ``break``
+        or an exception, the last record remains unprocessed. It is redelivered to the partition's
+        next owner, unless this consumer requests more records or calls ``done``.
         """
         return super().__iter__() if self._member is None else self._each()
 
@@ -208,7 +209,11 @@ class MemberClient(FetchingClient):
         timeout: float | None,
         wakeup: Wakeup | None = None,
     ) -> T | None:
-        """Finish the records in progress, and wait for more; None on timeout."""
+        """Wait for the next records and return the result of ``take``; None on timeout.
+
+        Unless commits are manual or transactional, this call marks the previously delivered records
+        as processed.
+        """
         group, clock = member.group, time.monotonic
         now = clock()
         deadline = math.inf if timeout is None else now + timeout

@@ -105,11 +105,11 @@ class FastFetch:
     """A prepared single-partition fetch, valid until the cluster metadata changes.
 
     Attributes:
-        reader: The partition.
-        node: The broker that is asked.
+        reader: The partition's fetch state.
+        node: The id of the broker to fetch from.
         connection: The connection to that broker.
         template: The request.
-        response: Reads the plain response.
+        response: The fast path decoder for the response.
     """
 
     __slots__ = ("_changes", "_until", "connection", "node", "reader", "response", "template")

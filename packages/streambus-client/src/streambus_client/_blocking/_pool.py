@@ -2,14 +2,14 @@
 
 Rules:
     1. A request borrows a connection, and returns it after reading the whole response. If an
-       exception keeps a connection from being returned, garbage collection closes it. So no lock is
+       exception keeps a connection from being returned, garbage collection closes it. No lock is
        held while waiting for a broker.
-    2. At most `CONNECTIONS_MAX` connections lead to one address; further requests wait.
+    2. At most `CONNECTIONS_MAX` connections are open to one address; further requests wait.
     3. When a connection turns out to be dead, the idle connections to that address are closed too:
        the same firewall may have dropped them.
     4. A broker that keeps failing is skipped briefly (``_circuit``).
-    5. Requests without a response (``acks=0``) have a pool of their own. Only their connection
-       keeps them in order, so no other request may take it or close it.
+    5. Requests without a response (``acks=0``) have a pool of their own. They stay in order only if
+       they share a connection, so no other request may borrow or close that connection.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class ConnectionPool:
 
     Args:
         session: the client's session.
-        is_one_way: whether this pool serves requests without a response (rule 5).
+        is_one_way: whether this pool serves requests without a response (``acks=0``).
 
     Attributes:
         closed: whether the pool is closed.
@@ -88,7 +88,7 @@ class ConnectionPool:
 
         Raises:
             ConnectionLostError: the connection could not be opened, or the pool is closed.
-            RequestTimedOutError: all connections are in use, and remained so.
+            RequestTimedOutError: no connection became free before the timeout.
         """
         timeout_s = min(timeout_s, self._session.options.connect_timeout_s)
         deadline = time.monotonic() + timeout_s
@@ -169,7 +169,7 @@ class ConnectionPool:
         return response
 
     def lost(self, address: Address, error: ConnectionLostError | RequestTimedOutError) -> None:
-        """Record a connection failure, and close the address's idle connections (rules 3, 4)."""
+        """Record a connection failure, and close the address's idle connections."""
         reason = error.reason if isinstance(error, ConnectionLostError) else str(error)
         self._session.circuits.failed(address, reason, time.monotonic())
         idle = self.idle(address)
@@ -190,7 +190,8 @@ class ConnectionPool:
     def close_after_fork(self) -> None:
         """Close this process's copies of the sockets: the parent's stay open.
 
-        This is for a forked child, where a held lock would never be released.
+        Call this in a forked child. It acquires no lock, because a lock that was held during the
+        fork would never be released.
         """
         self.closed = True
         for connection in self._all():

@@ -47,7 +47,7 @@ class Producer(SendingClient):
 
     With ``acks="all"`` the producer is idempotent: a batch that it retries after a lost connection
     or a new leader is written once, in order. Otherwise a retry may create duplicates;
-    ``retries_max=0`` rules that out, at the price of failures that the caller must handle.
+    ``retries_max=0`` prevents duplicates, at the price of failures that the caller must handle.
 
     Args:
         brokers: bootstrap servers: ``"host:port,host:port"``, or a sequence of such strings.
@@ -64,7 +64,7 @@ class Producer(SendingClient):
         delivery_timeout_ms: the time from the call until a record fails, retries included.
         retries_max: attempts after the first; None: until the delivery deadline.
         idempotent: whether batches carry sequence numbers, so that retries neither duplicate nor
-            reorder. Requires ``acks="all"``; None enables it in that case.
+            reorder. Requires ``acks="all"``; None enables idempotence whenever ``acks`` is "all".
         request_timeout_ms: the time limit for one request; also how long brokers may wait for
             replicas.
         connect_timeout_ms: the time limit for opening one connection.
@@ -79,8 +79,9 @@ class Producer(SendingClient):
             runs.
         security: for an encrypted cluster, such as ``Security.from_profile()``; None connects
             without TLS.
-        now_ms: the wall clock, in milliseconds since 1970-01-01 UTC. It gives default timestamps.
-            A transaction that has been open for six days by this clock is not committed.
+        now_ms: the wall clock, in milliseconds since 1970-01-01 UTC. It supplies the default record
+            timestamps. A transaction that has been open for six days by this clock is not
+            committed.
 
     Raises:
         InvalidArgumentError: an argument is invalid. The client connects on its first call.
@@ -154,7 +155,8 @@ class Producer(SendingClient):
         Args:
             topic: the topic to write to; it must exist.
             value: None is a record without a value, which differs from an empty one.
-            key: decides the partition; None leaves it to the partitioner.
+            key: the record's key, which determines the partition; with None, the partitioner
+                chooses a partition.
             partition: overrides the partitioner.
             headers: pairs of a name and bytes or None, in the order to be kept; or a dict.
             timestamp_ms: milliseconds since 1970-01-01 UTC; now by default.
@@ -166,9 +168,9 @@ class Producer(SendingClient):
             InvalidArgumentError: value, key, headers or timestamp are of a wrong type.
             TopicNotFoundError, PartitionNotFoundError, RecordTooLargeError: the topic or the
                 partition does not exist, or the record exceeds a size limit.
-            ClientError: it was not acknowledged before the delivery deadline, or the broker
-                refused it. After ``ConnectionLostError`` and ``RequestTimedOutError`` it may be
-                written nevertheless, but never twice by an idempotent producer.
+            ClientError: the record was not acknowledged before the delivery deadline, or the broker
+                refused it. After ``ConnectionLostError`` and ``RequestTimedOutError`` the record
+                may still have been written, but never twice by an idempotent producer.
 
         Cost:
             One round trip, once topic and leader are known.
@@ -223,9 +225,9 @@ class Producer(SendingClient):
 
         Args:
             topic: the topic to write to; it must exist.
-            values: one for each record.
-            keys: one for each value, or None for no keys; then whole batches go to one partition
-                each.
+            values: the record values.
+            keys: one key for each value. With None, the records have no keys, and a partition is
+                chosen per batch instead of per record.
             partition: overrides the partitioner for all records.
             timestamp_ms: the timestamp of all the records; now by default.
 
@@ -245,9 +247,9 @@ class Producer(SendingClient):
     ) -> Transaction:
         """Begin a transaction, for a ``with`` block: its records are written atomically.
 
-        It is committed at the end of the block, and aborted by an exception. Readers see its
-        records only after the commit, even if the program crashes. Only the transaction's own
-        ``send`` adds records: calling the producer's ``send`` inside the block logs a warning.
+        The transaction is committed at the end of the block, and aborted by an exception. Readers
+        see its records only after the commit, even if the program crashes. Only the transaction's
+        own ``send`` adds records: calling the producer's ``send`` inside the block logs a warning.
 
         Args:
             consumer: a member of a group. The records that it delivers within the block are
@@ -255,9 +257,9 @@ class Producer(SendingClient):
                 This gives exactly-once processing. Errors that reprocessing can fix are
                 suppressed: the next block gets the same records.
             records: the consumer's records to commit, if they were read before the block. By
-                default, a block inside a loop over a poll commits the records that the loop has
-                reached, and any other block commits all records of the last poll. A warning is
-                logged if this default covers several records.
+                default, a transaction inside a loop over the result of ``poll`` commits the records
+                iterated so far. Any other transaction commits all records of the last poll. A
+                warning is logged if this default covers several records.
 
         Raises:
             InvalidArgumentError: the consumer is not in a group, or ``records`` are not records.
@@ -265,8 +267,9 @@ class Producer(SendingClient):
                 partition belongs to another member by now.
             TransactionStateError: on entering, while another transaction of this producer, or of
                 the consumer, is open, or if one of ``records`` is done already.
-            ClientError: on leaving, when it could not be committed. Its records are discarded,
-                except that after ``TransactionUncertainError`` they may all be committed.
+            ClientError: on leaving the block, if the commit failed. The transaction's records are
+                discarded. The exception is ``TransactionUncertainError``, after which the whole
+                transaction may have been committed.
         """
         from streambus_client._blocking._transactions import new_transaction  # slow to import
 

@@ -244,7 +244,8 @@ class SendingClient(Client):
         """Send a batch on its fast path; None if it has to be retried on the general path.
 
         Raises:
-            ClientError: a final refusal, or a failure while no retries are allowed.
+            ClientError: the broker returned a non-retriable error, or the send failed and retries
+                are disabled.
         """
         pool = self._fast_paths.pool
         try:
@@ -451,7 +452,7 @@ class SendingClient(Client):
         return SendManyFuture(parts, background.ended)
 
     def _wait_for_room(self, size_bytes: int) -> None:
-        """Wait until ``size_bytes`` may fit the buffer."""
+        """Wait until the buffer has room for ``size_bytes``, or the producer is closed."""
         self._background.start_or_wake()
         accumulator = self._core.accumulator
         self._background.ended.wait_for(

@@ -1,14 +1,15 @@
 """A signal that wakes all waiting threads and keeps no state.
 
-A condition takes its lock again after a wait. An exception from a signal handler at that moment
-leaves the lock in a wrong state. Here a thread waits without the lock, on a waiter of its own: an
-exception at any point leaves the state consistent.
+``threading.Condition`` reacquires its lock after a wait. An exception from a signal handler at that
+moment leaves the lock in a wrong state. With this signal, a thread instead blocks on a private lock
+(its waiter) without holding the client's lock, so an exception at any point leaves the state
+consistent.
 
 Rules:
-    1. A thread checks its state and enrols its waiter under the client's lock, then waits without
-       the lock.
+    1. A thread checks its state and registers its waiter under the client's lock, then waits
+       without the lock.
     2. ``notify`` may be called without the lock, from a finalizer too. Such a caller changes the
-       state first, and waiting threads check the state once more after they enrolled.
+       state first, and waiting threads check the state once more after registering.
 """
 
 from __future__ import annotations
@@ -56,7 +57,7 @@ class Signal:
     def notify(self) -> None:
         """Wake every thread that waits now.
 
-        Waiters stay enrolled, so the next call wakes the rest if this call is interrupted.
+        Waiters stay registered, so the next call wakes the rest if this call is interrupted.
         """
         for waiter in list(self._waiters):
             wake(waiter)
@@ -65,7 +66,8 @@ class Signal:
         """Wait for a condition, checked under the lock; False on timeout.
 
         Raises:
-            ClientError: a signal handler that interrupted this client would wait for itself.
+            ClientError: the caller is a signal handler that interrupted this client, so waiting
+                would deadlock.
         """
         if owned(self.lock) and not holds():
             raise ClientError(

@@ -3,13 +3,13 @@
 A core that falls asleep takes 20 to 80 µs to wake, longer than a broker on the same machine takes
 to respond. So a connection that waits for one response spins briefly before it sleeps, as the locks
 of operating systems do. An echo between two virtual cores took 27 instead of 45 µs a round trip.
-CPU time did not rise, because sleeping and waking cost as much.
+CPU time did not rise, because sleeping and waking cost as much as spinning.
 
 Rules:
     1. Bounded: at most `SPIN_S`, then the thread blocks in the kernel.
     2. Disabled if this process has only one core: spinning would delay the broker.
-    3. Skipped for the next `BACKOFF_REQUESTS` requests after a miss: a distant broker, or a broker
-       that syncs first, cannot respond so soon.
+    3. Skipped for the next `BACKOFF_REQUESTS` requests after a spin that received nothing: a
+       distant broker, or a broker that waits for fsync, cannot respond so soon.
 """
 
 from __future__ import annotations
@@ -27,7 +27,8 @@ class Spin:
     """The busy poll state of one connection; used only if `may_spin`.
 
     Attributes:
-        rest: The number of requests left to skip; counted down by ``receive``.
+        rest: The number of upcoming requests for which spinning is skipped; counted down by
+            ``receive``.
     """
 
     __slots__ = ("rest",)

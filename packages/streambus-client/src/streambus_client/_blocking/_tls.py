@@ -1,7 +1,8 @@
 """A TLS socket with the interface of a plain socket.
 
-``ssl.SSLSocket`` takes neither MSG_DONTWAIT nor the kernel's timeouts. It also keeps decrypted
-bytes for itself, where ``poll`` does not see them. Here ``recv`` always returns all received data.
+``ssl.SSLSocket`` supports neither MSG_DONTWAIT nor the kernel's timeouts. It also buffers decrypted
+bytes internally, where ``poll`` does not see them. ``TlsSocket.recv`` always returns all received
+data.
 """
 
 from __future__ import annotations
@@ -38,10 +39,10 @@ class TlsSocket(SelfClosingSocket):
         """Do the TLS handshake.
 
         Args:
-            deadline: On the clock of ``time.monotonic``.
+            deadline: When the handshake times out, as a ``time.monotonic`` value.
 
         Raises:
-            OSError: It failed, or was not finished in time.
+            OSError: The handshake failed or timed out.
         """
         while True:
             try:

@@ -59,8 +59,8 @@ class _TransactionBackground(Background):
     def flush(self, timeout_s: float | None) -> bool:
         """Flush, sending from the calling thread if all due batches go to one leader.
 
-        An exception may leave that request unreported. It aborts the transaction, which ends all
-        batches.
+        If an exception interrupts the request, the sender may never learn its outcome. This is safe
+        because the exception aborts the transaction, which fails all pending batches.
         """
         sender = self._core.sender
         with self._lock:
@@ -143,7 +143,8 @@ class Transaction:
     """A set of records that is committed atomically; from ``Producer.transaction``.
 
     Attributes:
-        committed: whether it is committed; None while it is open, or if the outcome is unknown.
+        committed: whether the transaction is committed; None while it is open, or if the outcome is
+            unknown.
     """
 
     def __init__(
@@ -203,7 +204,7 @@ class Transaction:
 
         Raises:
             TransactionStateError: the transaction has ended, or belongs to another thread.
-            OtherProcessError: it was begun before a fork, by the parent.
+            OtherProcessError: the parent process began the transaction before a fork.
             InvalidArgumentError, RecordTooLargeError: the record is invalid, and was not added.
             TopicNotFoundError, PartitionNotFoundError: the record was not added.
         """
@@ -254,7 +255,7 @@ class Transaction:
             self._settle(self.committed)
 
     def _abort(self, error: BaseException | None = None) -> None:
-        """Abort the transaction. After an error during the commit, this may be too late."""
+        """Try to abort the transaction; a commit that raised may already have taken effect."""
         self.committed = None if self._core.may_be_committed(error) else False
         self._client.abort()
         self._decided = True

@@ -26,10 +26,10 @@ class WorkerThreads:
 
     Args:
         count: how many threads.
-        workers: the records that were taken.
+        workers: the scheduler that assigns fetched records to the threads.
         group: the member, to which workers report finished records.
         lock: guards ``workers`` and ``group``.
-        handle: the program's function.
+        handle: the application's record handler.
         dead_letter: stores a record whose retries are exhausted; None stops the run instead.
         wake_feeder: makes the thread that called ``run`` take more records.
 

@@ -65,7 +65,7 @@ def run(arguments: list[str]) -> int:
     print a one-line message.
 
     Args:
-        arguments: without the program's name.
+        arguments: the command line arguments, without the program's name.
     """
     if None in (sys.stdin, sys.stdout, sys.stderr):
         from streambus_client._cli._streams import replace_closed

@@ -1,4 +1,4 @@
-"""The administrator's connection that commands share."""
+"""Creates the admin client that the commands use."""
 
 from __future__ import annotations
 

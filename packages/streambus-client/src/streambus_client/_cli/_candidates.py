@@ -43,7 +43,7 @@ def candidates(line: str) -> list[Candidate]:
     """Return the completions for the last word of a command line.
 
     Args:
-        line: from the program's name up to the cursor.
+        line: the command line, from the program's name up to the cursor.
     """
     _, *before, unfinished = _words(line)
     for option, value in itertools.pairwise(before):

@@ -38,7 +38,7 @@ def summary(progress: CopyProgress) -> str:
     if not progress.copies:
         return f"no replica is being copied{limit}"
     return (
-        f"{len(progress.copies)} replica(s) are copied: {sized(progress.copied_bytes)} of"
+        f"{len(progress.copies)} replica(s) are being copied: {sized(progress.copied_bytes)} of"
         f" {sized(progress.total_bytes)}, {sized(progress.bytes_per_s)}/s{limit},"
         f" {format_duration(progress.seconds_left)} left"
     )

@@ -1,8 +1,8 @@
-"""CSV input: where rows end, and where a row's key ends. Pure.
+"""Splits CSV input into rows, and each row into key and value. Performs no I/O.
 
-The ``csv`` module decides whether a line end lies within a quoted field. The row itself is not
-rewritten: a record holds its bytes, without the line end (LF, CRLF or CR). Blank lines and Excel's
-``sep=`` line are not rows.
+The ``csv`` module decides whether a line end is within a quoted field. The row itself is not
+rewritten: the record contains the row's original bytes, without the line end (LF, CRLF or CR).
+Blank lines and Excel's ``sep=`` line are not rows.
 """
 
 from __future__ import annotations
@@ -17,7 +17,10 @@ _DELIMITERS = frozenset(b",;\t|")
 _QUOTED_TEXT = re.compile(rb'(?<![^,;\t| ])"(?:[^"]|"")*+(?:"|$)')
 _LONE_CR = re.compile(rb"\r(?!\n)")
 _MARKED_CR = b"\r\r\n"
-"""A lone CR, rewritten so that splitting at LF finds it. No other line then ends with two CRs."""
+"""The internal replacement for a CR line ending, so that splitting at LF also splits there.
+
+The replacement is unambiguous: afterwards, no other line ends with two CRs.
+"""
 _EXCEL_HINT = re.compile(rb"sep=(.)")
 _QUOTED = re.compile(rb'"(?:[^"]|"")*+"')
 
@@ -60,7 +63,7 @@ class RowSplitter:
         self._error: QuoteError | None = None
 
     def feed(self, chunk: bytes) -> Lines:
-        """Take the next bytes, and return the rows that are now complete.
+        """Consume a chunk of input, and return the rows that are now complete.
 
         Raises:
             QuoteError: An earlier chunk had an invalid row.

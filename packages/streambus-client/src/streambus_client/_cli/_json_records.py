@@ -1,4 +1,4 @@
-"""Records as JSON objects and back, without loss. Pure.
+"""Converts records to and from JSON objects without loss. Performs no I/O.
 
 Bytes that are UTF-8 are written as text, all others as ``{"base64": "..."}``.
 """

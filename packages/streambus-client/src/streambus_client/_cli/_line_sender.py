@@ -82,7 +82,7 @@ class Tally:
     def fail(
         self, source: str, numbers: Sequence[int], size_bytes: int, error: ClientError
     ) -> None:
-        """Note that lines were not sent, and why."""
+        """Count lines as failed, and store the reason for the final report."""
         self.failed += len(numbers)
         self.first_error = self.first_error or error
         reason = str(error)
@@ -104,10 +104,10 @@ class Sender:
         topic: the target topic.
         tally: counts the outcome of every record.
         batch_bytes_max: the producer's batch limit. Records submitted together fit one batch, so
-            they are acknowledged together, and the tally is right.
+            they are acknowledged together, and the counts of sent and failed records are exact.
         key: the key of all records, or None.
         separator: the separator between key and value in a line; None for no keys.
-        split: cuts a line at the separator.
+        split: the function that splits a line into key and value at the separator.
         null: whether an empty key or value is sent as null.
         headers: the headers of all records.
         partition: the partition of all records; None uses the partitioner.

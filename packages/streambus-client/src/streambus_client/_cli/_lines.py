@@ -1,10 +1,10 @@
-r"""Lines to records and back, byte for byte. Pure.
+r"""Converts lines to and from records, byte for byte. Performs no I/O.
 
-A line is the bytes before a delimiter, usually ``\n``; nothing else ends one, and nothing is
+A line is the bytes before a delimiter, usually ``\n``; nothing else ends a line, and nothing is
 decoded. A last line without its delimiter becomes a record with the header
-``streambus-no-newline``, and is written without one again. So ``consume`` reproduces the input of
-``produce`` byte for byte. (If a record of another partition follows such a line, a delimiter still
-separates them.)
+``streambus-no-newline``, and ``consume`` prints that record without a delimiter. So ``consume``
+reproduces the input of ``produce`` byte for byte. (If a record of another partition follows such a
+line, a delimiter still separates them.)
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ class Lines(NamedTuple):
     Attributes:
         numbers: the line number at which each entry starts, from 1.
         texts: the lines, without their delimiters.
-        too_long: numbers of lines that were left out, because no topic would accept them.
+        too_long: numbers of lines that were left out, because they exceed `LINE_BYTES_MAX`.
     """
 
     numbers: Sequence[int]
@@ -91,7 +91,7 @@ class LineSplitter:
 def split_keys(
     lines: Sequence[bytes], separator: bytes, split: Split = bytes.partition
 ) -> tuple[list[bytes | None], list[bytes | None]]:
-    """Cut each line at the first separator; a line without one has no key.
+    """Split each line at the first key separator; a line without a separator has no key.
 
     Returns:
         Keys and values.
@@ -109,8 +109,8 @@ class LineWriter:
     """Formats records in the default format: each value followed by a delimiter.
 
     Args:
-        delimiter: follows each value.
-        null: is written for a record without a value.
+        delimiter: the bytes written after each value.
+        null: the bytes written for a record without a value.
     """
 
     def __init__(self, delimiter: bytes = b"\n", null: bytes = b"") -> None:
@@ -152,8 +152,8 @@ class Format:
     a percent sign. The length of a missing key or value is -1.
 
     Args:
-        template: bytes, its escapes already resolved.
-        null: is written for a missing key or value.
+        template: the format string as bytes, with backslash escapes already resolved.
+        null: the bytes written for a missing key or value.
 
     Raises:
         ValueError: a ``%`` is followed by an unknown format character.

@@ -22,7 +22,7 @@ def read_offsets(path: AnyPath) -> dict[TopicPartition, int]:
     """Read a JSON array or JSON lines of offsets; partitions without an offset are left out.
 
     Raises:
-        InputError: The file has another form, or two offsets for one partition.
+        InputError: The file's format is invalid, or it has conflicting offsets for a partition.
         OSError: The file cannot be read.
     """
     source, text = source_name(path), read_text(path, _BYTES_MAX)

@@ -25,7 +25,7 @@ def write_rows(rows: Sequence[Mapping[str, Any]], output: Output) -> None:
     """Write rows as a table or as JSON.
 
     Args:
-        rows: each with the same names, in the order of the columns.
+        rows: mappings from column name to value, all with the same keys in column order.
         output: a table, one JSON array, or one JSON object a line.
     """
     if output is Output.json:

@@ -1,4 +1,4 @@
-"""Parses start and stop positions. Pure.
+"""Parses start and stop positions. Performs no I/O.
 
 ``streambus_client.inputs.times`` lists the forms of a time.
 """
@@ -55,7 +55,7 @@ def parse_time(text: str, now: dt.datetime) -> Timestamp:
     """Read a time.
 
     Args:
-        text: such as ``-5m``, ``14:30``, ``2026-12-17T14:30Z``, or a number since 1970. A time
+        text: such as ``-5m``, ``14:30``, ``2026-12-17T14:30Z``, or a Unix timestamp. A time
             without a zone is local time.
         now: the timezone-aware reference for relative times.
 

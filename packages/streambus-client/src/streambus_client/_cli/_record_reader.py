@@ -1,4 +1,4 @@
-"""Reads a consumer's records within the range that the command names."""
+"""Reads a consumer's records within the offset range given on the command line."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def tail_first(
     Args:
         consumer: a consumer that is positioned, in each partition, at most ``count`` records before
             its end.
-        ends: for each partition the offset at which its last record ends.
+        ends: for each partition the offset after its last record.
         count: the number of records.
         rest: the consumer's later records.
     """

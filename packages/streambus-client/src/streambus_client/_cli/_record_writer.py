@@ -24,8 +24,8 @@ class ValueOutput:
     """Writes each record's value unchanged, followed by a delimiter.
 
     Args:
-        delimiter: follows each value.
-        null: is written for a null value.
+        delimiter: the bytes written after each value.
+        null: the bytes written for a null value.
     """
 
     def __init__(self, delimiter: bytes, null: bytes) -> None:

@@ -1,6 +1,7 @@
-"""Redacts secrets and record data from text that will be shared. Pure.
+"""Redacts secrets and record data from text that will be shared. Performs no I/O.
 
-It errs on the side of redacting too much: the reader of a diagnosis can ask for more.
+Doubtful text is redacted, because the recipient of a diagnostic archive can ask for missing
+details.
 """
 
 from __future__ import annotations

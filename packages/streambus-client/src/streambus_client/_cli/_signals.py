@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 GRACE_S = 5
 """The time limit for cleaning up after SIGTERM.
 
-The clean-up can block if the cluster stalls, or the process that reads the output does.
+The clean-up can block if the cluster or the process that reads the output stalls.
 """
 
 
@@ -23,8 +23,8 @@ The clean-up can block if the cluster stalls, or the process that reads the outp
 def interrupted_by_sigterm() -> Iterator[None]:
     """Turn SIGTERM into `KeyboardInterrupt`; after the clean-up, the signal ends the process.
 
-    A second SIGTERM ends it at once. This does nothing outside the main thread, or if the signal is
-    ignored or handled already.
+    A second SIGTERM ends the process immediately. This context manager does nothing outside the
+    main thread, or if the signal is ignored or handled already.
     """
     is_main = threading.current_thread() is threading.main_thread()
     if not is_main or signal.getsignal(signal.SIGTERM) != signal.SIG_DFL:
@@ -41,7 +41,8 @@ def interrupted_by_sigterm() -> Iterator[None]:
 class Delay:
     """A context manager that defers a signal's ``KeyboardInterrupt`` until the block exits.
 
-    A second signal is not delayed, and neither is the end of `GRACE_S`.
+    A second signal takes effect immediately, as does the expiry of the `GRACE_S` clean-up time
+    limit.
     """
 
     def __init__(self) -> None:

@@ -19,7 +19,7 @@ class _ClosedStream(io.TextIOBase):
 
     @property
     def buffer(self) -> Any:
-        """This stream, so that binary I/O fails too."""
+        """Return this object as its own binary buffer, so that binary I/O fails too."""
         return self
 
     def write(self, data: Any) -> int:
@@ -48,8 +48,8 @@ class _NullStream(io.TextIOBase):
 def replace_closed() -> None:
     """Replace closed standard streams with streams that report the problem.
 
-    Their descriptors are opened on the null device. Otherwise the next socket would reuse one, and
-    receive the output.
+    Their descriptors are opened on the null device. Otherwise the next socket would reuse a
+    standard descriptor, and receive the program's output.
     """
     for number, name in enumerate(("stdin", "stdout", "stderr")):
         if getattr(sys, name) is None:

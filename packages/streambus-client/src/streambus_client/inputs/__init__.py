@@ -1,8 +1,8 @@
 """Readers for user input: paths, text files, times, durations and sizes.
 
-Every command and setting of the client, the broker and the migration tools uses these, so a form
-that works in one place works in all. An ordinary variant (a byte order mark, CRLF, ``1h30m``) gives
-the same result as the clean form. An ambiguous or invalid one raises
+Every command and setting of the client, the broker and the migration tools uses these readers, so
+all accept the same formats. A common variant (a byte order mark, CRLF, ``1h30m``) gives the same
+result as the canonical form. Ambiguous or invalid input raises
 ``streambus_client.errors.InputError``, which names the cause. A file that cannot be opened raises
 ``OSError``.
 

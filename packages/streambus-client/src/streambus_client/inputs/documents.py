@@ -18,7 +18,7 @@ def parse_json(text: str, source: str) -> Any:
 
     Args:
         text: The decoded document.
-        source: Its name, for messages.
+        source: The document's name, for error messages.
 
     Raises:
         InputError: The text is not JSON, repeats a name in an object, or is nested too deeply.

@@ -1,4 +1,4 @@
-"""Parsers for the options and arguments of commands, as typer's ``parser=`` takes them."""
+"""Parsers for the options and arguments of commands, for typer's ``parser=`` parameter."""
 
 from __future__ import annotations
 

@@ -32,8 +32,8 @@ def read_pem(path: AnyPath) -> bytes:
 def pem_file(path: AnyPath) -> Iterator[str]:
     """Provide a PEM file for the ``ssl`` module, which loads keys by path only.
 
-    A file that OpenSSL can read is used in place. Any other (UTF-16, a pipe) is converted into a
-    private temporary directory, which is removed on exit.
+    A file that OpenSSL can read is used in place. Any other input (UTF-16, a pipe) is converted and
+    written to a private temporary directory, which is removed on exit.
 
     Raises:
         InputError, OSError: As for `read_pem`.

@@ -1,4 +1,4 @@
-"""Integers, durations and sizes. Pure.
+"""Parsers for integers, durations and sizes. They perform no I/O.
 
 The arithmetic is exact, so no value is changed by floating point. A result may be negative: each
 caller checks its own range.
@@ -96,7 +96,8 @@ def parse_duration_ms(text: str, *, needs_unit: bool = False) -> int:
         needs_unit: Whether to refuse a number without a unit.
 
     Raises:
-        InputError: The text is not a duration, or its unit has no fixed length, as a month.
+        InputError: The text is not a duration, or its unit has no fixed length (a month, for
+            example).
     """
     sign, rest = _signed(text)
     if re.fullmatch(_NUMBER, rest) and not needs_unit:

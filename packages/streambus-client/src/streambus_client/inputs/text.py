@@ -1,4 +1,4 @@
-"""Text files in the encodings and with the line ends that editors and shells write.
+"""Reads text files in the encodings and line endings that editors and shells produce.
 
 Text is UTF-8, UTF-16 or UTF-32. A byte order mark selects the encoding and is not part of the text.
 Legacy encodings such as Windows-1252 cannot be told apart, so they are refused, not guessed.

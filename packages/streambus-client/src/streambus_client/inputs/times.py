@@ -1,4 +1,4 @@
-"""Points in time. Pure, apart from the rules of time zones.
+"""The parser for points in time. Its only I/O is loading time zone rules.
 
 A time is one of:
 
@@ -64,7 +64,7 @@ def parse_moment(text: str, now: dt.datetime, zone: dt.tzinfo | None = None) -> 
     Args:
         text: One of the forms that this module lists.
         now: The current time, with a zone.
-        zone: The zone of a time that names none; None is the machine's local zone.
+        zone: The time zone to use if the text specifies none; None is the machine's local zone.
 
     Raises:
         InputError: The text is not a time, or is ambiguous: the order of day and month is unknown,
@@ -118,7 +118,8 @@ def _year_first(text: str) -> str:
 def _is_complete(found: re.Match[str]) -> bool:
     """Whether the matched text is enough to specify a time.
 
-    Digits without a colon count only together with a date, am/pm, a ``T`` prefix or a zone.
+    Digits without a colon are accepted as a time of day only together with a date, am/pm, a ``T``
+    prefix or a zone.
     """
     clock, zone = found["clock"], found["zone"] or ""
     if clock is None:

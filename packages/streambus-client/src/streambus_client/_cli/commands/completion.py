@@ -1,6 +1,6 @@
 """``streambus completion``: have bash, zsh or fish complete commands, options and topics.
 
-The scripts ask ``streambus --complete LINE`` for each press of Tab; see ``_candidates``.
+The completion scripts run ``streambus --complete LINE`` for each press of Tab; see ``_candidates``.
 """
 
 import os

@@ -67,7 +67,7 @@ def role(
     """Add a grant to a role, or list the roles and their users.
 
     The first grant creates a role, and `streambus grant USER role:NAME` gives it to a user.
-    Revoking its last grant deletes the role, and takes it from its users.
+    Revoking its last grant deletes the role, and removes it from its users.
     """
     holder = name and _ROLE + name
     grants = _changed(holder, right, on, remove, brokers)
@@ -101,9 +101,9 @@ def quota(
 ) -> None:
     """Set a user's quota on each broker, or list the quotas.
 
-    A client that is over a limit is throttled, and gets no error. A user's own limits come first,
-    then its roles' limits, then the default. The user 'admin' is subject only to limits set for
-    that user.
+    A client that is over a limit is throttled, and gets no error. A user's own limits override the
+    limits of the user's roles, which override the default. The user 'admin' is subject only to
+    limits set for that user.
     """
     wanted: dict[str, object | None] = {**parse_settings(limits, "LIMIT=VALUE")}
     with admin_of(brokers, 30.0) as admin:

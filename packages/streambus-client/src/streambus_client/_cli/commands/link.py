@@ -122,7 +122,7 @@ def status(
         for link in links:
             _show(link)
         if not links:
-            say("this cluster has no links; a link belongs to the cluster that copies")
+            say("this cluster has no links; a link is listed only on its destination cluster")
     elif name is None:
         write_rows([asdict(each) for each in links], output)
     else:
@@ -172,8 +172,8 @@ def promote(
 ) -> None:
     """Fail over: make the mirrored topics writable.
 
-    The link first closes the source's topics to producers and copies the rest, so no record is
-    lost. Use --now when the source is gone.
+    The link first closes the source's topics to producers and copies the remaining records, so no
+    record is lost. Use --now when the source is gone.
     """
     if now and cancel:
         raise typer.BadParameter("cannot be combined with --now", param_hint="--cancel")
@@ -223,7 +223,8 @@ def reverse(
     """Make a former source follow its promoted copies.
 
     Run this command against the former source. Its topics become read-only, and are truncated to
-    the last common record. Later records are kept in files, which `link status` names.
+    the last record that both clusters have. The truncated records are saved in files, which `link
+    status` lists.
     """
     confirm(f"Truncate the topics at {brokers}, and have them follow {source}?", yes=yes)
     with admin_of(brokers, timeout_s) as admin:
@@ -252,7 +253,7 @@ def delete(
 ) -> None:
     """Delete a link, and keep its topics.
 
-    Copies that were not promoted stay read-only. A new link continues where they end.
+    Copies that were not promoted stay read-only. A new link resumes at their end offsets.
     """
     confirm(f"Delete link {name!r}?", yes=yes)
     with admin_of(brokers, timeout_s) as admin:
@@ -345,6 +346,6 @@ def _show(link: LinkStatus) -> None:
             say(f"topic {topic.topic!r} exists only here, and still accepts records")
         if topic.cut_records:
             files = "".join(f"\n  {file}" for file in topic.cut_files)
-            say(f"{topic.cut_records} record(s) were cut from {topic.topic!r}, and kept:{files}")
+            say(f"{topic.cut_records} record(s) truncated from {topic.topic!r}, saved to:{files}")
     for problem in link.problems:
         say(problem)
