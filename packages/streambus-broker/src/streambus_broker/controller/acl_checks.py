@@ -1,4 +1,4 @@
-"""ACL and grant checks for both ports, the console and the schema registry. Pure.
+"""Authorization for the native and Kafka listeners, the console and the schema registry. Pure.
 
 Rules:
 
@@ -6,7 +6,7 @@ Rules:
 - Otherwise an ACL that denies an operation wins over every grant and every other ACL.
 - Otherwise a grant or an ACL must allow the operation.
 - An ACL that allows Read, Write, Delete or Alter also allows Describe, and AlterConfigs also allows
-  DescribeConfigs. An ACL that denies implies nothing.
+  DescribeConfigs. A DENY ACL does not extend to other operations in this way.
 
 Source: Kafka's StandardAuthorizer (KIP-801, ACLs in the metadata log).
 """
@@ -45,7 +45,7 @@ _COMBINED = {
     ("inspect", "topic"): (a.DESCRIBE,),
     ("operate", "cluster"): (a.ALTER,),
 }
-"""(Operation, kind of resource) → all of Kafka's operations that it needs."""
+"""Maps (operation, resource kind) to the Kafka ACL operations that must all be allowed."""
 _RESOURCE_TYPES = {
     "topic": a.TOPIC,
     "group": a.GROUP,
@@ -79,8 +79,8 @@ def is_allowed(
 
     Args:
         state: The metadata, with grants and ACLs.
-        caller: The authenticated caller. None, on a broker that does not authenticate, may do
-            everything.
+        caller: The authenticated caller. None if authentication is disabled, in which case
+            everything is allowed.
         operation: One of `OPERATIONS`, ``inspect``, ``manage``, ``operate`` or ``audit``.
         kind: The kind of resource, as for `grants.may`, or ``acls``.
         name: The name of the resource.

@@ -1,7 +1,7 @@
 """Kafka's ACLs, stored as written. Pure.
 
-`acl_checks` evaluates them together with the grants. As in Kafka, an ACL outlives its
-topic or group, and the password of its user.
+`acl_checks` evaluates them together with the grants. As in Kafka, an ACL is kept when its topic or
+group is deleted, or when its user's password is removed.
 """
 
 from __future__ import annotations

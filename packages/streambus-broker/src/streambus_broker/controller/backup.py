@@ -4,8 +4,9 @@ Partitions keep their ids after a restore, because the coordination log refers t
 cluster that has had topics of its own cannot be restored into. Leader epochs, and ids of producers
 and schemas, start above any value that the saved cluster can have allocated before it was lost.
 
-Running clients make a new cluster create its coordination log at once. If that is the first topic,
-it gets partition ids that no other cluster uses, and a restore replaces it.
+Clients that are still running can cause a new cluster to create its coordination log before the
+restore starts. If the coordination log is the cluster's first topic, it gets partition ids that no
+other cluster uses, so the restore can replace it.
 """
 
 from __future__ import annotations
@@ -39,7 +40,8 @@ _SPARE_LEVEL = 3
 _RANGE_IDS, _RANGES = math.lcm(*range(1, 17)) << 12, 1 << 20
 """The size and the number of the id ranges from which `spare_partition_id` chooses.
 
-Replica placement depends on the partition id. The size makes it start identically in every range.
+Replica placement depends on the partition id. The range size is divisible by every broker count up
+to 16, so the choice of range does not affect placement.
 """
 _SOURCE = "backup "
 _WRITERS_MAX = 8
@@ -72,7 +74,8 @@ def source_of(time_ms: int, topic: str = "") -> str:
 
     Args:
         time_ms: The restore point.
-        topic: The saved name of a single topic, which may get another name; empty for a cluster.
+        topic: For a single-topic restore, the topic's name in the backup, which may differ from its
+            restored name. Empty for a restore of the whole cluster.
     """
     return f"{_SOURCE}{time_ms} {topic}".rstrip()
 
@@ -127,7 +130,8 @@ def spare_partition_id(state: ClusterState) -> int:
     """Choose the first partition id of the coordination log if it is the first topic.
 
     The id is derived from the cluster id, to avoid the ids in a backup that may be restored later.
-    In all other cases the result is 0, which selects the next free id.
+    If the coordination log is not the cluster's first topic, or the cluster level is too low, the
+    result is 0, which selects the next free id.
     """
     if state.cluster.level < _SPARE_LEVEL or state.cluster.next_partition_id > 1:
         return 0
@@ -156,7 +160,9 @@ def _has_had_topics(state: ClusterState, saved: ClusterState) -> bool:
 
 
 def restore(state: ClusterState, command: c.Restore) -> Changes:
-    """Install saved metadata. Topics accept only restored records until they are opened.
+    """Install the metadata from a backup.
+
+    The restored topics reject writes from clients until a second command completes the restore.
 
     Raises:
         RefusedError: This cluster has had topics or schemas of its own, a restore to another
@@ -230,7 +236,7 @@ def restore(state: ClusterState, command: c.Restore) -> Changes:
 
 
 def _is_begun(state: ClusterState, saved: ClusterState) -> bool:
-    """Whether a restore has already created the saved topics, and has yet to fill them.
+    """Whether a restore has created the backup's topics but not finished copying their records.
 
     Raises:
         RefusedError: The topics belong to a restore to a different restore point.

@@ -1,11 +1,12 @@
 """Spreading replicas and leaders evenly over the brokers, with as few moves as possible. Pure.
 
-Replicas come first. While one broker holds at least two more than another, one replica moves
-between them. Followers move before preferred leaders. Replicas of a partition that are on different
-racks stay on different racks.
+Replica counts are balanced first. While one broker hosts at least two more replicas than another,
+one replica moves between them. Followers move before preferred leaders. Replicas of a partition
+that are on different racks stay on different racks.
 
-Preferred leaders come second. A preferred leader changes places with another replica of its
-partition, along a chain of partitions where needed. That copies nothing.
+Preferred leaders are balanced next, by reordering replica lists, which copies no data. If the
+overloaded and the underloaded broker share no suitable partition, leaderships are shifted through
+intermediate brokers.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ def rebalance(
 
 
 def _move_one(planned: dict[Where, tuple[int, ...]], sites: Mapping[int, str | int]) -> bool:
-    """Move one replica from a fuller broker to an emptier broker, if that helps."""
+    """Move one replica to a broker with fewer replicas, if the move improves the balance."""
     counts = dict.fromkeys(sites, 0)
     for replicas in planned.values():
         for each in replicas:

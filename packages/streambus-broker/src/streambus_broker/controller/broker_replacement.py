@@ -1,12 +1,13 @@
-"""Broker replacement: moves all replicas and the vote to another broker. Pure.
+"""Broker replacement: moves all replicas and the metadata voter role to another broker. Pure.
 
-A replacement moves every replica of the old broker to the new one. The new broker gets the same
-place among a partition's replicas, so preferred leadership moves too. If the new broker holds the
-partition already, a third one takes the replica. The old broker is marked, and gets no new
-replicas.
+A replacement moves every replica of the old broker to the new one. The new broker takes the old
+broker's position in each replica list, so preferred leadership moves too. If the new broker already
+hosts the partition, the replica moves to a third broker. No new replicas are placed on the old
+broker.
 
-Once the old broker holds nothing, the controller gives its vote to the new one and removes it (see
-`votes`). Until then an operator can cancel the replacement, which reverts unfinished moves.
+Once the old broker hosts no replicas, the controller transfers its voter role to the new broker and
+removes the old broker (see `votes`). Until then an operator can cancel the replacement, which
+reverts unfinished moves.
 """
 
 from __future__ import annotations
@@ -83,7 +84,7 @@ def begin(state: ClusterState, command: c.ReplaceBroker) -> Changes:
     Repeating the command also moves any replicas that the old broker has gained in the meantime.
 
     Raises:
-        RefusedError: As `plan`.
+        RefusedError: The replacement is not possible; `plan` lists the reasons.
     """
     changed: dict[str, dict[int, PartitionRecord]] = {}
     moves = plan(state, command.old_id, command.new_id)
@@ -97,7 +98,7 @@ def begin(state: ClusterState, command: c.ReplaceBroker) -> Changes:
 
 
 def cancelled(state: ClusterState, old_id: int) -> list[Move]:
-    """The moves that undo a replacement.
+    """Return the partition reassignments that undo a broker replacement.
 
     Raises:
         RefusedError: The broker is unknown, or not being replaced.
@@ -115,7 +116,7 @@ def cancel(state: ClusterState, command: c.CancelReplace) -> Changes:
     """Cancel a replacement.
 
     Raises:
-        RefusedError: As `cancelled`.
+        RefusedError: The broker is unknown, or is not being replaced.
     """
     changed: dict[str, dict[int, PartitionRecord]] = {}
     moves = cancelled(state, command.old_id)

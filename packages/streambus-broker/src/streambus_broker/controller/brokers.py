@@ -30,8 +30,8 @@ class BrokerRecord(NamedTuple):
         level_min: The oldest level of metadata that its release supports.
         level_max: The newest level of metadata that its release supports.
         read_only: Whether the broker has reported that its storage rejects writes. Such a broker
-            leads only if no other replica can, and leaves the ISRs as far as min_insync_replicas
-            allows. Cleared after a successful trial write.
+            leads only if no other replica can. It is removed from each ISR unless the ISR would
+            fall below min_insync_replicas. The flag is cleared after a successful trial write.
         kafka_host: The host advertised to Kafka clients.
         kafka_port: The port for Kafka clients; 0 without a Kafka listener.
     """
@@ -80,7 +80,7 @@ class BrokerRecord(NamedTuple):
 
     @classmethod
     def from_row(cls, row: Any) -> Self:
-        """Decode the output of `row`; fields of a later version are omitted.
+        """Decode the output of `row`; fields added by a later release are ignored.
 
         Raises:
             TypeError: The row is not a broker record.

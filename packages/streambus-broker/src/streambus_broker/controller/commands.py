@@ -1,11 +1,12 @@
 """The commands of the metadata state machine, and their encoding in the log.
 
-``[version, kind, field, ...]`` as msgpack; kinds are never reused, fields are added at the end with
-a default. A command carries everything that its outcome depends on apart from the state itself.
+A command is encoded as the msgpack array ``[version, kind, field, ...]``. Kind numbers are never
+reused. New fields are appended and have defaults. A command carries everything that its outcome
+depends on apart from the state itself.
 
-A release that reads a command or a field that it does not know cannot continue. So each declares
-the level that introduced it, and is proposed only once the cluster is at that level
-(`cluster_version`).
+A release that reads a command or a field that it does not know cannot continue. So each command and
+field declares the cluster level that introduced it, and is proposed only once the cluster is at
+that level (`cluster_version`).
 """
 
 from __future__ import annotations
@@ -63,8 +64,8 @@ def _kind(number: int, *, level: int = 1) -> Callable[[type[_CommandT]], type[_C
     """Return a class decorator that defines and registers an immutable metadata command.
 
     Only the type checker enforces immutability. `dataclass` would generate six methods for each
-    class, and all commands together would take a twentieth of a broker's start. So the commands
-    share these methods.
+    class, which for all command classes would cost 5% of a broker's startup time. The classes
+    therefore share one implementation of these methods.
 
     Args:
         number: The number that identifies this kind of command.
@@ -90,7 +91,7 @@ class FormCluster:
     """Set the id of a new cluster; repeating the command has no effect.
 
     Attributes:
-        cluster_id: Random text.
+        cluster_id: The randomly generated id of the cluster.
         level: The initial level: the newest that the bootstrapping release supports.
     """
 
@@ -116,9 +117,10 @@ class RegisterBroker:
         stopped_cleanly: The incarnation id of the process whose clean shutdown is recorded in the
             data directory, if any.
         stamp: The data directory's generation number to record (see `NoteStamp`); 0 for none.
-        unknown_id_max: The highest partition id in its data directory, if the metadata has not
-            allocated that id; else 0.
-        repaired_ends: (partition id, end offset) of the repaired logs of a cluster's only broker.
+        unknown_id_max: The highest partition id in the broker's data directory if the metadata has
+            no record of allocating that id, which indicates lost metadata; otherwise 0.
+        repaired_ends: (partition id, end offset) of each log that was repaired. Sent only in a
+            single-broker cluster.
     """
 
     broker_id: int
@@ -218,7 +220,7 @@ class AlterInSyncs:
     The result is a list with one error code per partition, 0 for success.
 
     Attributes:
-        leader: The broker that leads them.
+        leader: The id of the broker that leads the partitions.
         wanted: (topic, partition, partition id, leader epoch, partition epoch, members), as in
             `AlterInSync`. The id distinguishes a topic from an earlier one of the same name, whose
             epochs began at the same numbers.
@@ -278,7 +280,7 @@ class ElectByLogs:
 
 @_kind(12)
 class SetVote:
-    """Request that a broker becomes a metadata voter or a learner; the controller does it."""
+    """Ask the controller to make a broker a metadata voter or a non-voting learner."""
 
     broker_id: int
     wanted: bool
@@ -286,7 +288,7 @@ class SetVote:
 
 @_kind(13)
 class ReplaceBroker:
-    """Move all duties of ``old_id`` to ``new_id``, then remove ``old_id``."""
+    """Move the replicas and voter role of ``old_id`` to ``new_id``, then remove ``old_id``."""
 
     old_id: int
     new_id: int
@@ -313,7 +315,8 @@ class ReportTopicDefaults:
     Attributes:
         flags: Topic setting → the broker's default for it.
         voters: The metadata voters, some of which may not have registered yet.
-        timeout_ms: Its broker_timeout_ms, which limits its leases (`controller.lease`).
+        timeout_ms: The broker's broker_timeout_ms, which caps the duration of its leadership lease
+            (`controller.lease`).
     """
 
     broker_id: int
@@ -346,7 +349,8 @@ class AlterAcls:
     Attributes:
         add: The ACLs to store, as `acls.Acl`.
         remove: The ACLs to remove.
-        remove_grants: (user, right, kind, pattern) of the grants that were deleted as ACLs.
+        remove_grants: (user, right, kind, pattern) of the grants to remove because a Kafka client
+            deleted the ACLs that represent them.
     """
 
     add: tuple[tuple[Any, ...], ...]
@@ -356,11 +360,11 @@ class AlterAcls:
 
 @_kind(25)
 class RevokeCertificates:
-    """Revoke the certificates that an owner had at a given moment.
+    """Revoke all certificates issued to a user or a broker before a given time.
 
     Attributes:
         owner: ``user NAME`` or ``broker ID``.
-        time_s: The moment, in seconds since 1970.
+        time_s: The cutoff time, in seconds since 1970.
     """
 
     owner: str
@@ -387,7 +391,7 @@ class NoteAudit:
     Attributes:
         broker_id: The broker that keeps the audit log.
         number: The entry's number.
-        seal: Its hash.
+        seal: The entry's hash.
     """
 
     broker_id: int
@@ -422,7 +426,7 @@ class AlterCredentials:
         user: The name; an unknown user is added.
         keys: The credentials to set, as in `SetPassword`.
         deleted: The mechanisms whose credentials are deleted.
-        secret: As in `SetPassword`.
+        secret: Random bytes for deriving fake credentials for unknown users; see `SetPassword`.
     """
 
     user: str
@@ -476,7 +480,7 @@ class UseJoinToken:
 
 @_kind(50, level=2)
 class ChangeSchemas:
-    """Change schemas as the registry has decided (`controller.schemas`).
+    """Apply a change proposed by the schema registry (`controller.schemas`).
 
     Attributes:
         revision: The registry revision that the change is based on. The command has no effect if
@@ -513,7 +517,7 @@ class CreateTopic:
         topic_id: 16 bytes that no other topic has.
         partitions: The number of partitions.
         replication_factor: Replicas of each partition.
-        overrides: Settings that differ from the brokers' defaults, already typed.
+        overrides: Settings that differ from the brokers' defaults, parsed into typed values.
         partitions_max: How many partitions all topics together may have.
         first_partition_id: The id of its first partition if it is the cluster's first topic; 0 for
             the next free id.
@@ -538,7 +542,7 @@ class AlterTopic:
     Attributes:
         name: The topic's name.
         partitions: The new number of partitions; -1 for no change.
-        overrides: Settings to set, already typed.
+        overrides: Settings to set, parsed into typed values.
         reset: Settings to reset to their defaults.
         partitions_max: How many partitions all topics together may have.
     """
@@ -556,7 +560,7 @@ class DeleteTopic:
 
     Attributes:
         name: The topic's name.
-        topic_id: The id that it must have; empty for any.
+        topic_id: Delete the topic only if it has this id; empty to skip the check.
     """
 
     name: str
@@ -585,7 +589,7 @@ class Restore:
 
 @_kind(72, level=2)
 class AddBackupWriter:
-    """Record an id that manifests of the backup will carry (`streambus_broker.backup.fencing`).
+    """Register a writer id for new backup manifests (`streambus_broker.backup.fencing`).
 
     Attributes:
         url: The backup's folder or bucket.
@@ -609,9 +613,10 @@ class SetLink:
     Attributes:
         link: The link's name.
         revision: Its current revision; 0 if it does not exist.
-        record: Its new form, as `LinkRecord`; None deletes it.
-        atomic: True makes it an atomic link without a checkpoint, False an ordinary link. None
-            keeps the mode and the checkpoint.
+        record: The new `LinkRecord`; None deletes the link.
+        atomic: True enables atomic mode, in which a promotion never splits a transaction, and
+            starts without a checkpoint. False disables atomic mode. None leaves the mode and the
+            checkpoint unchanged.
     """
 
     link: str
@@ -622,20 +627,21 @@ class SetLink:
 
 @_kind(91, level=2)
 class CopyTopic:
-    """Create the copy of a topic, or give it the partitions and settings of its source.
+    """Create the local copy of a linked topic, or update its partition count and settings.
 
     Attributes:
         link: The link's name.
-        revision: The link's revision.
+        revision: The expected revision of the link; the command is rejected if it differs.
         topic: The topic's name in both clusters.
         topic_id: Its id in this cluster.
         source_id: Its id in the source.
-        generation: See `CopyRecord`.
+        generation: The counter that identifies the newer of two linked topics; see `CopyRecord`.
         partitions: How many partitions the source has.
         replication_factor: Replicas of each partition of a new topic; 0 if the topic must exist.
-        settings: The source's settings, already typed.
+        settings: The source's settings, parsed into typed values.
         partitions_max: How many partitions all topics together may have.
-        forks: For a reversal, where the source's partitions ended at their promotion.
+        forks: When a link is reversed, the end offsets that the new source topic had when it was
+            promoted.
     """
 
     link: str
@@ -657,13 +663,13 @@ class ChangeCopy:
 
     Attributes:
         link: The link's name.
-        revision: The link's revision.
+        revision: The expected revision of the link; the command is rejected if it differs.
         topic: The topic's name.
         topic_id: Its id in this cluster.
         before: The state that the copy must have.
         after: Its new state.
-        problem: Why it stops.
-        forks: For a promotion, where its partitions end.
+        problem: The reason, if copying is being stopped.
+        forks: When the copy is promoted to a writable topic, the end offset of each partition.
         cleaned: (partition, offset) to add to `CopyRecord.cleaned`.
     """
 
@@ -686,11 +692,11 @@ class CutCopy:
 
     Attributes:
         link: The link's name.
-        revision: The link's revision.
+        revision: The expected revision of the link; the command is rejected if it differs.
         topic: The topic's name.
         topic_id: Its id in this cluster.
         partition: The partition's number.
-        cut: As `Cut`.
+        cut: The truncation to apply, as the fields of a `Cut`.
     """
 
     link: str
@@ -710,11 +716,12 @@ class SetCheckpoint:
 
     Attributes:
         link: The link's name.
-        revision: The link's revision.
+        revision: The expected revision of the link; the command is rejected if it differs.
         number: The number of the stored checkpoint plus one.
-        time_ms: When it was requested; -1 removes the checkpoint.
+        time_ms: When the checkpoint was requested from the source cluster; -1 removes the
+            checkpoint.
         topics: A `TopicCheckpoint` for each topic name.
-        offsets: Each as `LinkOffset`.
+        offsets: The committed offsets of the transactional groups, each as a `LinkOffset`.
     """
 
     link: str
@@ -727,14 +734,16 @@ class SetCheckpoint:
 
 @_kind(95, level=4)
 class DropRecords:
-    """Delete ranges from every replica of a sealed copy; the leader has saved their records.
+    """Delete offset ranges from all replicas of a linked partition during a forced promotion.
+
+    Copying has stopped, and the leader has already saved the affected records to a file.
 
     Attributes:
         link: The link's name.
-        revision: The link's revision.
+        revision: The expected revision of the link; the command is rejected if it differs.
         topic: The topic's name.
         topic_id: Its id in this cluster.
-        drop: As `Drop`.
+        drop: The partition and the offset ranges to delete, as the fields of a `Drop`.
     """
 
     link: str
@@ -814,8 +823,8 @@ def brought_by(level: int) -> list[str]:
 def encode_command(command: Command) -> bytes:
     """Encode a command for the log.
 
-    A field of a later level is left out while it has its default: an earlier release knows the
-    fields before it.
+    Trailing fields that were added at a later cluster level are omitted if they have their default
+    values, so that older releases can still decode the command.
     """
     row = row_of(command)
     for each in reversed(LATER_FIELDS[type(command)]):

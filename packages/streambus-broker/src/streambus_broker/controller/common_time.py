@@ -1,11 +1,12 @@
 """The time that a majority of brokers agrees on, so that one wrong clock deletes nothing. Pure.
 
-A broker that starts under a wrong clock has nothing to compare it with. So every keepalive carries
-its broker's time, and the response carries the median of all brokers' times. Retention by age uses
-the earlier of the two. Before the first response it deletes nothing.
+A broker cannot detect by itself that its clock was already wrong at startup. So every keepalive
+carries its broker's time, and the response carries the median of all brokers' times. Time-based
+retention uses the earlier of the local time and the median, and deletes nothing until the first
+response has arrived.
 
-A clock is kept as its offset from this machine's monotonic clock, so it continues between two
-keepalives. Network delay can only make a reported clock lag behind.
+Each reported time is stored as an offset from the local monotonic clock, so it keeps advancing
+between keepalives. Network delay can only make a reported clock lag behind.
 """
 
 from __future__ import annotations
@@ -36,8 +37,8 @@ class CommonTime:
     def agreed_ms(self, brokers: set[int], now_s: float) -> int:
         """Return the lower median of the brokers' clocks.
 
-        The result is UNKNOWN_MS until a majority has reported. It is not ahead of the true time
-        even if half of the clocks are.
+        The result is UNKNOWN_MS until a majority has reported. Even if half of the clocks run
+        ahead, the result is not later than the true time.
         """
         known = sorted(ahead for each, ahead in self._ahead_ms.items() if each in brokers)
         if 2 * len(known) <= len(brokers):
@@ -68,6 +69,6 @@ class CommonTime:
         return None if self._agreed_ahead_ms is None else self._agreed_ahead_ms + int(now_s * 1000)
 
     def earlier_ms(self, own_ms: int, now_s: float) -> int | None:
-        """The earlier of the local time and the cluster's median time; None if that is unknown."""
+        """The earlier of the local and the cluster's median time; None without a median."""
         common_ms = self.now_ms(now_s)
         return None if common_ms is None else min(own_ms, common_ms)

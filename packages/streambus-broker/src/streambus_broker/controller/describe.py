@@ -41,7 +41,7 @@ def problem_of(record: PartitionRecord, alive: set[int], min_in_sync: int) -> st
 
 
 def placement_key(record: PartitionRecord, topic: TopicRecord) -> object:
-    """A value that is equal for partitions whose health is equal."""
+    """A key for grouping partitions: those with equal keys have the same health status."""
     return (
         record.leader, record.replicas, record.in_sync, record.unproven, record.adding,
         record.removing, topic.overrides.get("min_insync_replicas"),

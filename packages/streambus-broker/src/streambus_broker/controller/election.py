@@ -7,14 +7,15 @@ replicas). No acknowledged record is lost while fewer than min_insync_replicas r
 - Every member of the in-sync set was given every committed record. A member is *proven* while its
   process keeps running, and after a clean stop. After any other start it is *unproven*, until it
   has caught up with a leader. A replica that is known to have lost records leaves the set.
-- A live, proven member leads, in the order of the replicas; so the preferred one comes first.
-- Without one, the logs of min_insync_replicas members are compared, or of all if they are fewer.
-  One of these logs is complete, so the most up-to-date log has every committed record. The wait has
-  no timeout.
-- A member leaves the set only if min_insync_replicas proven members remain. Nothing more is
-  committed while the last members are down, because they still count and do not respond.
+- The first live, proven member in the replica list is elected, which favors the preferred leader.
+- If no proven member is alive, the controller compares the logs of min_insync_replicas members, or
+  of all members if the set is smaller. At least one of these logs is complete, so the most
+  up-to-date log has every committed record. The controller waits indefinitely for enough members to
+  report.
+- A member leaves the set only if min_insync_replicas proven members remain. A failed member that
+  cannot be removed blocks new commits, because its acknowledgement is still required.
 - A broker whose storage refuses writes leads only while no other replica can: consumers can still
-  read from it. The same holds for a broker that an operator keeps from leading.
+  read from it. A broker in maintenance mode also leads only as a last resort.
 - Every change raises the partition epoch; every change of leader raises the leader epoch.
 """
 
@@ -90,7 +91,7 @@ def choose_leader(
         min_in_sync: The min_insync_replicas in effect; it matters only with ``logs``.
 
     Returns:
-        The broker, or NO_LEADER if no live replica has proof.
+        The broker id, or NO_LEADER if no live replica is known to have every committed record.
     """
     proven = record.in_sync if len(record.in_sync) == 1 else record.proven
     leader = _first_live(record, proven, electable)

@@ -1,8 +1,8 @@
 """The controller's failure detector, based on keepalive deadlines. Pure.
 
-A new controller has no history, and gives every broker the full timeout from its own start. The
-previous controller gets only part of the timeout, because it was already silent during the
-election.
+A new controller does not know when earlier keepalives arrived, so every broker's timeout starts
+when the controller takes over. The previous controller gets only part of the timeout, because it
+was already silent during the election.
 
 A broker is *suspected* when its connection broke and its address refuses connections. That
 indicates a dead process. A paused or partitioned broker is never suspected: it may still believe
@@ -43,7 +43,7 @@ class FailureDetector:
         return True
 
     def is_silent(self, broker_id: int) -> bool:
-        """Whether the broker has yet to send a keepalive to this controller and get a lease."""
+        """Whether this controller has had no keepalive from the broker, and granted no lease."""
         return broker_id not in self._contacted
 
     def suspect(self, broker_id: int, now_s: float, left_s: float | None = None) -> None:

@@ -6,8 +6,9 @@ produce the state that they produced then. Otherwise the in-sync changes that fo
 refused, and a replica without the committed records can be elected.
 
 A cluster is at `LEVEL` from the first registration of format 1, or from a snapshot of that format,
-until the first registration of a later release. While it is, `evaluate` applies the rules below.
-Brokers of the two formats never form one quorum, so no entry of format 1 follows that registration.
+until the first registration of a later release. During that period, `evaluate` applies the old
+release's rules. Brokers of the two formats never form one quorum, so no entry of format 1 follows
+that registration.
 """
 
 from __future__ import annotations
@@ -67,7 +68,7 @@ def evaluate(state: ClusterState, index: int, command: c.Command) -> Changes:
     """Compute the changes of a converted command, by the rules of the release that wrote it.
 
     Raises:
-        RefusedError: The command changes nothing.
+        RefusedError: The command is rejected, and the state is unchanged.
     """
     level = state.cluster.level
     if isinstance(command, c.RegisterBroker):

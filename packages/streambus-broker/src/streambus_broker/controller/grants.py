@@ -2,11 +2,13 @@
 
 Rules:
 
-- A grant only allows. `acl_checks` combines grants with ACLs, which can also deny.
+- A grant can allow an operation, but never deny it. `acl_checks` combines grants with ACLs, which
+  can also deny.
 - A grant is a right and, for ``read``, ``write`` and ``manage``, a resource. A resource names one
   topic, group, transaction, user or schema subject. A final ``*`` matches all names with that
   prefix.
-- A role has grants as a user has. It is granted to users, and is deleted with its last grant.
+- A role is a named set of grants that can be granted to users. A role is deleted when its last
+  grant is removed.
 - The user ``admin`` needs no grant, so a change of grants cannot lock out all users.
 - A user who may manage another user can impersonate that user. So only administrators may manage
   administrators.
@@ -52,7 +54,7 @@ _SEEN = ("cluster", "topic", "group", "transaction", "subject")
 SOME_TOPIC = "some topic"
 """A pseudo resource kind for checking that the caller has a permission on at least one topic."""
 _INNER = "__"
-"""The prefix of internal topics; a grant covers them only if it names the prefix."""
+"""The prefix of internal topics; a grant covers them only if its pattern has this prefix."""
 _HOLDER = re.compile(rf"(?:{ROLE})?[A-Za-z0-9._-]{{1,100}}")
 _PATTERN = re.compile(r"[^\s*]{1,249}\*?|\*")
 
@@ -130,7 +132,7 @@ def parse_grant(text: str) -> Grant:
 def altered(
     before: Grants, holder: str, add: Iterable[tuple[str, ...]], remove: Iterable[tuple[str, ...]]
 ) -> dict[str, tuple[Grant, ...]]:
-    """Add and remove grants of one user or role, and return the grants of all of them.
+    """Add and remove grants of one user or role; return the updated table of all grants.
 
     The errors are those of `security.alter_grants`.
     """
@@ -189,7 +191,7 @@ def may(grants: Grants, caller: Principal, operation: str, kind: str, name: str 
 
     Args:
         grants: The grants of every user and role.
-        caller: The identity that a verified certificate or a login of this cluster names.
+        caller: The identity authenticated by a client certificate or a login.
         operation: The operation that the caller asks for.
         kind: The kind of resource: ``topic``, ``group``, ``transaction``, ``user``, ``subject``,
             ``cluster``, ``grants`` or ``audit``; or `SOME_TOPIC`.

@@ -3,8 +3,8 @@
 Rules:
 
 - The metadata holds the hash of a token's secret, and the ids of the brokers that may use it.
-- Each of these brokers may use it for one key. So the broker can retry after a lost response, and
-  cannot be impersonated.
+- The first use of a token binds the broker id to the broker's key. The broker can retry with that
+  key after a lost response, but nobody can reuse the token to impersonate it with another key.
 - Expiry uses the clock of the broker that creates or checks the token; the commands carry the time.
 """
 

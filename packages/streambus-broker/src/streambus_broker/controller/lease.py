@@ -2,17 +2,19 @@
 
 A broker that was paused or cut off cannot know that others were elected in its place. So it leads
 only within a *lease*. The lease ends before any other broker can be elected. A broker whose lease
-has expired refuses every request that waited in its sockets.
+has expired rejects even the requests that were already queued in its socket buffers.
 
 - The controller counts a broker's silence from the moment when its keepalive *arrived*. The broker
   counts its lease from the moment when it *sent* that keepalive, which is earlier.
-- A new controller gives every broker the whole timeout from its own start. The former controller
-  may still respond to keepalives meanwhile. So a grant ends one timeout after the last moment at
-  which a majority is known to have followed that controller. No successor was elected before that
-  moment.
-- The controller's own lease is half as long, and its successor waits that long before fencing it.
-- Timeouts may differ between brokers. Each reports its own in the metadata, and caps its lease
-  accordingly. A new controller with a shorter timeout waits for the reported one before it fences.
+- A new controller restarts every broker's timeout when it takes over, but the former controller may
+  still be responding to keepalives. A lease therefore expires at most one timeout after a majority
+  last confirmed the leadership of the controller that granted it. No successor can have been
+  elected before that confirmation.
+- The controller's own lease lasts half the broker timeout. A new controller waits for this duration
+  before fencing its predecessor.
+- Timeouts may differ between brokers. Each broker records its timeout in the metadata, and caps its
+  lease accordingly. A new controller waits for a broker's recorded timeout before fencing the
+  broker, even if the controller's own timeout is shorter.
 - Clocks only measure how much time has passed on one machine. They may drift apart by `DRIFT`.
 
 All times are seconds of a monotonic clock: it never jumps, and continues while the machine sleeps.

@@ -1,8 +1,8 @@
 """Legacy: what a registration does to a partition below cluster level 3. Pure.
 
-Logs of those levels are replayed, and brokers of their release apply the same commands during an
-upgrade. So this must compute exactly what that release does. It trusts a returning broker unless
-the broker reports a loss; `election` has the current rule.
+Old metadata logs are still replayed, and during a rolling upgrade old and new brokers apply the
+same commands. This module must therefore produce exactly the results of the older releases. It
+trusts a returning broker unless the broker reports a loss; `election` has the current rule.
 """
 
 from __future__ import annotations
@@ -27,8 +27,9 @@ def returned(
         electable: The brokers that may lead.
         is_short: Whether the other in-sync replicas had more records than this broker. They may
             have left the ISR since, so the broker stays in the ISR if it is the last member.
-        is_new: Whether it has a new directory. It then moves to the end of a leaderless partition's
-            replicas, because an unclean election of level 1 takes the first live one.
+        is_new: Whether the broker has a new data directory. If so, the broker moves to the end of a
+            leaderless partition's replica list, because an unclean election at level 1 elects the
+            first live replica.
     """
     if is_short and len(record.in_sync) > 1:
         record = election.with_in_sync(record, set(record.in_sync) - {broker_id})

@@ -29,7 +29,7 @@ STOPPED = "stopped"
 """Copying has stopped because the source's log no longer matches. An operator must intervene."""
 
 ATOMIC_LEVEL = 4
-"""The level that both clusters of an atomic link need."""
+"""The minimum cluster level of the source and the destination of an atomic link."""
 
 OWN_SETTINGS = frozenset({"min_insync_replicas", "schema_validation"})
 """Topic settings that a link does not copy, because they depend on the destination cluster."""
@@ -43,7 +43,8 @@ class LinkRecord(NamedTuple):
         topics: Patterns of the topics to copy.
         groups: Name patterns of the consumer groups whose offsets are copied.
         profile: The name of the folder with credentials; empty for a source without TLS.
-        reverses: Whether topics here are truncated to follow their promoted copies.
+        reverses: Whether this link reverses an earlier link. If so, local topics are truncated
+            where they diverge from their promoted copies, and then replicate from those copies.
         cluster_id: The source cluster's id; brokers of any other cluster are refused.
         brokers: The addresses that the source's brokers advertised last.
         state: The link's state; the module's docstring lists the states.
@@ -67,7 +68,7 @@ class LinkRecord(NamedTuple):
 
     @classmethod
     def from_row(cls, row: Sequence[Any]) -> LinkRecord:
-        """Read the stored form."""
+        """Decode the record from the list stored in the metadata."""
         return cls._make(tuple(each) if isinstance(each, list) else each for each in row)
 
 
@@ -75,13 +76,15 @@ class Cut(NamedTuple):
     """The truncation of one partition of the former source when a cluster link is reversed.
 
     Attributes:
-        offset: Records from this offset on are void, unless they are of ``first_epoch`` or later.
+        offset: Records from this offset on are discarded, unless their leader epoch is
+            ``first_epoch`` or later.
         first_epoch: The first leader epoch after the truncation.
         common_offset: The offset below which both clusters had identical records; at least
             ``offset``.
         shortens: Whether the log was longer than ``offset``.
         record_count: How many records came after ``common_offset``.
-        file: Which broker keeps these records, in which file; empty if there were none.
+        file: The broker and the file in which the records after ``common_offset`` were saved; empty
+            if there were none.
         common_file: The broker and the file that keep the records between ``offset`` and
             ``common_offset``.
     """
@@ -102,10 +105,10 @@ class Drop(NamedTuple):
         partition: The partition's number.
         first_epoch: The leader epoch that began with the drop; only earlier epochs are affected.
         ranges: The dropped offsets, ascending.
-        fork: The end of the last batch before them.
+        fork: The end offset of the last batch before the first dropped range.
         kept_end: The end of the last copied record that was retained.
         record_count: How many records were dropped.
-        file: The broker and the file that keep these records.
+        file: The broker and the file in which the dropped records were saved.
     """
 
     partition: int
@@ -118,7 +121,7 @@ class Drop(NamedTuple):
 
     @classmethod
     def from_row(cls, row: Sequence[Any]) -> Drop:
-        """Read the stored form."""
+        """Decode the record from the list stored in the metadata."""
         raw = cls._make(row)
         return raw._replace(
             ranges=_ranges(raw.ranges), fork=LogEnd(*raw.fork), kept_end=LogEnd(*raw.kept_end)
@@ -131,16 +134,17 @@ class CopyRecord(NamedTuple):
     Attributes:
         link: The link's name.
         source_id: The topic's id in the source.
-        generation: The source's generation plus one; plus two after a promotion that dropped
-            records. A reversal never truncates the higher one.
+        generation: A counter that identifies the newer of two linked topics. It is the source
+            topic's generation plus one, or plus two after a promotion that dropped records. A link
+            reversal never truncates the topic with the higher generation.
         state: The copy's state; the module's docstring lists the states.
-        problem: Why the copy has stopped, or what it lacked at its promotion.
+        problem: Why copying has stopped, or which data was missing when the copy was promoted.
         forks: The end offset of each partition at the time of a promotion. These are the source
             topic's offsets in state REWINDING, and this topic's own in state PROMOTED.
         cuts: The truncations made by a link reversal, by partition number.
-        cleaned: The offset up to which the source had compacted partitions when their copying
-            began. A partition that was empty then has 0: its copy must not miss the first records.
-            An empty partition that waits for an import has no entry.
+        cleaned: For each partition, the offset up to which the source had compacted it when copying
+            began. The value is 0 for a partition that was empty then, because its copy must include
+            the very first records. An empty partition that waits for an import has no entry.
         drops: The records that its promotion has dropped.
         former_drops: The drops of earlier promotions, for replicas that have been offline since.
     """
@@ -157,12 +161,12 @@ class CopyRecord(NamedTuple):
     former_drops: tuple[Drop, ...] = ()
 
     def row(self) -> tuple[Any, ...]:
-        """The stored form; without drops, releases before level 4 can read it."""
+        """Encode the record; releases before level 4 can read it if it has no `Drop` entries."""
         return self if self.drops or self.former_drops else self[:-2]
 
     @classmethod
     def from_row(cls, row: Sequence[Any]) -> CopyRecord:
-        """Read the stored form."""
+        """Decode the record from the list stored in the metadata."""
         raw = cls(*row)
         cuts = {number: Cut._make(cut) for number, cut in raw.cuts.items()}
         return raw._replace(
@@ -174,7 +178,7 @@ class CopyRecord(NamedTuple):
 
 
 class TopicCheckpoint(NamedTuple):
-    """One topic at a checkpoint.
+    """A topic's end offsets and open transactions at a checkpoint of an atomic cluster link.
 
     Attributes:
         topic_id: The id of the copy in this cluster.
@@ -187,7 +191,10 @@ class TopicCheckpoint(NamedTuple):
     undecided: tuple[tuple[OffsetRange, ...], ...]
 
     def of(self, partition: int) -> tuple[int, tuple[OffsetRange, ...]]:
-        """A partition's end and undecided ranges; a partition that was added later was empty."""
+        """Return a partition's end offset and the offset ranges of its open transactions.
+
+        A partition that was created after the checkpoint is treated as empty.
+        """
         if partition >= len(self.ends):
             return 0, ()
         return self.ends[partition], self.undecided[partition]
@@ -202,7 +209,7 @@ class Checkpoint(NamedTuple):
     """A fully copied state of an atomic link's source, in which no transaction is partly committed.
 
     Attributes:
-        number: Counts the link's checkpoints, so that a late one cannot replace a newer one.
+        number: A sequence number that keeps a delayed checkpoint from replacing a newer checkpoint.
         time_ms: When it was requested from the source; -1 while the link has no checkpoint.
         topics: The link's topics at that time, by name.
         offsets: The offsets of the transactional groups.
@@ -231,7 +238,7 @@ class Checkpoint(NamedTuple):
 
     @classmethod
     def from_row(cls, row: Sequence[Any]) -> Checkpoint:
-        """Read the stored form."""
+        """Decode the record from the list stored in the metadata."""
         number, time_ms, stored, offsets = row
         topics = {
             name: TopicCheckpoint(topic_id, tuple(ends), tuple(map(_ranges, undecided)))

@@ -41,7 +41,7 @@ def set_link(state: ClusterState, command: c.SetLink) -> Changes:
     """Create, change or delete a link. The copies of a deleted link stay read-only.
 
     Raises:
-        RefusedError: The link has changed since the command was decided.
+        RefusedError: The link has changed since the command was built.
     """
     _check_revision(state, command)
     links = {name: each for name, each in state.links.items() if name != command.link}
@@ -60,7 +60,7 @@ def set_checkpoint(state: ClusterState, command: c.SetCheckpoint) -> Changes:
     """Replace the checkpoint of an atomic link.
 
     Raises:
-        RefusedError: The link or its checkpoint has changed since the command was decided.
+        RefusedError: The link or its checkpoint has changed since the command was built.
     """
     _check_revision(state, command)
     stored = state.checkpoints.get(command.link)
@@ -108,7 +108,7 @@ def change_copy(state: ClusterState, command: c.ChangeCopy) -> Changes:
     """Change the state of a copied topic; a promotion opens the topic to producers.
 
     Raises:
-        RefusedError: The link or the copy has changed since the command was decided.
+        RefusedError: The link or the copy has changed since the command was built.
     """
     topic, copy = _copy_of(state, command, command.before)
     if command.after == PROMOTED:
@@ -137,7 +137,9 @@ def cut_copy(state: ClusterState, command: c.CutCopy) -> Changes:
 
 
 def drop_records(state: ClusterState, command: c.DropRecords) -> Changes:
-    """Discard ranges of a sealed copy. A new leader epoch fences replicas that still have them.
+    """Discard offset ranges from a linked partition after copying has stopped.
+
+    A new leader epoch fences the replicas that still have the discarded records.
 
     Raises:
         RefusedError: The ranges are invalid, or the link or the partition's leader has changed.
@@ -165,8 +167,8 @@ def alter_topic(state: ClusterState, command: AlterTopic) -> Changes:
     copy writable.
 
     Raises:
-        RefusedError: A link copies the topic, another cluster's link has closed it first, or as
-            `topics.alter`.
+        RefusedError: The topic is a link's read-only copy, another cluster's link has already
+            closed it to producers, or `topics.alter` rejects the change.
     """
     changes, before = topics.alter(state, command), state.topic(command.name)
     copy, [after] = before.read_only_copy, changes.topics

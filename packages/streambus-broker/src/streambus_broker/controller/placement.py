@@ -22,8 +22,8 @@ class Load:
     Attributes:
         broker_id: The broker.
         rack: Its rack; brokers without a rack count as racks of their own.
-        leaders: Partitions that it is the preferred leader of.
-        replicas: Partitions that it holds.
+        leaders: The number of partitions for which the broker is the preferred leader.
+        replicas: The number of replicas that the broker hosts.
         able: Whether it is alive. A dead broker is chosen last, and never to lead.
     """
 

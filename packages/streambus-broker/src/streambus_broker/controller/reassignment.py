@@ -1,14 +1,15 @@
 """Partition reassignment, as pure functions over the partition's record.
 
-The replicas become the union of old and new ones, the new ones in front. The new replicas copy in
-the background, and join the in-sync set when they have caught up. Once all of them are in it, the
-old replicas leave at once, and the leader moves if it was one of them. Until then an operator can
-cancel the move, which drops the new replicas.
+During a reassignment, the replica list contains the new replicas followed by the old replicas. The
+new replicas copy in the background, and join the in-sync set when they have caught up. Once all new
+replicas are in sync, the old replicas are removed together. If the leader is removed, a new leader
+is elected. Until then an operator can cancel the move, which drops the new replicas.
 
 No step leaves fewer than min_insync_replicas in the in-sync set: committed records would be on too
-few disks. The move waits for more replicas before it completes. An operator's request that would
-leave too few is refused. So is a request that would drop live replicas and leave too few live ones:
-a dead replica may still be in the in-sync set.
+few disks. A reassignment completes only when enough of the remaining replicas are in sync. An
+operator's request is rejected if it would leave too few in-sync replicas, or if it removes live
+replicas and leaves too few alive. Liveness is checked separately because a dead replica may still
+be in the in-sync set.
 """
 
 from __future__ import annotations
@@ -117,7 +118,7 @@ def _only(record: PartitionRecord, live: Collection[int]) -> PartitionRecord:
 
 
 def _missing(before: PartitionRecord, after: PartitionRecord, overrides: Overrides) -> int:
-    """How many in-sync replicas a reassignment step would leave the partition short of."""
+    """The number of additional in-sync replicas needed before a reassignment step is safe."""
     need = min(election.min_in_sync_of(after, overrides), len(before.in_sync))
     left = after.proven if len(after.in_sync) < len(before.in_sync) else after.in_sync
     return max(0, need - len(left))

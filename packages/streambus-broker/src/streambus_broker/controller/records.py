@@ -62,8 +62,9 @@ class TopicRecord:
         name: The topic's name.
         topic_id: 16 random bytes: a re-created topic gets a new id.
         partitions: Its partitions, by number.
-        overrides: Settings that differ from the broker's defaults, already typed.
-        copy: Which topic of another cluster it copies, or once copied; None for an original.
+        overrides: Settings that differ from the broker's defaults, parsed into typed values.
+        copy: The cluster link state, if the topic is or was a copy of another cluster's topic;
+            otherwise None.
         grows: Whether the topic gets more replicas when the cluster has grown
             (`replication_growth`).
     """
@@ -121,8 +122,9 @@ class ClusterRecord(NamedTuple):
         level: Which commands and formats the brokers may use (`cluster_version`).
         epochs_from: The base for leader epochs of new partitions. After a restore it is above all
             epochs of the saved cluster.
-        skipped_ids: (first, last) of partition ids that lost metadata had allocated. Brokers keep
-            the records under these ids, and no new partition gets one.
+        skipped_ids: Ranges (first, last) of partition ids whose topics were lost from the metadata.
+            Brokers retain the records stored under these ids, and the ids are never assigned to new
+            partitions.
     """
 
     cluster_id: str = ""

@@ -1,8 +1,8 @@
 """The broker lifecycle: registration, fencing, shutdown, maintenance, read-only, removal. Pure.
 
-A registration is refused in three cases. A broker with this id is alive at another address, or with
-another directory. The broker was removed. Its release shares no level with the others'. A refused
-registration changes nothing.
+A registration is refused if a live broker with another address or data directory has the same id,
+if the broker was removed from the cluster, or if it supports no metadata level in common with the
+other brokers. A refused registration changes nothing.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ def register(state: ClusterState, index: int, command: c.RegisterBroker) -> Chan
     """Register a broker, and start its new broker epoch.
 
     Raises:
-        RefusedError: See the module's docstring.
+        RefusedError: The id is in use, the broker was removed, or its release is incompatible.
     """
     known = state.brokers.get(command.broker_id)
     if known is None and state.removed.get(command.broker_id) == command.storage_id:

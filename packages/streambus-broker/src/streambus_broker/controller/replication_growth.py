@@ -1,16 +1,18 @@
 """Raises replication factors when a cluster has grown to three voters. Pure.
 
-In a smaller cluster, the default replication factor is capped by the number of brokers. Topics
-created with it, and the coordination log, would still depend on the first broker.
+In a smaller cluster, the default replication factor is capped by the number of brokers. Without an
+increase, the coordination log and topics created with that capped default would still depend on the
+first broker after others have joined.
 
 Rules:
 
-- These topics grow once three voters are alive: a smaller cluster cannot survive the loss of a
-  voter anyway.
+- These topics gain replicas once three voters are alive: a smaller cluster cannot survive the loss
+  of a voter anyway.
 - They get the replication factor of new topics, but at most one replica per live voter.
 - A topic is skipped while it is being reassigned, or if any partition has enough replicas.
-- A topic stops growing once its replication factor or its assignment has been set.
-- The coordination log always grows, so a lower replication factor for it is refused.
+- A topic is excluded once its replication factor or its assignment has been set explicitly.
+- The coordination log is never excluded, so a request to set its replication factor below the
+  automatic value is rejected.
 """
 
 from __future__ import annotations

@@ -4,8 +4,8 @@ Rules:
 
 - A schema id is never reused, even after a deletion: records carry ids, and are read years later.
 - The brokers' registry (`streambus_broker.schemas`) interprets a request and proposes the change.
-  The change names the revision that it was decided on. If another change came first, nothing is
-  done, and the registry decides again.
+  The change carries the registry revision on which it is based. If the revision is outdated, the
+  change has no effect, and the registry evaluates the request again.
 - So every broker applies the same changes, whichever release decided them.
 """
 
@@ -119,11 +119,12 @@ class Schemas:
         mode: The mode of subjects that have none of their own.
         subjects: Every subject, by name.
         records: Every schema, by id.
-        ids: The id of each schema, by its digest; the first id if equal schemas have several, which
-            happens after an import or if they refer to different subjects.
+        ids: Maps each schema digest to the first id registered for it. Equal schemas can have
+            several ids after an import, or if they refer to different subjects.
         uses: For each schema id, the subjects that have the schema as a version, including
             soft-deleted versions.
-        size_bytes: The total size of all schemas, with their references and kept fields.
+        size_bytes: The total size of all schemas, with their references and client metadata
+            (`SchemaRecord.more`).
     """
 
     def __init__(self) -> None:
@@ -185,7 +186,7 @@ class Schemas:
 
 
 def record_from(row: Sequence[Any]) -> SchemaRecord:
-    """Read a schema's record; fields that a later release has added are omitted."""
+    """Read a schema's record; fields that a later release has added are ignored."""
     schema_id, kind, digest, text, references, more = row[:6]
     return SchemaRecord(
         schema_id, kind, digest, text, tuple(map(Reference._make, references)), more
@@ -193,7 +194,7 @@ def record_from(row: Sequence[Any]) -> SchemaRecord:
 
 
 def subject_from(row: Sequence[Any]) -> SubjectRecord:
-    """Read a subject's record; fields that a later release has added are omitted."""
+    """Read a subject's record; fields that a later release has added are ignored."""
     versions, next_version, compatibility, mode = row[:4]
     return SubjectRecord(
         tuple(map(VersionRecord._make, versions)), next_version, compatibility, mode

@@ -35,7 +35,7 @@ _SALT_BYTES_MIN = 8
 
 
 def alter_grants(state: ClusterState, command: AlterGrants) -> Changes:
-    """Change all grants of a user or a role at once.
+    """Atomically add and remove grants of a user or a role.
 
     Raises:
         RefusedError: The name is invalid, or a grant to remove or a role to add does not exist.

@@ -1,9 +1,10 @@
 """When to take a snapshot of the metadata, which shortens its log. Pure.
 
-The size of the log alone would be a late signal. A command that registers or fences a broker takes
-a few bytes, and changes every partition that the broker holds. A starting broker replays all those
-changes. So a snapshot is also taken when the log holds more changes of partitions than there are
-partitions. From that point, loading a snapshot is cheaper than replaying the log.
+A threshold on the log's size alone would trigger snapshots too late. A command that registers or
+fences a broker takes a few bytes, and changes every partition that the broker holds. A starting
+broker replays all those changes. So a snapshot is also taken when the log holds more changes of
+partitions than there are partitions. From that point, loading a snapshot is cheaper than replaying
+the log.
 """
 
 from __future__ import annotations

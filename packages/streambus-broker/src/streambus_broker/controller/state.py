@@ -56,8 +56,8 @@ class Changes(NamedTuple):
         settings: The settings of the cluster; None if unchanged.
         topic_defaults: The defaults of topic settings; None if unchanged.
         grants: The grants of all users and roles; None if unchanged.
-        acls: All ACLs; None if unchanged. They always come with a new ``grants`` object, whose
-            identity invalidates cached authorizations.
+        acls: All ACLs; None if unchanged. An ACL change also sets ``grants`` to a new object,
+            because authorization caches detect changes by that object's identity.
         quotas: All quotas; None if unchanged.
         revoked: For each owner, the time before which its certificates are revoked; None if
             unchanged.
@@ -67,7 +67,8 @@ class Changes(NamedTuple):
         join_tokens: The tokens with which new brokers may join; None if unchanged.
         schemas: The change of the schemas; None if there is none.
         restored: The whole new state after a restore. The other attributes say which parts changed.
-        backup: The backup of the cluster, or nothing if it has none; None if unchanged.
+        backup: The new backup configuration, which is empty if the backup was stopped; None if
+            unchanged.
         backup_writers: The writer ids of each backup repository; None if unchanged.
         links: The links to other clusters, by name; None if unchanged.
         checkpoints: The checkpoints of the atomic links; None if unchanged.
@@ -128,14 +129,16 @@ class ClusterState:
         join_tokens: The tokens with which new brokers may join.
         removed: The storage id of each removed broker. It cannot rejoin with that data directory.
         quotas: The per-broker quotas of users and roles, and the default quota.
-        revoked: Owner → second since 1970; certificates issued earlier are refused.
+        revoked: For each user or broker, a time in seconds since 1970. Its certificates issued
+            before that time are rejected.
         audited: For each broker, the number and hash of the newest audit entry that it has
             reported.
         stamps: The latest durable generation number of each broker's data directory. It detects a
             broker that starts from an outdated copy.
         schemas: The contents of the schema registry.
         backup: The backup configuration; None if there is no backup.
-        backup_writers: For each backup repository, the recent ids under which this cluster wrote.
+        backup_writers: For each backup repository, the writer ids that this cluster has used
+            recently.
         links: The links by which this cluster copies topics of others, by name.
         checkpoints: The checkpoint of each atomic link, by name; other links have no entry.
         truncations: Where partitions may have lost committed records, by partition id.
@@ -184,7 +187,10 @@ class ClusterState:
 
     @property
     def has_only_topics(self) -> bool:
-        """Whether clients have created only topics; groups live in an internal topic."""
+        """Whether topics are the only resources that clients have created.
+
+        Consumer groups are stored in an internal topic.
+        """
         made = (self.settings, self.grants, self.quotas, self.users.passwords, self.links)
         internal = any(name.startswith("__") for name in self.topics)
         return not (any(made) or self.acls or internal or self.schemas.revision or self.backup)

@@ -7,8 +7,9 @@ Every broker reports its flags. The rules:
 - When a broker restarts with a changed flag, that default is decided again from all brokers' flags.
 - If the flags differ, the most permissive value wins, so a shorter retention applies only once
   every broker has it. If no value is more permissive, all brokers must agree on a change.
-- A setting on which the brokers have never agreed is in conflict, and has its built-in value. Each
-  cleanup policy deletes records that another keeps, so a conflict there also suspends retention.
+- A setting on which the brokers have never agreed is in conflict, and has its built-in value. A
+  conflict over the cleanup policy also suspends retention, because each policy deletes records that
+  another policy would keep.
 - A cluster setting of the same name overrides all flags.
 """
 

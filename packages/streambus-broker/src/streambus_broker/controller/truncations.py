@@ -2,8 +2,8 @@
 
 New records reuse the offsets of the lost ones. So every user of offsets must handle the loss:
 
-- Coordinators set group offsets back and abort open transactions (`coordinators.recovery`).
-- Brokers tell running consumers, in the response to a fetch of an earlier leader epoch.
+- Coordinators rewind committed group offsets and abort open transactions (`coordinators.recovery`).
+- Brokers report the truncation to consumers that fetch with an earlier leader epoch.
 - Followers save the records that they have to truncate (`partitions.truncated_records`).
 """
 

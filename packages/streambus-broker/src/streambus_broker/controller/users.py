@@ -3,7 +3,8 @@
 Rules:
 
 - The metadata holds a password's SCRAM keys, never the password.
-- Each SCRAM mechanism has its own credential. The one that was set last checks plaintext passwords.
+- Each SCRAM mechanism has its own credential. Plaintext passwords are verified against the most
+  recently set credential.
 - An unknown name gets fake keys, the same at every broker and on every attempt. So a login does not
   reveal which users exist.
 - A removed user loses the grants and ALLOW ACLs too. A new user of the same name starts without
@@ -54,8 +55,9 @@ class Users(NamedTuple):
     def session_keys(self, mechanism: str, user: str) -> Mapping[str, ScramKeys] | None:
         """Return the credentials on which a session depends; None for a user without any.
 
-        A password login depends on the credential that checked it. A token login depends on all,
-        so that it ends when the user is removed.
+        A password session stays valid while the credential that verified the password is unchanged.
+        A token session depends on all of the user's credentials, so that it ends when the user is
+        removed.
         """
         known = self.passwords.get(user)
         used = self.mechanism_of(user) if mechanism == PLAIN else mechanism.removesuffix(PLUS)
@@ -88,7 +90,7 @@ def as_set_password(users: Users, command: AlterCredentials) -> SetPassword:
     """Merge a change with a user's current credentials; the new ones come first.
 
     Raises:
-        RefusedError: The command only deletes, and one of its credentials does not exist.
+        RefusedError: The command sets no credential, and deletes a credential that does not exist.
     """
     current = users.passwords.get(command.user, {})
     missing = [each for each in command.deleted if each not in current]

@@ -2,22 +2,23 @@
 
 Rules:
 
-- A broker that should vote becomes a voter once it follows the metadata closely; until then it is a
-  learner, which counts in no majority.
+- A broker that should vote becomes a voter once it has nearly caught up with the metadata log.
+  Until then it is a learner, which does not count towards a majority.
 - A voter that came back with another disk has forgotten its votes. If the others are a majority
   without it, it becomes a learner. It becomes a voter again when it has caught up.
 - A learner that came back with another disk is removed from the group and added again. Otherwise a
   broker that was removed, and rejoined before the group had dropped it, would never count as
   reachable.
-- Every registered broker is made a member. A broker that rejoined during its removal may have been
-  dropped from the group after it registered.
-- A cluster with fewer than three voters promotes learners as soon as it can reach three. Brokers
-  that an operator has demoted are omitted.
+- Every registered broker that is missing from the Raft group is added to it. A broker that rejoined
+  during its removal may have been dropped from the group after it registered.
+- A cluster with fewer than three voters promotes learners as soon as there are enough of them to
+  make three voters. Brokers that an operator has demoted are not promoted.
 - Every step leaves a reachable majority of voters.
-- The successor of a replaced broker takes its vote, in one change of the group. Then the replaced
-  broker is removed. The successor also inherits a vote that the replaced broker still waits for.
-- A controller that is being replaced transfers leadership first. If no other voter could take it,
-  the successor gets a vote beside the controller before that.
+- When a broker is replaced, a single membership change transfers its voter role to the replacement.
+  Then the old broker is removed. If the old broker was awaiting promotion to voter, the replacement
+  is promoted instead.
+- A controller that is being replaced transfers leadership first. If no other voter can become the
+  leader, the replacement is first added as an extra voter.
 """
 
 from __future__ import annotations

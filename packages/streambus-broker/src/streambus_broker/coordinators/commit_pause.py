@@ -56,7 +56,7 @@ class Commits:
     async def pause(self, duration_s: float, pause_id: int = _BACKUP) -> bool:
         """Pause new transaction commits, and wait for earlier commits to complete.
 
-        Return whether they completed within half of ``duration_s``.
+        Return whether the earlier commits completed within half of ``duration_s``.
 
         A commit older than ``duration_s`` may be waiting for an unreachable partition. In that case
         the pause fails immediately; otherwise every pause would run into its timeout.

@@ -8,8 +8,9 @@ Rules:
     3. A decision that cannot be appended changes nothing, and the client gets the error.
     4. A heartbeat is a long poll: it is held until the member's assignment changes, or it times
        out.
-    5. A large write of offsets is drafted in time slices. The draft is stored in one step, and only
-       if the group has not changed meanwhile.
+    5. A large offset write is prepared in short steps, so that it does not block the event loop.
+       The prepared entries are appended at once, and only if the group has not changed in the
+       meantime.
 """
 
 from __future__ import annotations
@@ -87,10 +88,10 @@ class Coordinator:
         markers: Sends transaction markers to partitions.
 
     Attributes:
-        shard: The groups.
+        shard: The group and transaction state built from the log.
         loaded: Whether the log has been replayed.
         foreign: Groups of Kafka clients, which assign the partitions themselves.
-        transactor: The transactions.
+        transactor: Handles this coordinator's transactions.
         replica: The partition of the coordination log.
     """
 
@@ -126,8 +127,9 @@ class Coordinator:
     def is_leader(self) -> bool:
         """Whether this broker still leads the partition, in the same epoch.
 
-        False is final, even if the lease is renewed. Work such as sending markers stops on seeing
-        False, and only a new coordinator restarts it.
+        Once the result is False it stays False, even if the broker's lease is renewed. Background
+        work, such as sending transaction markers, has stopped by then, and only a new coordinator
+        restarts that work.
         """
         if self.replica.leading is not self._leading or self._node.lapsed():
             self._leading = None
@@ -259,7 +261,7 @@ class Coordinator:
         """Store offsets.
 
         Raises:
-            RefusedError: As for `heartbeat`.
+            RefusedError: The change is invalid or cannot be stored; nothing changed.
         """
         now_ms = self._node.own_time_ms()
         group = self._group(request.group)
@@ -281,7 +283,7 @@ class Coordinator:
         """Set a group's offsets atomically.
 
         Raises:
-            RefusedError: As for `heartbeat`.
+            RefusedError: The change is invalid or cannot be stored; nothing changed.
         """
         draft = yield from optimistically(
             partial(self.draft, claims.reset, name, offsets), partial(self.version_of, name)
@@ -294,7 +296,8 @@ class Coordinator:
         """Return a value that changes with a group's stored state and with the cluster's metadata.
 
         Raises:
-            RefusedError: This coordinator has ended, or as for `handle_truncations`.
+            RefusedError: This broker is no longer the coordinator, or the corrections needed after
+                a log truncation could not be stored.
         """
         if not self.is_leader:
             raise RefusedError(ErrorCode.NOT_LEADER, "the group's coordinator has changed")
@@ -316,10 +319,12 @@ class Coordinator:
         return draft
 
     def store_draft(self, name: str, draft: Draft, offsets: Sequence[Kept | NewOffset]) -> None:
-        """Store the draft of ``offsets``; `version_of` must not have changed since it was begun.
+        """Append the entries that the `draft` method prepared for ``offsets``.
+
+        The group's version (`version_of`) must not have changed since the preparation began.
 
         Raises:
-            RefusedError: As for `heartbeat`.
+            RefusedError: The change is invalid or cannot be stored; nothing changed.
         """
         written = [each.partition_id for each in offsets] if self.shard.transactions.pending else []
         if dropped := self.overwriting(name, [], written):
@@ -331,7 +336,8 @@ class Coordinator:
         """Delete a group.
 
         Raises:
-            RefusedError: The group does not exist, or as for `heartbeat`.
+            RefusedError: The group does not exist, or its deletion is not allowed or cannot be
+                stored.
         """
         group = self.shard.groups.get(name)
         if group is None:
@@ -345,14 +351,14 @@ class Coordinator:
         """Store offsets that a Kafka client commits or deletes outside a transaction.
 
         Raises:
-            RefusedError: As for `heartbeat`.
+            RefusedError: The change is invalid or cannot be stored; nothing changed.
         """
         self.store_draft(name, at_once(self.draft(claims.keep, name, offsets)), offsets)
 
     def overwriting(
         self, name: str, entries: list[Entry], partition_ids: Sequence[int] | None
     ) -> list[Entry]:
-        """Add entries to an offset write that discard the pending transactional offsets."""
+        """Extend an offset write so that it discards the pending transactional offsets."""
         dropped = overwrite(self.shard.transactions, name, partition_ids)
         group = self.shard.groups.get(name)
         if dropped and group is not None and group.members:
@@ -363,7 +369,7 @@ class Coordinator:
         """Append entries that another component has built to the coordination log.
 
         Raises:
-            RefusedError: As for `heartbeat`.
+            RefusedError: The change is invalid or cannot be stored; nothing changed.
         """
         self._write(entries)
 

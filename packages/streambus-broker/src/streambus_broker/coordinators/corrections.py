@@ -1,10 +1,11 @@
 """Makes the coordination log consistent with truncated partitions. Pure.
 
-After a restore or a recovery, a group may have committed a record that no longer exists. Its offset
-is set back to the partition's end; otherwise the group would skip new records.
+After a restore or a recovery, a group may have committed an offset beyond the surviving records.
+The offset is rewound to the partition's end; otherwise the group would skip new records.
 
-A producer that still runs may have written lost records. Its commit would cover only the surviving
-records. So open transactions are aborted, and all transactional ids are fenced.
+A producer that still runs may have an open transaction that has lost some of its records. Its
+commit would cover only the surviving records. So open transactions are aborted, and all
+transactional ids are fenced.
 """
 
 from __future__ import annotations

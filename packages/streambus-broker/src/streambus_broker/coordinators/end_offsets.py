@@ -45,8 +45,8 @@ class Ends:
 
     Args:
         node: This broker, which knows the ends of its in-sync replicas.
-        coordinators: This broker's coordinators; their groups decide which partitions are asked
-            for.
+        coordinators: This broker's coordinators; end offsets are requested only for the partitions
+            that their groups consume.
         transport: The connections to other brokers.
     """
 

@@ -190,8 +190,8 @@ class TransactionValue(NamedTuple):
         began_ms: When its first partition was added.
         ended_ms: When its outcome was decided; -1 while it is open.
         client: The address of its producer.
-        partitions: The participating partitions; after the end, only those still lacking the
-            marker.
+        partitions: The participating partitions; once the transaction has ended, only those that
+            still lack its commit or abort marker.
         reused: Whether the producer's next transaction has the same id, as with Kafka clients.
         reserved: Whether the coordinator opened it in advance, before the producer began it: see
             `txn.reservation`.
@@ -223,8 +223,9 @@ class ProducerValue(NamedTuple):
         previous: The producer's previous id and epoch; None if it has taken the transactional ID
             over from another producer.
         committed: Whether the previous epoch ended with a commit.
-        repeats_epoch: Whether a transaction has ended in this epoch, as before transactions v2. A
-            late batch then seems to belong to the next transaction.
+        repeats_epoch: Whether a transaction has ended without an epoch bump, as happens with
+            clients that predate transactions v2. A delayed batch is then indistinguishable from a
+            batch of the next transaction.
         owner: The user or client address whose limit this entry counts against; empty in entries of
             version 1.
     """
@@ -261,7 +262,7 @@ class PendingValue(NamedTuple):
     """A group's offsets that take effect when a Kafka client's transaction commits.
 
     Attributes:
-        offsets: Each with the fields of `Kept`.
+        offsets: The pending offsets, each stored as the fields of a `Kept`.
         epoch: The producer's epoch in this transaction.
         written: For each offset, the end of the coordination log when it was written; this orders
             the writes of different transactions. Empty in entries of earlier releases.

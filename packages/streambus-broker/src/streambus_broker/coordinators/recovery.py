@@ -3,11 +3,13 @@
 Rules:
     1. A group's offset goes back to the end of the surviving log, so that it skips no new record.
        The same applies to a late commit that names a leader epoch from before the loss.
-       librdkafka may send one after it has rejoined, and resumes from it without validation.
-    2. An open transaction that has written to such a partition is aborted.
+       librdkafka may send such a commit after rejoining, and resumes from the committed offset
+       without validating it.
+    2. An open transaction that has written to a truncated partition is aborted.
     3. If the coordinator's own log has lost records, all its transactions are aborted, and all its
        transactional ids are fenced.
-    4. The log records which truncations were handled: a commit need not name a leader epoch.
+    4. Handled truncations are recorded in the coordination log. They cannot be inferred from the
+       committed offsets, because the leader epoch in an offset commit is optional.
 """
 
 from __future__ import annotations

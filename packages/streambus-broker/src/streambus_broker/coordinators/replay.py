@@ -1,7 +1,7 @@
 """Replay of the coordination log. Every replica replays it, so a failover is fast.
 
-A follower replays the committed part of the log. When it becomes the coordinator, it continues from
-there to the end of the log, which takes a moment.
+A follower replays the committed part of the log. When it becomes the coordinator, it only has to
+replay the short remainder of the log.
 """
 
 from __future__ import annotations

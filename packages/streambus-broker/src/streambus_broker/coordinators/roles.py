@@ -1,9 +1,9 @@
 """Fencing between transaction coordinators and partition leaders. Pure.
 
-A deposed broker may still hold its lease and respond from memory. So the receiver's metadata must
-show the sender in its role and leader epoch. The broker id alone is not enough: after leadership
-moves away and back, it also matches stale metadata, and the receiver would later contact the
-interim leader.
+A deposed broker may still hold its lease and respond from memory. So a request is accepted only if
+the receiver's metadata shows the sender as the coordinator or partition leader, in the leader epoch
+that the sender states. The broker id alone is not enough. If leadership moves from A to B and back
+to A, a receiver that has seen neither change would accept A's request, and later contact B.
 
 A broker of an earlier release sends no epoch, so only its id is checked.
 """
@@ -28,7 +28,8 @@ _NO_EPOCH = -1
 def check_leader(state: ClusterState, broker_id: int, requested: Iterable[Enlistment]) -> None:
     """Check that a broker leads the partitions that it adds to a transaction.
 
-    Otherwise the marker could go to a deposed leader, which finds nothing open and confirms it.
+    Otherwise the marker could go to a deposed leader, which would find no open transaction and
+    report success.
 
     Raises:
         RefusedError: This broker or the sender has stale metadata.

@@ -88,7 +88,7 @@ class Coordinators:
         """The coordinator of a partition of the coordination log.
 
         Raises:
-            RefusedError: As for `of`.
+            RefusedError: The coordinator is on another broker, or is still loading its log.
         """
         coordinator = self._begun(number)
         if coordinator is None:
@@ -101,7 +101,7 @@ class Coordinators:
         return coordinator
 
     async def loaded(self, number: int) -> Coordinator:
-        """Like `at`, but wait until the coordinator has loaded its log.
+        """Return the coordinator of a coordination log partition, waiting until it has loaded.
 
         Raises:
             RefusedError: The coordinator is on another broker, or its log cannot be read.
@@ -113,10 +113,11 @@ class Coordinators:
         return self.at(number)
 
     def release(self, number: int, marker: TransactionMarker) -> None:
-        """Ask a coordinator to release the offsets that it holds for a transaction.
+        """Have a coordinator commit or discard a transaction's pending offsets.
 
         Raises:
-            RefusedError: As for `at`, or the change could not be stored.
+            RefusedError: The coordinator is on another broker or still loading, or the change could
+                not be stored.
         """
         self.at(number).transactor.release(marker)
 
@@ -256,7 +257,8 @@ class Coordinators:
         """Start and stop coordinators, and run the periodic work of each.
 
         Returns:
-            Seconds until the next call is needed; None while there is a coordination log.
+            Seconds until the next call, or None for the default interval once the coordination log
+            exists.
         """
         turn = Turn(self._node.server, self._node.steady_s)
         for number in sorted({*self._led(), *self._by_partition}):

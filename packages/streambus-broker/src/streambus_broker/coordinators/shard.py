@@ -1,8 +1,8 @@
 """The state of one partition of the coordination log: its replay and its compaction.
 
-The log is kept short by rewriting live entries, the oldest first. When they are committed,
-everything before the oldest live entry can be deleted. Replicas see only ordinary appends and an
-advancing log start offset.
+The log is compacted by appending its live entries again, the oldest first. Once the copies are
+committed, everything before the oldest live entry can be deleted. Replicas see only ordinary
+appends and an advancing log start offset.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class Group:
 
     Attributes:
         name: The group's name.
-        value: The group's own entry.
+        value: The group-level state, excluding members and offsets.
         members: Its members, by id.
         claims: The owner and committed offset of each partition, by partition id.
         owned: The sorted partition ids of each owner, by member id.

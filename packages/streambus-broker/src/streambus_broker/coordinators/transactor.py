@@ -1,7 +1,7 @@
 """The transactions of one coordinator: their timeouts and their markers.
 
-State that must survive the coordinator is in its log (`txn.state`). Deadlines are not: a successor
-gives each transaction its full timeout again.
+State that must survive the coordinator is in its log (`txn.state`). Deadlines are kept only in
+memory, so a new coordinator restarts each transaction's timeout.
 """
 
 from __future__ import annotations
@@ -92,8 +92,8 @@ class Transactor:
 
         A transaction with a transactional ID requires the grant for that ID; any other requires the
         grants for its topics. Transaction ids are not secret, since consumers see them in batches.
-        A new transaction ends its predecessor, so both are checked. A user who cannot write to any
-        topic cannot use transactions.
+        Beginning a transaction ends the producer's previous transaction, so the user must be
+        authorized for both. A user who cannot write to any topic cannot use transactions.
 
         Raises:
             RefusedError: The user is not authorized.
@@ -186,9 +186,10 @@ class Transactor:
     def abort_truncated(self, ends: Mapping[int, int]) -> None:
         """Abort the transactions that may have lost records to a log truncation.
 
-        A truncated coordination log lacks transactions that are open in partitions. Commits wait
-        until the leaders have reported these (`hanging`); otherwise a commit would cover only the
-        later writes.
+        If the coordination log itself was truncated, the coordinator may have lost track of
+        transactions that are still open in partitions. Commits are held back until the partition
+        leaders have reported those transactions (`hanging`). Otherwise a commit would cover only
+        the writes made after the truncation.
 
         Raises:
             RefusedError: A decision could not be stored.
@@ -333,7 +334,7 @@ class Transactor:
         """Store pending offsets until their transaction ends. Call directly after `take_part`.
 
         Raises:
-            RefusedError: They could not be stored.
+            RefusedError: The offsets could not be stored.
         """
         log_end = self._coordinator.shard.next_offset
         entries = transactions.hold(self.known, group, transaction_id, epoch, offsets, log_end)

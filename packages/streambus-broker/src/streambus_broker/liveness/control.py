@@ -62,7 +62,8 @@ class Control:
     Attributes:
         failure_detector: When each broker was last heard from, while this broker is the controller.
         leadership: When a majority last confirmed this broker as the controller.
-        elections: Preferred leaders that this broker restored as the controller.
+        elections: The number of preferred leader elections that this broker has made as the
+            controller.
     """
 
     def __init__(self, node: Node, quorum: MetadataQuorum) -> None:
@@ -109,13 +110,13 @@ class Control:
     async def _leadership_confirmed_s(self, term: int) -> float:
         """Return the last time at which a majority followed this controller, in this term.
 
-        Usually the responses to Raft's own heartbeats are enough. This asks the majority explicitly
-        in two cases: those responses are older than a broker's keepalive may be, or the term has
-        just begun. In the second case everything that earlier controllers decided is applied here
-        afterwards.
+        Usually the responses to Raft's own heartbeats are enough. An explicit confirmation is
+        requested if those responses are older than the keepalive interval, or if the term has just
+        begun. At the start of a term, the confirmation also ensures that this broker has applied
+        all commands committed by earlier controllers.
 
         Raises:
-            TimeoutError, RaftError: No majority confirms it.
+            TimeoutError, RaftError: No majority has confirmed this controller's leadership.
         """
         now_s, server = self._node.steady_s(), self._quorum.server
         if term == self._confirmed_term:

@@ -1,9 +1,10 @@
 """Legacy: what a broker reports while an upgrade has not yet raised its cluster to level 3.
 
 The state machine of level 2 trusts a returning broker unless the broker reports a loss
-(`controller.level_2`). Without these two reports, a cluster would be less safe during the upgrade
-than before it. Both assume that nothing was lost if there is no evidence. Delete this module when
-`LEVEL_MIN` reaches 3.
+(`controller.level_2`). This module detects two kinds of loss: logs shorter than those of other
+in-sync replicas, and an outdated copy of the data directory. Without these checks, a cluster would
+be less safe during the upgrade than before. Both checks assume that nothing was lost unless they
+find evidence. Delete this module when `LEVEL_MIN` reaches 3.
 """
 
 from __future__ import annotations

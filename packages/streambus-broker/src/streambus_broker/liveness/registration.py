@@ -81,7 +81,7 @@ class Registration:
     Args:
         node: This broker.
         quorum: The metadata quorum.
-        control: The controller's work, which this broker may have to do.
+        control: The controller role, active while this broker leads the metadata quorum.
         storage_id: The identity of its data directory.
 
     Attributes:
@@ -107,7 +107,7 @@ class Registration:
 
         Raises:
             DuplicateBrokerError: Another broker has this node id.
-            IncompatibleReleaseError: Its release is too far from the others'.
+            IncompatibleReleaseError: This broker has no metadata level in common with the cluster.
             RemovedBrokerError: This broker was removed from the cluster.
         """
         node = self._node
@@ -174,9 +174,9 @@ class Registration:
     async def _query_peers(self) -> None:
         """Ask the other brokers whether this broker was removed, or its id is used by another.
 
-        The metadata quorum may have given this broker's place to another one, or removed it while
-        it was away. The broker cannot learn that from Raft: it receives no more entries, and its
-        proposals reach no leader.
+        The metadata quorum may have replaced or removed this broker while it was offline. The
+        broker cannot learn that from Raft: it receives no more entries, and its proposals reach no
+        leader.
 
         Raises:
             DuplicateBrokerError: The cluster has another live broker with this id.
@@ -238,8 +238,9 @@ class Registration:
     def _was_removed(self, found: DescribeClusterResponse) -> bool:
         """Whether the cluster has removed this broker since it registered with this directory.
 
-        The response counts only if the other broker has applied the metadata at least up to that
-        registration. A broker that has never registered is new, not removed.
+        Another broker's response (``found``) is trusted only if the other broker has applied the
+        metadata at least up to that registration. A broker that has never registered is new, not
+        removed.
         """
         number = self._node.config.node_id
         mine = self.own_record()

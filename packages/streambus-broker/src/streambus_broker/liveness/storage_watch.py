@@ -5,11 +5,11 @@ accept them. The disk may be nearly full or hang, files may have vanished, the l
 or the state of producers may be unreadable. Such a broker tells the metadata quorum (SetReadOnly),
 which elects other leaders. It continues as a follower that falls behind.
 
-The broker detects recovery with a trial write of the maximum batch size. If that succeeds and
-writes fail again soon after, it tries less often.
+The broker detects recovery with a trial write of the maximum batch size. If writes fail again soon
+after a successful trial, the interval between trials grows.
 
-A merge in the background may find damage. The broker treats that like any other damage. Otherwise
-the merge would keep failing, and the tree would eventually refuse records.
+Corruption found by a background merge of the LSM tree is handled like corruption found by a read.
+If it were ignored, the merge would keep failing, and the tree would eventually reject writes.
 """
 
 from __future__ import annotations
@@ -101,7 +101,8 @@ class StorageWatch:
         """Check whether storage accepts writes, and report a change to the metadata quorum.
 
         Returns:
-            Seconds until the next check is needed; None while something is wrong or being synced.
+            Seconds until the next check is needed; None, for the default interval, while storage is
+            failing or a sync is pending.
         """
         node, trials = self._node, self.trials
         self._report_corruption()
@@ -170,7 +171,8 @@ class StorageWatch:
     def _hangs(self) -> bool:
         """Whether a disk sync has been running for longer than a follower may lag.
 
-        This counts checks, not time, so a paused process does not mistake the pause for a hang.
+        The duration is measured by counting checks instead of reading a clock, so a paused process
+        does not mistake the pause for a hang.
         """
         sync, before = self._node.durability.under_way, self._sync
         self._sync = sync

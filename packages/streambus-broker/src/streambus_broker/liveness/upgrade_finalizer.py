@@ -19,8 +19,8 @@ NEVER = -1
 class Finalizing:
     """Finalizes an upgrade automatically, by raising the cluster level after a delay.
 
-    The time runs from when this controller first saw that every broker could go to a higher level.
-    A new controller restarts the timer: an upgrade is finalized later rather than sooner.
+    The delay starts when this controller first sees that every broker supports a higher level. A
+    new controller restarts the delay, so a failover can only postpone finalization.
 
     Args:
         node: This broker.

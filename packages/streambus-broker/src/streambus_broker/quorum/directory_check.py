@@ -1,7 +1,8 @@
 """Identify a data directory before anything is written to it, and bring it up to date.
 
-Opening a tree for writing can rewrite its files in today's layout. So a directory that may be
-refused is first opened for reading only: after a refusal, the release that wrote it still starts.
+Opening an LSM tree for writing can convert its files to the current format. The directory is
+therefore validated read-only first, so that a rejected directory remains usable by the release that
+wrote it.
 """
 
 from __future__ import annotations
@@ -76,7 +77,8 @@ def identify(
     """Migrate the directory if it is of an earlier format, and return its identity.
 
     Raises:
-        StoredStateError: As `load_identity`.
+        StoredStateError: The directory belongs to another broker, is incomplete or damaged, or has
+            an unsupported format; see `load_identity`.
         StorageError: A tree cannot be read or written.
     """
     path, node_id = config.data_dir, config.node_id

@@ -53,7 +53,7 @@ _PROBE_TIMEOUT_S = 2.0
 
 
 def read_single(meta: LSMTree, config: BrokerConfig) -> ClusterState:
-    """Read the metadata of a single broker as the state of a cluster with this broker alone.
+    """Convert a standalone broker's metadata to the state of a single-broker cluster.
 
     Raises:
         StoredStateError: The metadata is invalid or in another format, or the settings name other
@@ -101,10 +101,12 @@ def read_single(meta: LSMTree, config: BrokerConfig) -> ClusterState:
 def check_single(meta: LSMTree, data: LSMTree | None, config: BrokerConfig) -> None:
     """Check that a single broker can be migrated, and that its two trees belong together.
 
-    Format 1 has no storage id. After the migration, records of unknown partitions would be deleted.
+    Format 1 has no storage id that ties the metadata tree to the data tree. If mismatched trees
+    were migrated, the broker would delete the records of partitions missing from the metadata.
 
     Raises:
-        StoredStateError: As `read_single`, or the records are newer than the metadata.
+        StoredStateError: `read_single` rejects the metadata or the settings, or the records are
+            newer than the metadata.
         StorageError: A tree cannot be read.
     """
     unused = partition_prefix(read_single(meta, config).cluster.next_partition_id)
@@ -122,7 +124,7 @@ def migrate(meta: LSMTree, data: LSMTree, config: BrokerConfig, random: Random) 
     """Migrate a standalone broker's directory to a single-voter cluster, keeping the cluster id.
 
     Raises:
-        StoredStateError: As `read_single`; nothing was changed.
+        StoredStateError: `read_single` rejects the metadata or the settings; nothing was changed.
         StorageError: A tree cannot be read or written; the next start repeats the migration.
     """
     state, node_id = read_single(meta, config), config.node_id

@@ -1,7 +1,8 @@
 """The identity of a data directory: its storage id, and the metadata quorum that it is in.
 
-A new directory gets a random identity, which is written into both trees. So the cluster recognises
-a broker that comes back with another directory, or with only one of its two trees.
+A new directory gets a random identity, which is written into both its metadata tree and its data
+tree. So the cluster recognises a broker that comes back with another directory, or with only one of
+its two trees.
 """
 
 from __future__ import annotations
@@ -105,7 +106,8 @@ def read_identity(meta: LSMTree, data: LSMTree, path: str, *, repaired: bool) ->
     """Read the identity of any broker's directory, even a damaged one; None if it has none.
 
     Raises:
-        StoredStateError: It is invalid, or the two trees do not belong together.
+        StoredStateError: The identity is invalid, or the metadata and data trees do not belong
+            together.
     """
     stored = meta.get(_META_KEY)
     if stored is None:
@@ -124,7 +126,8 @@ def _check_mark(identity: Identity, data: LSMTree, path: str, *, repaired: bool)
 def check_no_records(data: LSMTree | None, path: str) -> None:
     """Check that a directory without an identity has no records in its data tree.
 
-    The storage id alone is left by a first start that was interrupted between two writes.
+    A data tree that contains only the storage id is accepted, because a crash during the first
+    startup can leave that state.
 
     Raises:
         StoredStateError: The data tree holds more than the storage id.

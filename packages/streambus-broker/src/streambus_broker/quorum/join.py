@@ -45,18 +45,20 @@ async def be_taken_in(
     """Ask the controller to add this broker to the metadata quorum, until it has registered.
 
     A restarted broker is a member already. It only checks the cluster id and learns the other
-    brokers' addresses. It may have been killed before it got them from the metadata.
+    brokers' addresses. The addresses may be missing locally if the broker was killed before it had
+    replicated the metadata.
 
     A broker may have been taken out of the quorum before it learnt of its registration. Then only
     its own log still lists it as a member. The quorum adds it again. After that it registers, or
     reads in the metadata that it was removed.
 
-    Another cluster may respond at the address by now. If the broker's own cluster has other
-    members, the broker logs the mismatch and stays: they may need its vote. So does a broker of a
-    recovered cluster.
+    The join address may now belong to a different cluster. If the broker's own cluster has other
+    members, which may need its vote, or was rebuilt by `streambus recover`, the broker logs the
+    mismatch and stays in its own cluster.
 
     Raises:
-        JoinError: The data directory belongs to another cluster, and has no other members.
+        JoinError: The data directory belongs to a different cluster, of which this broker is the
+            only member.
     """
     host, port = node.advertised
     request = AlterMemberRequest("add", node.config.node_id, host, port)
@@ -98,10 +100,11 @@ async def _ask(
     """Send one join request if necessary, and learn the addresses of all members.
 
     Returns:
-        Where to ask next.
+        The address for the next join request.
 
     Raises:
-        JoinError: The data directory belongs to another cluster, and has no other members.
+        JoinError: The data directory belongs to a different cluster, of which this broker is the
+            only member.
         PeerError: No broker of this cluster responds at the address.
     """
     async with query_member(address, node.server.credentials) as (link, found):

@@ -1,7 +1,7 @@
 """The metadata quorum on this broker: its Raft server, and the state machine that it drives.
 
 Every broker applies the same commands in the same order. A refused command returns the reason. The
-changes of any other command go to the node at once, on the event loop.
+changes made by an accepted command are passed to the local `Node` immediately, on the event loop.
 """
 
 from __future__ import annotations
@@ -90,8 +90,8 @@ _SHORT_LOG = (
 class MetadataMachine:
     """The Raft state machine that applies metadata commands to `ClusterState`.
 
-    Another thread reads a snapshot. The state changes only on the event loop, in one step, so no
-    task sees a partial state.
+    Snapshots are decoded in a worker thread. The state changes only on the event loop, in one step,
+    so no task sees a partial state.
 
     Args:
         state: The state that it changes.
@@ -489,7 +489,8 @@ class MetadataQuorum:
         """As the controller, take the next membership step (`votes`); ignore a failure.
 
         Args:
-            gone: Removed brokers that have been away for long enough.
+            gone: Removed brokers that have been silent long enough to be dropped from the Raft
+                group.
         """
         status = self.server.metrics().status
         step = votes.next_step(self.state, status)
@@ -604,8 +605,8 @@ class MetadataQuorum:
         """Connect to every broker at its registered address, and drop removed brokers.
 
         A broker may have moved since it registered. An address from the local settings is used
-        until that broker registers again. While that address fails, it is tried in turn with the
-        registered address.
+        until that broker registers again. If the configured address is unreachable, connection
+        attempts alternate between the configured and the registered address.
         """
         for broker in self.state.brokers.values():
             if broker.epoch < self.transport.learned_epoch(broker.broker_id):

@@ -1,7 +1,7 @@
 """Raft log storage for the metadata quorum, on the ``meta`` tree.
 
-Everything lies under ``raft/``; every write of the core is one atomic batch. The log after the last
-snapshot is held in memory too: the metadata is small, and snapshots keep its log short.
+All keys have the prefix ``raft/``. Each write that Raft requests is one atomic batch. The log after
+the last snapshot is held in memory too: the metadata is small, and snapshots keep its log short.
 """
 
 from __future__ import annotations
@@ -87,8 +87,9 @@ class TreeLogStorage:
     Args:
         tree: The ``meta`` tree; the caller closes it.
         random: Generates the storage's identity, once.
-        salvage: Accept a gap, for reading only. The log ends before the first gap that the snapshot
-            does not cover: later entries could give a topic the partition ids of a lost one.
+        salvage: Tolerate missing entries; the log must then only be read. Loading stops at the
+            first gap after the snapshot, because replaying later entries could give a topic the
+            partition ids of a topic whose creation was lost.
 
     Attributes:
         has_gap: Whether a missing entry was found while the log was opened with ``salvage``.
@@ -353,13 +354,13 @@ class TreeLogStorage:
             synced(exc)
 
     def condemn(self, reason: str) -> None:
-        """See ``LogStorage``."""
+        """Mark this storage as unusable, and try to persist the reason; see ``LogStorage``."""
         self._loss = reason
         with contextlib.suppress(TreeError):  # it may be the tree that has failed
             self._tree.put(_LOSS, reason.encode(), sync=True)
 
     def close(self) -> None:
-        """See ``LogStorage``; the caller closes the tree."""
+        """Implement ``LogStorage.close``; the caller must close the underlying tree."""
 
 
 def begin_with_snapshot(batch: WriteBatch, index: int, membership: Membership, data: bytes) -> None:

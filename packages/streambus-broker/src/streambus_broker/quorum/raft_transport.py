@@ -1,7 +1,7 @@
 """The metadata quorum's messages, carried by brokers' connections to each other's data ports.
 
-Every node dials every other, and sends over the connection that it dialled. While a peer cannot be
-reached, messages to it are dropped: Raft retransmits.
+Every node opens a connection to every other node, and sends only over its outgoing connections.
+While a peer cannot be reached, messages to it are dropped: Raft retransmits.
 """
 
 from __future__ import annotations
@@ -70,10 +70,12 @@ class RaftTransport:
         metrics: Counters of messages and connections.
         problems: For each unreachable node, the reason.
         reached_at: For each node, the IP address of the latest connection to it.
-        was_removed: Whether a node has refused this one's certificate because it was removed.
-        superseded: Called when a node belongs to a cluster that has replaced this one.
-        awake: Called when messages of another node arrive, so that other work can share the
-            wake-up.
+        was_removed: Whether a peer has rejected this broker's certificate because this broker was
+            removed from the cluster.
+        superseded: Called when a peer belongs to a recovered cluster that has replaced this
+            broker's cluster.
+        awake: Called when messages of another node arrive, so that periodic work can run without
+            waking the process separately.
         admits: Returns whether an incoming message should be passed to Raft.
         acknowledging: Called with the index up to which this node is about to acknowledge entries.
     """

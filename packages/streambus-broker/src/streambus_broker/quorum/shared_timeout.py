@@ -16,13 +16,13 @@ _DELAY_S_MIN = 0.001
 class SharedTimeout:
     """A context manager like `asyncio.timeout`. Create it on the event loop that uses it.
 
-    Several tasks may be inside at once, but no task twice.
+    Several tasks may use the context manager concurrently, but it is not reentrant.
 
     Args:
-        limit_s: How long a task may stay inside, seconds.
+        limit_s: The timeout for each use, in seconds.
 
     Raises:
-        TimeoutError: The task was cancelled at the limit (on leaving).
+        TimeoutError: On exit from the context, if the timeout expired and cancelled the task.
     """
 
     def __init__(self, limit_s: float) -> None:

@@ -1,7 +1,8 @@
 """A broker with stale metadata refuses administrative changes.
 
-A broker that was down or cut off has missed revocations, new passwords and withdrawn grants. A
-change authorized by stale credentials, such as a certificate renewal, would outlive them.
+A broker that was down or cut off has missed revocations, new passwords and withdrawn grants. Such a
+broker could accept revoked credentials for a change with lasting effect, such as a certificate
+renewal.
 """
 
 from __future__ import annotations

@@ -1,12 +1,13 @@
 """Keeps a voter whose metadata log has lost entries from electing a leader that lacks them.
 
-The data tree records the last entry that this broker has acknowledged or applied. That mark is
-written before any record that depends on the entry. If the metadata log ends before the mark at a
-start, the broker votes as if it still had that entry: only for a candidate with a log at least as
-up to date. That excludes the broker itself until it has caught up.
+The data tree stores the position of the last metadata entry that this broker has acknowledged or
+applied. The position is written before any record that depends on the entry. If the metadata log
+ends before the stored position at startup, the broker votes only for candidates whose logs are at
+least as up to date as that position. The broker cannot be elected itself until it has caught up.
 
-If every voter has shown its log and none reaches the mark, the best of these logs may win: nothing
-better exists. An equal loss in both trees goes unnoticed.
+If all voters have reported their log positions and none reaches the stored position, the voter with
+the most up-to-date log may be elected. A loss is not detected if the metadata tree and the data
+tree were both rolled back to the same point.
 """
 
 from __future__ import annotations

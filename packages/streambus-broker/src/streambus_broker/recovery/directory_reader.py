@@ -56,9 +56,11 @@ class Survivor(NamedTuple):
     Attributes:
         directory: The directory.
         doors: Its file system.
-        survey: The summary. After a recovery it still describes the state before the recovery,
-            until the new cluster has run. So the recovery can be repeated.
-        interrupted: All surveys of a recovery that was interrupted here; otherwise empty.
+        survey: The summary of the directory's contents. Until the recovered cluster has been
+            started, it describes the state before the recovery, so that the recovery can be
+            repeated.
+        interrupted: If a recovery of this directory was interrupted, the summaries of all
+            directories in that recovery; otherwise empty.
     """
 
     directory: DataDirectory
@@ -71,7 +73,8 @@ def read_survivor(path: str, environment: Environment) -> Survivor:
     """Read a stopped broker's data directory, and summarize its metadata and logs.
 
     Raises:
-        DataDirectoryError: It is in use, cannot be read, or does not belong to a cluster.
+        DataDirectoryError: The directory is in use, cannot be read, or does not belong to a
+            cluster.
     """
     directory = DataDirectory(BrokerConfig(data_dir=path), environment)
     with translated(path, "cannot be read", _UNREADABLE):

@@ -1,7 +1,7 @@
-"""Computes the recovered cluster from the surveys of the survivors. Pure and deterministic.
+"""Computes the recovered cluster from summaries (surveys) of the surviving directories. Pure.
 
-The new cluster's id is a digest of the surveys. So machines that were given different surveys never
-form one cluster.
+The result is deterministic. The new cluster's id is a digest of the surveys. So machines that were
+given different surveys never form one cluster.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from streambus_raft import Membership
 
 PARTITIONS_AHEAD = 1_000_000
-"""An upper bound on the partition ids that lost brokers allocated unknown to the survivors."""
+"""An upper bound on how many allocated partition ids the surviving metadata may be missing."""
 _DIGEST_DIGITS = 12
 
 

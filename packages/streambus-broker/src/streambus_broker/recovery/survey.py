@@ -101,7 +101,8 @@ def decode_surveys(data: bytes) -> list[Survey]:
     """Decode the output of `encode_surveys`.
 
     Raises:
-        ValueError: The data is corrupt, of another release, or something else.
+        ValueError: The data is corrupt, was written by an incompatible release, or is not a survey
+            file.
     """
     if not data.startswith(MAGIC):
         raise ValueError("is neither a data directory nor a survey file of this release")

@@ -43,7 +43,7 @@ class StatusReporter:
         node: This broker.
         quorum: The metadata quorum.
         stalls: Watches the partitions that this broker leads.
-        health: Returns this broker's components.
+        health: Returns the health of each of this broker's components.
     """
 
     def __init__(
@@ -136,7 +136,10 @@ def _placements(state: ClusterState) -> Steps[tuple[PartitionPlacement, ...]]:
 def redact_topics(
     status: BrokerStatusResponse, may_describe: Callable[[str], bool]
 ) -> BrokerStatusResponse:
-    """Blank the names of topics that a caller may not describe; their partitions still count."""
+    """Blank the names of topics for which the caller lacks the Describe permission.
+
+    The partitions of those topics remain in the status.
+    """
     is_shown, hidden = cache(may_describe), PartitionName("", -1)
 
     def redacted(groups: tuple[Any, ...]) -> tuple[Any, ...]:

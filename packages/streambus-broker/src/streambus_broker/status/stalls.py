@@ -16,7 +16,10 @@ if TYPE_CHECKING:
 
 CHECK_INTERVAL_S = 2.0
 STALL_S = 5.0
-"""The stall threshold; commits, failovers and coordinator loading normally take much less."""
+"""Seconds without progress after which a partition is reported as stalled.
+
+Commits, failovers and coordinator loading normally take much less time.
+"""
 LONG_TRANSACTION_S = 15.0
 _ABORT_S = 10.0
 """The time for an expired transaction to be aborted, and for its markers to be committed."""

@@ -1,9 +1,9 @@
 """The partition assignor: a function of members, partitions, racks and current owners.
 
-Balanced: a member never has two partitions more than another member that could take one over,
-directly or through a chain of moves. Sticky: a partition moves only to improve the balance.
-Bounded: every step evens the loads out, and the number of steps has a limit. At that limit the
-result is complete but may be less even.
+The assignment is balanced: no member has two or more partitions more than a member to which it
+could pass a partition, directly or through other members. It is also sticky: a partition moves only
+to improve the balance. The number of balancing steps is limited. If the limit is reached, all
+partitions are still assigned, but possibly less evenly.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ def assign(
         owners: The current owners, by partition id; may name members that have left.
 
     Returns:
-        By partition id, the member that should have it.
+        A mapping from each partition id to the id of its assigned member.
 
     Cost: O(partitions x log members) if all members subscribe to the same topics.
     """
@@ -62,15 +62,15 @@ def assign(
 def assign_ranges(readers: Mapping[str, Reader], partitions: Sequence[Placed]) -> dict[int, str]:
     """Range assignor: give a member the same partition numbers of each topic, for joins.
 
-    Topics with equal partition counts and equal readers are divided alike. If the partitions do not
-    divide evenly, the first readers get one more of every topic.
+    Topics with the same partition count and the same subscribers are divided identically. If the
+    partitions do not divide evenly, the first members get one extra partition of every topic.
 
     Args:
         readers: The members, by id.
         partitions: The partitions of all subscribed topics.
 
     Returns:
-        By partition id, the member that should have it.
+        A mapping from each partition id to the id of its assigned member.
     """
     by_topic: dict[str, list[Placed]] = {}
     for placed in partitions:
@@ -125,8 +125,9 @@ class _Plan:
     def _quotas(self, share: int) -> dict[str, int]:
         """Return how many partitions each member may keep.
 
-        Members that read the same topics get an even share. The remainder of that division goes to
-        the members that have the most partitions already. Otherwise a member may keep everything.
+        If all members subscribe to the same topics and accept more partitions, each gets an even
+        share. The remainder of that division goes to the members that have the most partitions
+        already. In all other cases, a member may keep all its partitions.
         """
         first, *others = self.readers.values()
         if not first.takes_more or any(other[::2] != first[::2] for other in others):

@@ -3,11 +3,11 @@
 Rules:
     1. A partition has one owner. It is reassigned only after its owner has released it, was silent
        for a whole session, or has ignored a revocation for too long.
-    2. Each ownership has an epoch that is never reused. Messages name epochs, so a late message
-       says nothing about a later ownership.
+    2. Each assignment of a partition to a member has an epoch that is never reused. Messages carry
+       these epochs, so a delayed message cannot affect a later assignment.
     3. Log entries hold all state that must survive a coordinator failover. They do not hold a
-       member's last heartbeat or its pending revocations. A successor gives each member a full
-       session timeout.
+       member's last heartbeat or its pending revocations. A new coordinator gives each member a
+       full session timeout.
 
 A partition moves in three steps: the coordinator revokes it (`news`), the owner releases it
 (`heartbeat`), and the coordinator assigns it (`place`). All other partitions are read without a
@@ -192,8 +192,9 @@ class Catalogue:
 
     Args:
         topics: The partitions of each topic.
-        next_partition_id: Partitions below this that are not in ``topics`` were deleted; higher ids
-            may belong to topics that this broker does not know yet.
+        next_partition_id: The next unallocated partition id. Partitions with lower ids that are not
+            in ``topics`` were deleted; higher ids may belong to topics that this broker does not
+            know yet.
     """
 
     __slots__ = ("_matches", "next_partition_id", "topics")
@@ -215,7 +216,7 @@ class Catalogue:
 
 
 def fits(pattern: str, name: str) -> bool:
-    """Whether a name matches a pattern in which ``*`` stands for any characters, also none.
+    """Whether a name matches a pattern in which ``*`` stands for zero or more characters.
 
     Cost: O(length of the name), for every pattern: there is no backtracking (KIP-848 needs RE2).
     """

@@ -1,10 +1,12 @@
 """Committed offsets: commits by partition owners, resets by operators, and expiry.
 
 Rules:
-    1. Only the owner of a partition commits its offset, and only with the current claim epoch.
+    1. Only the owner of a partition commits its offset, and only with the epoch of its current
+       assignment.
     2. An offset moves back only on an explicit rewind: a late commit changes nothing.
-    3. Offsets expire by the time since the last member left, never by their own age. An expired
-       offset stays marked as expired, so that no consumer silently rereads everything.
+    3. The retention period of offsets starts when the group's last member leaves, not when the
+       offsets were committed. An expired offset stays marked as expired, so that no consumer
+       silently rereads everything.
 
 Every function returns the entries to store, and leaves the state unchanged.
 """
@@ -155,8 +157,9 @@ def reset(group: Group | None, name: str, offsets: Sequence[NewOffset], now_ms: 
 def keep(group: Group | None, name: str, offsets: Sequence[Kept], now_ms: int) -> list[Entry]:
     """Store offsets for clients whose partitions this coordinator does not assign.
 
-    Partition ownership does not change. A commit restarts the retention of an empty group; if no
-    offset changes, that is stored at most once per `USE_NOTED_MS`.
+    Partition ownership does not change. A commit restarts the offset retention period of an empty
+    group. If the commit changes no offset, the new start time is stored at most once per
+    `USE_NOTED_MS`.
     """
     known = None if group is None else group.value
     value = known or GroupValue("consumer", 0, now_ms)

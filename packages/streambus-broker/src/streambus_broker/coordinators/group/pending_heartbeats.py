@@ -53,9 +53,10 @@ class PendingHeartbeat:
         topics: Its subscription.
         steady_at: The group's change counter (`Group.moves`) at the last heartbeat, if repeating
             that heartbeat would change nothing; otherwise -1.
-        generation: The server's fast path generation at that heartbeat.
-        principal: The caller of that heartbeat.
-        version: The version of that heartbeat.
+        generation: The server's counter for invalidating cached request checks, as of the last
+            validated heartbeat.
+        principal: The authenticated sender of the last validated heartbeat.
+        version: The API version of the last validated heartbeat.
     """
 
     __slots__ = (

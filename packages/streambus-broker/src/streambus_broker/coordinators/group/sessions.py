@@ -108,7 +108,7 @@ class GroupSessions:
     Attributes:
         present: Each member's session, by member id.
         asked_back: The deadline for returning each revoked partition, by claim epoch.
-        settled: Whether no rebalance is needed until something changes.
+        settled: Whether the assignment is up to date, so that no rebalance is needed.
         paused_until_s: The earliest time of the next rebalance; larger groups wait longer.
         by_range: Whether the group uses the range assignor.
     """

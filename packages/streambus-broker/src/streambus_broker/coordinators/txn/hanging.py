@@ -1,8 +1,9 @@
 """Ends hanging transactions: those that are open in a partition, and lack a coordinator.
 
-Coordinators push markers, and forget a partition once it has committed its marker. An unclean
-election can remove that marker again. Readers of committed records would then wait forever. So a
-leader asks the coordinator about each transaction that stays open, and writes a missing marker.
+A coordinator stops tracking a partition once the partition has committed the transaction's marker.
+An unclean election can later remove the marker. Readers of committed records would then wait
+forever. So a leader asks the coordinator about each transaction that stays open, and writes a
+missing marker.
 
 Source: KIP-664, finding and aborting hanging transactions.
 """
@@ -82,7 +83,8 @@ class HangingTransactions:
         """Check the transactions that have not changed since the previous call.
 
         Returns:
-            Seconds until the next call is needed; None while there is a coordination log.
+            Seconds until the next call, or None for the default interval once the coordination log
+            exists.
         """
         topic = self._node.state.topics.get(COORDINATION_TOPIC)
         if topic is None:

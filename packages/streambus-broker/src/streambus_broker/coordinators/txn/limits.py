@@ -1,14 +1,17 @@
 """Per-writer limits on the transaction state of one coordinator. Pure.
 
 Rules:
-    1. No entry is evicted: without it, an aborted transaction could be reopened, and a committed
-       one would be reported as aborted. New entries are refused instead.
+    1. Entries are never evicted to make room. If its entry were missing, an aborted transaction
+       could be reopened, and a committed one would be reported as aborted. New entries are refused
+       instead.
     2. Each entry is charged to its owner: the user who created it or, without authentication, the
        client's address.
-    3. The capacity is twice the limit, and an owner may hold only as many entries as are still
-       free. So one owner stops at the limit, and leaves room for the others.
-    4. A known producer needs no room for an outcome, because its next one replaces its last one.
-       An open transaction can always end, and the reservation made with a commit is not refused.
+    3. The total capacity is twice the configured limit. An owner may add an entry only while it has
+       fewer entries than there are free slots. A single owner therefore cannot exceed the limit,
+       which leaves room for other owners.
+    4. A known producer needs no free slot, because each transaction's outcome replaces the previous
+       outcome. The limits never prevent ending an open transaction, or opening the next transaction
+       in advance during a commit.
 """
 
 from __future__ import annotations

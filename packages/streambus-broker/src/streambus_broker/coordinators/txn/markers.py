@@ -1,8 +1,8 @@
 """Sends transaction markers to partition leaders, retrying until each is committed.
 
-One request per leader is in flight at a time, and carries the markers queued since the last.
-Markers are sent only for committed decisions, so even a deposed coordinator sends the right
-outcome.
+One request per leader is in flight at a time, and carries the markers queued since the previous
+request. Markers are sent only for committed decisions, so even a deposed coordinator sends the
+right outcome.
 """
 
 from __future__ import annotations

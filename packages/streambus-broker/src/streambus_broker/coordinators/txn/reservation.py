@@ -7,9 +7,10 @@ opens the next one, as *reserved*, and its partitions are added without a write.
 
 Rules:
     1. A reserved transaction is open, but does not count as its producer's latest: the producer may
-       still ask for the outcome of the one before.
+       still ask for the outcome of the preceding transaction.
     2. The log does not say whether a reserved transaction is in use. So only the coordinator that
-       has reserved it may withdraw it. A successor treats it as any open transaction.
+       made the reservation may cancel it. After a failover, the new coordinator treats a reserved
+       transaction like any other open transaction.
 """
 
 from __future__ import annotations

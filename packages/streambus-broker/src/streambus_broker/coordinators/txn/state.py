@@ -5,11 +5,13 @@ Rules:
        partition (`add_to_transaction`). So no partition holds a transaction that its coordinator
        does not know.
     2. A transaction ends once. Later requests get the first outcome.
-    3. An outcome goes to the partitions once it is committed here. It is kept until each of them
-       has committed it, and then for `KEEP_MS`: the producer may retry.
-    4. A producer's transactions follow each other. A later transaction ends the earlier ones, and a
+    3. Markers are sent to the partitions once the outcome is committed to the coordination log. The
+       outcome is kept until every partition has committed its marker, and then for `KEEP_MS` in
+       case the producer retries.
+    4. A producer runs one transaction at a time. A later transaction ends the earlier ones, and a
        late request never reopens them.
-    5. The later write of a group's offset wins, even if the earlier one is committed later.
+    5. If a group's offset is written twice, the second write wins, even if the first write belongs
+       to a transaction that commits afterwards.
 
 The functions validate a request and return the entries to store; they leave the state unchanged.
 """
@@ -46,8 +48,9 @@ KEEP_MS = 3600 * 1000
 KEEP_ABORTED_MS = 7 * 24 * KEEP_MS
 """How long an abort by timeout or operator is remembered; the producer may not know of it.
 
-Once the abort has expired, a batch would open the transaction again, and a commit would cover only
-the later records. So clients refuse to commit a transaction of nearly that age.
+Once the coordinator has forgotten the abort, a new batch would reopen the transaction, and a commit
+would cover only the records written since. Clients therefore refuse to commit a transaction whose
+age is close to this limit.
 """
 KEEP_NAME_MS = 7 * 24 * KEEP_MS
 """How long an unused transactional ID is kept."""
@@ -260,8 +263,8 @@ def end(
         transaction_id: The transaction's id.
         now_ms: The current time.
         commit: True to commit, False to abort.
-        wrote: Whether it has written records. An unknown transaction that has written records was
-            aborted.
+        wrote: Whether the producer has written records in the transaction. If so, a transaction
+            unknown to the coordinator is treated as aborted.
 
     Raises:
         RefusedError: The transaction already has the other outcome.
@@ -346,11 +349,13 @@ def recover(
 ) -> tuple[State, list[Entry]]:
     """Resolve a transaction that has been open in a partition for a long time.
 
-    An unclean election can remove a marker from the partition, or a participant from this log.
+    An unclean election can remove a marker from the partition, or erase the coordinator's record
+    that the partition is part of the transaction.
 
     Returns:
-        The outcome that the partition has to write itself, or OPEN if it will get a marker; and the
-        entries to store first. An outcome that is no longer known for certain is an abort.
+        The outcome, and the entries to store before responding. The partition leader must write the
+        marker for the outcome itself, unless the outcome is OPEN, in which case the coordinator
+        will send a marker. A transaction whose outcome is no longer certain is reported as aborted.
     """
     value = known.by_id.get(transaction_id)
     name = known.names.get(transaction_id)

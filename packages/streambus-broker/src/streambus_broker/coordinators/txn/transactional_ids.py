@@ -1,8 +1,8 @@
 """Kafka's transactional IDs: producer epochs and fencing. Pure.
 
 Rules:
-    1. A transactional ID has one valid identity: an id and an epoch. The coordinator fences every
-       other one.
+    1. A transactional ID has one valid identity: a producer id and an epoch. The coordinator fences
+       producers with any other identity.
     2. The epoch is bumped when a producer initializes, and when the coordinator aborts a
        transaction.
     3. With transactions v2 it is also bumped at the end of each transaction. A late batch or marker
@@ -52,7 +52,8 @@ def initialize(
         known: The coordinator's transactions.
         name: The ``transactional.id``.
         claimed: Id and epoch of a producer that recovers from an error; None for a new producer.
-        spare_id: An unused id, for a name that is new or has no epoch left.
+        spare_id: An unused producer id, assigned if the transactional ID is new or has exhausted
+            its epochs.
         timeout_ms: How long the producer's transactions may stay open.
         now_ms: The current time.
 
@@ -90,7 +91,7 @@ def end(
         known: The coordinator's transactions.
         name: The ``transactional.id``.
         claimed: Id and epoch of the producer that asks.
-        spare_id: An unused id; needed only if the claimed epoch is the last one.
+        spare_id: An unused producer id, assigned only if the producer has exhausted its epochs.
         now_ms: The current time.
         commit: The outcome that the producer wants.
         bump: Whether the producer uses transactions v2, and expects a new epoch.
@@ -137,10 +138,12 @@ def check_added(
 ) -> None:
     """Check that partition leaders may add these partitions on the producer's behalf.
 
-    See rule 4 in the module's docstring.
+    Without transactions v2, only the producer may add partitions once its first transaction has
+    ended. Otherwise a delayed batch could become part of the next transaction.
 
     Raises:
-        RefusedError: The producer is fenced, or has not added them to its open transaction.
+        RefusedError: The producer is fenced, or has not added the partitions to its open
+            transaction.
     """
     state.check_producer(known, transaction_id, epoch)
     if not known.producers[known.names[transaction_id]].repeats_epoch:
