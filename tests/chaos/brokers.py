@@ -38,7 +38,7 @@ _ASK_S_MAX = 30.0
 _REPAIRED_S_MAX = 180.0
 """Longer than the interval between two scrubs."""
 _LOOK_S = 0.25
-_ADVICE_TO_EMPTY = ("empty it", "with an empty directory")
+_ADVICE_TO_EMPTY = ("empty it", "empty the directory", "with an empty directory")
 
 _AnswerT = TypeVar("_AnswerT")
 
