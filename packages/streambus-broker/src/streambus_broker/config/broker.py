@@ -125,7 +125,7 @@ class BrokerConfig(ConfigAliases):
         check=check_optional_address,
     )
     kafka_check_records: bool = setting(
-        True, "validate each batch from Kafka clients; an invalid one would stop its consumers"
+        True, "validate each batch from Kafka clients; consumers cannot read past an invalid batch"
     )
     http: str = setting(
         LeftOpen("127.0.0.1:9192"),

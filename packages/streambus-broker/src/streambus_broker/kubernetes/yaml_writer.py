@@ -31,7 +31,7 @@ class Text(NamedTuple):
 
 
 class Either(NamedTuple):
-    """A choice of two strings: the first if a chart value is set and not empty."""
+    """Renders as ``given`` if the chart value ``name`` is set and not empty, else ``missing``."""
 
     name: str
     given: str

@@ -58,7 +58,7 @@ class OffsetBarrier:
         self._offsets, self._source_ends = offsets, source_ends
 
     def release(self, copied: Mapping[tuple[bytes, int], int]) -> Sequence[LinkOffset]:
-        """Remove and return the offsets, if each partition in ``copied`` has caught up."""
+        """Release the pending group offsets once all partitions in ``copied`` have caught up."""
         if any(end < self._source_ends.get(key, 0) for key, end in copied.items()):
             return ()
         released, self._offsets = self._offsets, ()

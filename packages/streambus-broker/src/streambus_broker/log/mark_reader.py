@@ -1,6 +1,6 @@
 """Reads the marks: the state that is stored beside the logs, under the partition id 0.
 
-Recovery needs five marks of each partition, and one scan is far cheaper than that many lookups.
+Recovery needs five marks per partition. One scan is far cheaper than a lookup for each mark.
 The result of the scan is used only until the next write to the tree, so it is never stale.
 """
 

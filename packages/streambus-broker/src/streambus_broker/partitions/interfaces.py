@@ -69,7 +69,7 @@ class RecordRescue(Protocol):
     """Saves records before they are truncated; implemented by `Rescues`."""
 
     def begin(self, replica: Replica, action: Action) -> bool:
-        """Start saving the records lost in an unclean election before ``action`` deletes them.
+        """Start saving the records that ``action`` will delete because of an unclean election.
 
         Returns False if there are no such records.
         """

@@ -36,7 +36,7 @@ class Rescues:
         self._saved: dict[int, tuple[int, int, int]] = {}  # last epoch, start and stop offset
 
     def begin(self, replica: Replica, action: Action) -> bool:
-        """Start saving the records lost in an unclean election before ``action`` deletes them.
+        """Start saving the records that ``action`` will delete because of an unclean election.
 
         Returns False if there are no such records.
         """

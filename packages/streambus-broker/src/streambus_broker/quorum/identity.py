@@ -83,8 +83,8 @@ def load_identity(
             id.
 
     Raises:
-        StoredStateError: The directory is another broker's, incomplete, of another format, has
-            contents and no identity, or damage was found in it (see `note_damage`).
+        StoredStateError: The directory belongs to another broker, is incomplete, has an unsupported
+            format, has data but no identity, or is marked as damaged (see `note_damage`).
     """
     stored = meta.get(_META_KEY)
     if meta.get(RECOVERING_KEY) is not None:

@@ -597,8 +597,9 @@ class MetadataQuorum:
         elif needed > present and not isinstance(command, FormCluster):
             raise RefusedError(
                 ErrorCode.UNSUPPORTED_VERSION,
-                f"this needs level {needed}, and the cluster is at level {present}: run `streambus"
-                " cluster upgrade --finalize` when every broker has the new release",
+                f"this operation requires cluster level {needed}, but the cluster is at level"
+                f" {present}: run `streambus cluster upgrade --finalize` when every broker has the"
+                " new release",
             )
 
     def follow_addresses(self) -> None:

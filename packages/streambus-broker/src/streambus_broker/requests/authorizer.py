@@ -90,7 +90,7 @@ class Rules(Protocol):
     """The pipeline's access checks; every method raises `RefusedError` to refuse."""
 
     def authenticate(self, connection: Connection, callers: Callers) -> None:
-        """Refuse a connection that is not of the required kind of caller."""
+        """Refuse the connection unless its caller is of a kind that ``callers`` allows."""
 
     def authorise(self, connection: Connection, operation: Operation, resource: Resource) -> None:
         """Refuse a connection that may not perform the operation on the resource."""

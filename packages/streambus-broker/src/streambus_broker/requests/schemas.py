@@ -32,7 +32,7 @@ class SchemasApi:
         """Handle a SCHEMAS request; the schema registry authorizes the caller itself.
 
         Raises:
-            RefusedError: The caller is not authorized, or has to ask a broker that has caught up.
+            RefusedError: The caller is not authorized, or this broker's metadata may be stale.
         """
         from urllib.parse import parse_qsl, unquote
 

@@ -59,7 +59,7 @@ class ConnectionPool:
         self._failing = session.circuits.troubled
 
     def for_requests(self, *, answered: bool) -> ConnectionPool:
-        """Select the pool for a request; those without a response (``acks=0``) have their own."""
+        """Select the pool for a request. One-way requests (``acks=0``) use a separate pool."""
         return self if answered or self._one_way is None else self._one_way
 
     def idle(self, address: Address) -> list[BlockingConnection]:

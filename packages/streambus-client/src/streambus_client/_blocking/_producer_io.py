@@ -471,7 +471,10 @@ class SendingClient(Client):
             self._core.raise_unseen()
 
     def _count_for_batches(self, topic: str, partition: int | None) -> int:
-        """The partition count. Metadata is refreshed in the background, so outages never block."""
+        """Return the partition count, from cached metadata if it includes the partition.
+
+        Stale metadata is refreshed in the background, so an outage does not block the caller.
+        """
         cluster = self._session.cluster
         route = cluster.topics.get(topic)
         if route and not route.stale and time.monotonic() > self._core.fresh_until(topic):

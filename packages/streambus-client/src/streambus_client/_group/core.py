@@ -392,8 +392,9 @@ class GroupCore:
         if not self._warned_of_several:
             self._warned_of_several = True
             self.session.warn(
-                "a transaction commits several records that were read before its block; any that"
-                " the block does not handle can be lost. Name them with"
+                "this transaction commits the offsets of several records that were polled before"
+                " its `with` block. Records that the block does not process can be lost."
+                " Specify the records with"
                 " `transaction(consumer, records=[...])`, or poll inside the block"
             )
 

@@ -177,11 +177,11 @@ class _Selection(Consumption):
 
 
 class _Named(_Selection):
-    """A transaction over the records that the program has named.
+    """The input of a transaction that was given explicit ``records``.
 
     Raises:
         PartitionLostError: the partition of a record from an earlier poll was reassigned.
-        TransactionStateError: a record is done already.
+        TransactionStateError: a record is already marked as done.
     """
 
     def __init__(self, group: GroupCore, records: list[Record]) -> None:

@@ -182,7 +182,10 @@ def handle_heartbeat_reply(node: Node, message: HeartbeatReply, progress: Progre
 
 
 def send_heartbeats(node: Node, round_number: int) -> None:
-    """Send heartbeats to all members; round 0 only carries a new commit, and has no response."""
+    """Send heartbeats to the members.
+
+    Round 0 only announces a new commit index, and members do not respond to it.
+    """
     for member, progress in node.progress.items():
         commit = min(node.commit, progress.match)
         if round_number == 0 and (

@@ -154,7 +154,7 @@ class Proposals:
         return Group(ticket, data, waiters)
 
     def appended(self, group: Group, index: int, term: int) -> None:
-        """Record that this node appended the group as leader of ``term``; call in log order."""
+        """Record the index and term at which this leader appended a group. Call in log order."""
         group.index, group.term = index, term
         self._appended.append(group)
 

@@ -82,7 +82,7 @@ def decode_hello(payload: bytes | memoryview) -> Hello:
         raise MessageMalformedError("invalid Raft handshake")
     hello = Hello(*fields[1:])  # type: ignore[arg-type]  # the types were just compared
     if not 0 < hello.sender <= NUMBER_MAX or not 0 < hello.to <= NUMBER_MAX:
-        raise MessageMalformedError("a handshake names a node out of range")
+        raise MessageMalformedError("a node id in the handshake is out of range")
     return hello
 
 

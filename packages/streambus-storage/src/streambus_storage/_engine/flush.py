@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger("streambus_storage")
 
 KEPT_SHARE = 0.5
-"""The fraction of a WAL segment that values must fill for it to be kept as a value log."""
+"""A WAL segment is kept as a value log only if values fill this fraction of it."""
 
 SMALL_ENTRY_BYTES = 512
 """A flush sorts with `PackedRuns` if the mean entry size in the WAL is at most this value.

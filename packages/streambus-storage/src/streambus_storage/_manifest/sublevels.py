@@ -61,7 +61,7 @@ class Sublevels:
 
     Attributes:
         tables: All tables, by number.
-        heights: The sublevel of each table that is not in the lowest, by number.
+        heights: Maps table numbers to sublevels. Tables in the lowest sublevel are omitted.
     """
 
     __slots__ = ("_extents", "_levels", "_runs", "heights", "tables")

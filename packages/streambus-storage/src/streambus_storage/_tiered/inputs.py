@@ -43,7 +43,7 @@ def live_entries(tables: list[Table], version: Version) -> Iterator[Slice]:
 
 
 def _slices(table: Table, version: Version) -> Iterator[Slice]:
-    """Yield a table's entries, without touching blocks that are deleted: they may be corrupt."""
+    """Yield a table's entries. Blocks in deleted ranges may be corrupt, and are not read."""
     extents = table.meta.occupied
     for start, stop in visible(table.lower, table.upper, version.holes_in(table.meta)):
         if hit := extents.overlapping(start, stop):

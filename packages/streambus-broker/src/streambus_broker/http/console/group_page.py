@@ -146,7 +146,10 @@ def group_command(name: str) -> str:
 
 
 def _first_waiting(group: Group) -> list[tuple[str, int, int]]:
-    """Return the first waiting record of each partition: stalled ones first, then the oldest."""
+    """Return the position of each partition's first waiting record.
+
+    Stalled partitions come first, then those with the largest time lag.
+    """
     partitions = sorted(group.partitions, key=lambda one: (not one.is_stalled, -(one.lag_ms or 0)))
     return [
         (each.known.topic, each.known.partition, each.first)

@@ -259,7 +259,7 @@ def _finder(text: str) -> Callable[[bytes | None], bool]:
 
 
 def _unescaped(text: str) -> str:
-    """Replace JSON's escapes in a text with their characters; other backslashes stay."""
+    """Decode JSON escape sequences, and leave other backslashes unchanged."""
     single = _NO_ESCAPE.sub(r"\\u005c", text.replace("\\\\", "\\u005c"))
     quoted = single.replace('\\"', '"').replace('"', '\\"')
     plain: str = _LENIENT.decode(f'"{quoted}"')

@@ -322,7 +322,7 @@ def _conclude(topic: str, tally: Tally, stop: Exception | None, *, quiet: bool) 
     for text in tally.said:
         say(text)
     if stop is not None:
-        say(f"{stop}; nothing after it is sent")
+        say(f"{stop}; the remaining input was not sent")
     if not quiet or tally.failed or stop:
         say(f"{tally.sent} record(s) sent to {topic}, {tally.failed} failed")
     if tally.first_error is not None or stop is not None:
