@@ -18,6 +18,8 @@ from streambus_protocol import (
     AlterGroupRequest,
     EndTransactionRequest,
     ErrorCode,
+    FetchPartition,
+    FetchRequest,
     GroupOffset,
     HealthRequest,
     MetadataRequest,
@@ -27,6 +29,7 @@ from streambus_protocol import (
     kafka,
 )
 from streambus_protocol.kafka import KafkaErrorCode
+from streambus_protocol.kafka.messages.create_acls import AclCreation, CreateAclsRequest
 from streambus_protocol.kafka.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
 from streambus_protocol.kafka.messages.find_coordinator import FindCoordinatorRequest
 from streambus_protocol.kafka.messages.metadata import MetadataRequest as KafkaMetadataRequest
@@ -38,6 +41,7 @@ from streambus_protocol.kafka.messages.offset_commit import (
 )
 from tests.broker.collector import running_collector
 from tests.broker.conftest import config_for
+from tests.broker.kafka.test_kafka_acls import READ, deny
 from tests.broker.raw import RawClient
 from tests.broker.secured import Certificates
 from tests.support.kafka_client import KafkaClient
@@ -109,6 +113,20 @@ def test_revocation_applies_immediately_on_a_traced_broker(tried: Tried) -> None
             assert client.call(request).partitions[0].error == 0
         tried.grant()
         assert client.call(request).error == ErrorCode.NOT_ALLOWED
+
+
+def test_new_acl_ends_a_fetch_session_on_a_traced_broker(tried: Tried) -> None:
+    tried.admin.create_topic("denied")
+    tried.grant("read denied")
+    wanted = (FetchPartition("denied", 0, 0, -1, 9999),)
+    full = FetchRequest(0, 1, 9999, wanted, session_epoch=0, slots=(0,))
+    with tried.raw() as client, KafkaClient(tried.kafka_address, tried.root.context()) as root:
+        assert client.call(full, 3).session_epoch == 1
+        denial = CreateAclsRequest((AclCreation(*deny(READ, "denied")),))
+        assert root.ask(denial, 2).results[0].error_code == 0
+        root.produce("denied", kafka.encode_record_batch([b"secret"], base_timestamp_ms=1))
+        assert client.call(FetchRequest(0, 1, 9999, (), session_epoch=1), 3).partitions == ()
+        assert client.call(full, 3).error == ErrorCode.NOT_ALLOWED
 
 
 def test_topic_auto_creation_requires_permission(tried: Tried) -> None:

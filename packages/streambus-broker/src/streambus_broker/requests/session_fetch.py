@@ -76,7 +76,8 @@ def access_of(node: Node, connection: Connection) -> object:
 
     A change of this value ends the connection's fetch session.
     """
-    return node.server.fast_path_generation, node.state.grants, connection.principal
+    state = node.state  # the generation is not enough: it is constant on a broker that traces
+    return node.server.fast_path_generation, state.grants, state.acls, connection.principal
 
 
 class Poll:
