@@ -53,6 +53,18 @@ def test_a_reset_is_refused_if_a_member_joins_in_a_pause():
     with_coordinator(check)
 
 
+def test_a_write_is_not_confirmed_by_a_later_leadership():
+    async def check(_, coordinator, offsets):
+        node, replica = coordinator._node, coordinator.replica
+        at_once(coordinator.reset("g", offsets, dry_run=False))
+        replica.stop_leading("another leader may truncate the write")
+        node.loop.call_soon(node.adopt_all)  # leads again
+        with pytest.raises(RefusedError, match="coordinator has changed"):
+            await coordinator.committed()
+
+    with_coordinator(check)
+
+
 def test_the_offsets_of_a_large_deleted_topic_are_dropped():
     async def check(admin, coordinator, offsets):
         at_once(coordinator.reset("g", offsets, dry_run=False))

@@ -627,6 +627,8 @@ class Coordinator:
         Raises:
             RefusedError: The commit timed out, or this broker lost the leadership.
         """
+        if not self.is_leader:  # a later leader may commit other entries at the same offsets
+            raise RefusedError(ErrorCode.NOT_LEADER, "the coordinator has changed")
         problem = await committed(self._node, self.replica, self.shard.next_offset)
         if problem is not None:
             raise RefusedError(ErrorCode.NOT_LEADER, problem)
