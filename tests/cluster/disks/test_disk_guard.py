@@ -162,3 +162,33 @@ def test_a_full_disk_purges_expired_records_from_shared_tables(expires_first):
             await producer.send("a", b"accepted")
 
     cluster.run(script)
+
+
+def test_a_new_leader_reports_the_end_offset_while_its_followers_disks_are_full():
+    cluster = CalmCluster(1)
+    hosts = cluster.hosts
+    for host in hosts.all:
+        host.flags = {"disk_free_bytes_min": 4 * MIB}
+
+    async def script():
+        await cluster.ready()
+        async with (
+            AsyncAdmin(hosts.bootstrap, random=Random(1)) as admin,
+            AsyncProducer(hosts.bootstrap, acks=1, random=Random(2)) as producer,
+        ):
+            await admin.create_topic("t", partitions=1, config={"min_insync_replicas": 3})
+            await producer.send("t", b"committed")
+            await asyncio.sleep(1)
+            replicas = cluster.controller().node.state.partition("t", 0).replicas
+            leader, successor, lagging = (hosts.hosts[each] for each in replicas)
+            for host in (lagging, leader, successor):
+                host.disk.capacity_bytes = host.disk.used_bytes + MIB
+                await cluster.until(lambda host=host: host.node.me.read_only, "a full disk")
+                if host is lagging:
+                    await producer.send("t", b"on two replicas")
+                await asyncio.sleep(1)
+            assert successor.node.logs["t", 0].next_offset == 2
+            [partition] = (await admin.describe_topic("t")).partitions
+            assert (partition.leader, partition.latest) == (successor.node_id, 1)
+
+    cluster.run(script)

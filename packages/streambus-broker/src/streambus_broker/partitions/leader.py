@@ -82,6 +82,7 @@ class LeaderReplication:
     """
 
     __slots__ = (
+        "_inherited_max",
         "_requested",
         "announced",
         "broker_id",
@@ -114,6 +115,7 @@ class LeaderReplication:
         self.in_sync = frozenset(in_sync)
         self.unproven: frozenset[int] = frozenset()
         self.log_end = self.epoch_start = log_end
+        self._inherited_max = log_end  # earlier leaders committed nothing beyond this offset
         self.durable = durable
         self.high_watermark = high_watermark
         self.min_in_sync = min_in_sync
@@ -163,6 +165,8 @@ class LeaderReplication:
         known = self.followers.get(follower)
         if known is None:
             return self.high_watermark
+        if offset < self._inherited_max and follower in self.in_sync - self.unproven:
+            self._inherited_max = offset
         known.fetched = offset
         known.durable = min(durable, offset)
         known.note(self.log_end, now_s)
@@ -192,6 +196,14 @@ class LeaderReplication:
     def all_begin_at(self, log_start: int) -> bool:
         """Whether every electable follower has deleted the records before ``log_start``."""
         return all(each is not None and each.log_start >= log_start for each in self._electable())
+
+    def may_hide_records(self) -> bool:
+        """Whether the high watermark may still be below that of the previous leader (KIP-207).
+
+        Every proven ISR member has all committed records, so the shortest of their logs is an
+        upper bound. That bound is reached even if followers cannot write, as on full disks.
+        """
+        return bool(self.followers) and self.high_watermark < self._inherited_max
 
     def all_have_truncated(self) -> bool:
         """Whether every electable follower has truncated the records that the leader lacks."""

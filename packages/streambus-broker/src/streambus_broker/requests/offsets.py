@@ -110,7 +110,7 @@ class OffsetsApi:
         if timestamp_ms == EARLIEST:
             return FoundOffset(0, None, log.earliest_offset, -1, log.leader_epoch)
         if timestamp_ms == LATEST:
-            if leading.followers and leading.high_watermark < leading.epoch_start:
+            if leading.may_hide_records():
                 # A new leader's end may still be below the end that its predecessor reported.
                 code = ErrorCode.OFFSET_NOT_AVAILABLE
                 return FoundOffset(code, code.advice, -1, -1, -1)

@@ -71,7 +71,7 @@ class Stalls:
             leading, log = replica.leading, replica.stored.log
             if leading is None:
                 continue
-            if leading.followers and leading.high_watermark < leading.epoch_start:
+            if leading.may_hide_records():
                 yield replica, "records_hidden", leading.high_watermark
             if log.high_watermark < log.next_offset:
                 yield replica, "commit_stalled", log.high_watermark
