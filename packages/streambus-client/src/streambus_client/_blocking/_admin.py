@@ -55,8 +55,8 @@ from streambus_client._admin.transactions import (
     list_transactions,
 )
 from streambus_client._admin.users import alter_user, new_join_token
-from streambus_client._blocking._driver import Client
 from streambus_client._arguments import INT_64_MAX, flag_of, whole_number
+from streambus_client._blocking._driver import Client
 from streambus_client._health.survey import cluster_health
 from streambus_client._options import ClientOptions, wall_clock_ms
 
@@ -350,9 +350,7 @@ class Admin(Client):
         """
         return self._run(elect_leaders(self._session, partitions, unclean, self._deadline()))
 
-    def copy_progress(
-        self, partitions: Iterable[TopicPartition] | None = None
-    ) -> CopyProgress:
+    def copy_progress(self, partitions: Iterable[TopicPartition] | None = None) -> CopyProgress:
         """Report the progress of replica copies, in bytes, with rate and time left.
 
         Args:
@@ -397,9 +395,7 @@ class Admin(Client):
             BrokerUnreachableError: no broker responded in time.
         """
         action = "plan" if flag_of("dry_run", dry_run) else "begin"
-        return self._run(
-            replace_broker(self._session, action, old_id, new_id, self._deadline())
-        )
+        return self._run(replace_broker(self._session, action, old_id, new_id, self._deadline()))
 
     def cancel_replacement(self, old_id: int) -> tuple[ReplicaMove, ...]:
         """Cancel a replacement: unfinished moves are undone, and their space is freed.
@@ -408,9 +404,7 @@ class Admin(Client):
             BrokerError: the broker is not being replaced.
             BrokerUnreachableError: no broker responded in time.
         """
-        return self._run(
-            replace_broker(self._session, "cancel", old_id, -1, self._deadline())
-        )
+        return self._run(replace_broker(self._session, "cancel", old_id, -1, self._deadline()))
 
     def alter_cluster(
         self, settings: Mapping[str, object | None] | None = None
@@ -443,9 +437,7 @@ class Admin(Client):
         Returns:
             The number of bytes compared per replica, and the differences that were found.
         """
-        return self._run(
-            compare_replicas(self._session, partition, replicas, self._deadline())
-        )
+        return self._run(compare_replicas(self._session, partition, replicas, self._deadline()))
 
     # --- Groups -----------------------------------------------------------------------------------
 
@@ -464,9 +456,7 @@ class Admin(Client):
             GroupNotFoundError: the group does not exist.
             ClientError: the responsible coordinator could not be reached.
         """
-        return self._run(
-            describe_group(self._session, name, wall_clock_ms(), self._deadline())
-        )
+        return self._run(describe_group(self._session, name, wall_clock_ms(), self._deadline()))
 
     def reset_group(
         self,
@@ -605,9 +595,7 @@ class Admin(Client):
         """
         return self._run(alter_quota(self._session, holder, limits, self._deadline()))
 
-    def revoke_certificates(
-        self, name: str, kind: Literal["user", "broker"] = "user"
-    ) -> None:
+    def revoke_certificates(self, name: str, kind: Literal["user", "broker"] = "user") -> None:
         """Revoke all current certificates of a user or broker, and close its connections.
 
         Certificates issued later are valid.
@@ -717,9 +705,7 @@ class Admin(Client):
             NotAllowedError: the caller may not operate the cluster.
             BrokerUnreachableError: no controller responded in time.
         """
-        return self._run(
-            alter_backup(self._session, "status", "", None, None, self._deadline())
-        )
+        return self._run(alter_backup(self._session, "status", "", None, None, self._deadline()))
 
     def start_backup(
         self, url: str, *, keep_ms: int | None = None, throttle_bytes_per_s: int | None = None
@@ -748,9 +734,7 @@ class Admin(Client):
             NotAllowedError: the caller may not operate the cluster.
             BrokerUnreachableError: no controller responded in time.
         """
-        return self._run(
-            alter_backup(self._session, "stop", "", None, None, self._deadline())
-        )
+        return self._run(alter_backup(self._session, "stop", "", None, None, self._deadline()))
 
     def begin_restore(self, metadata: bytes) -> None:
         """Restore saved metadata into an empty cluster; ``Importer`` then loads the records.

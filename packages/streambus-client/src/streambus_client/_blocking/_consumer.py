@@ -8,7 +8,6 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from streambus_client._blocking._member import MemberClient
 from streambus_client._arguments import (
     INT_64_MAX,
     duration,
@@ -16,13 +15,14 @@ from streambus_client._arguments import (
     timeout_of,
     whole_number,
 )
+from streambus_client._blocking._member import MemberClient
 from streambus_client._consumer.core import time_query
 from streambus_client._group.options import WORKERS_MAX, GroupOptions, check_run
 from streambus_client._options import ClientOptions, ConsumerOptions, Isolation, OutOfRange, Start
 from streambus_protocol import EARLIEST, LATEST
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Callable, Iterable, Sequence
+    from collections.abc import Callable, Iterable, Iterator, Sequence
     from random import Random
 
     from streambus_client._blocking._transactions import DeadLetters

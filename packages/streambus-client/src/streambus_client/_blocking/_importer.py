@@ -148,6 +148,4 @@ class Importer(Client):
             NotAllowedError: the caller may not read the topic.
             BrokerUnreachableError: no broker responded in time.
         """
-        return self._run(
-            read_slice(self._session, partition, offset, bytes_max, self._deadline())
-        )
+        return self._run(read_slice(self._session, partition, offset, bytes_max, self._deadline()))

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_client._blocking._producer_io import SendingClient
 from streambus_client._arguments import timeout_of
+from streambus_client._blocking._producer_io import SendingClient
 from streambus_client._group.transaction_input import consumption_of
 from streambus_client._options import (
     Acks,
