@@ -249,13 +249,14 @@ def test_leader_steps_down_while_its_disk_hangs() -> None:
             state = controller.broker.node.state  # type: ignore[union-attr]  # it serves
             partitions = state.topics[TOPIC].partitions
             (led,) = (each for each, one in enumerate(partitions) if one.leader == number)
-            usual, host.process.thread_s = host.process.thread_s, lambda: 15.0
+            await asyncio.sleep(0.5)  # disk work that is already scheduled would keep its speed
+            host.sync_delay_s = 15.0
             began_s = loop.time()
             await producer.send(TOPIC, b"meanwhile", partition=led)
             limit_s = cluster.shape.lag_ms_max / 1000
             assert limit_s / 2 < loop.time() - began_s < 2 * limit_s + 1.0
             assert state.brokers[number].read_only
-            host.process.thread_s = usual
+            host.sync_delay_s = 0.0
             await cluster.until(lambda: not state.brokers[number].read_only, "it answers")
             await cluster.until(
                 lambda: state.topics[TOPIC].partitions[led].leader == number, "it leads again"
