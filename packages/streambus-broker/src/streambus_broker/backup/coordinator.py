@@ -279,7 +279,7 @@ class BackupCoordinator:
                 await turn.wait_if_over()
             ledger.observe(response.ends[start : start + _ENDS_AT_ONCE])
         for topic in self._node.state.topics.values():
-            for drop in (*topic.copy.former_drops, *topic.copy.drops) if topic.copy else ():
+            for drop in topic.copy.all_drops if topic.copy else ():
                 ledger.note_drop(topic.partitions[drop.partition].partition_id, drop.first_epoch)
         return True
 

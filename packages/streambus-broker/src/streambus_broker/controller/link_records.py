@@ -160,6 +160,11 @@ class CopyRecord(NamedTuple):
     drops: tuple[Drop, ...] = ()
     former_drops: tuple[Drop, ...] = ()
 
+    @property
+    def all_drops(self) -> tuple[Drop, ...]:
+        """The drops of all promotions, oldest first."""
+        return (*self.former_drops, *self.drops)
+
     def row(self) -> tuple[Any, ...]:
         """Encode the record; releases before level 4 can read it if it has no `Drop` entries."""
         return self if self.drops or self.former_drops else self[:-2]

@@ -96,7 +96,7 @@ def copy_topic(state: ClusterState, command: c.CopyTopic) -> Changes:
         if present is not None and present.source_id == command.source_id:
             copy = present._replace(link=command.link)
         elif present is None and forks and known.topic_id == command.topic_id:
-            former = (*known.copy.former_drops, *known.copy.drops) if known.copy else ()
+            former = known.copy.all_drops if known.copy else ()
             copy = copy._replace(state=REWINDING, forks=forks, former_drops=former)
         else:
             raise _outdated(command)

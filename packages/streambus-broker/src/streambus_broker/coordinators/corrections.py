@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streambus_broker.coordinators.entries import Entry, Kept, Key, Kind, encode_entry
+from streambus_broker.coordinators.entries import Entry, Kept, Key, Kind, encode_entries
 from streambus_broker.coordinators.group.offsets import keep_generation
 from streambus_broker.coordinators.recovery import set_back
 from streambus_broker.coordinators.txn.transactional_ids import fence_all
@@ -51,7 +51,7 @@ def corrections(shard: Shard, ends: Mapping[int, int], now_ms: int) -> list[Entr
 def batches_of(entries: Sequence[Entry], offset: int, now_ms: int) -> Iterator[tuple[bytes, int]]:
     """Encode entries as batches starting at ``offset``; yield each with its record count."""
     for first in range(0, len(entries), _ENTRIES_MAX):
-        keys, values = zip(*map(encode_entry, entries[first : first + _ENTRIES_MAX]), strict=True)
+        keys, values = encode_entries(entries[first : first + _ENTRIES_MAX])
         batch = encode_batch(values, keys, base_timestamp_ms=now_ms, base_offset=offset + first)
         yield batch, len(keys)
 

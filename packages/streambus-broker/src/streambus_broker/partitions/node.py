@@ -542,7 +542,7 @@ class Node:
         if (copy := topic.copy) is None:
             return True
         try:
-            for drop in (*copy.former_drops, *copy.drops):
+            for drop in copy.all_drops:
                 if drop.partition == replica.partition:
                     replica.stored.erase(drop.ranges, drop.first_epoch)
             if (cut := copy.cuts.get(replica.partition)) is not None:
