@@ -1,7 +1,7 @@
 """A broker in a child process that measures the steps of its own event loop.
 
 A timer reads the thread's CPU time. The difference between two readings is the time for which the
-loop has served nobody else, whatever other processes do meanwhile. Periodic jobs run only on
+loop has served no other client, regardless of the load on the machine. Periodic jobs run only on
 demand, so that each figure belongs to one cause.
 """
 

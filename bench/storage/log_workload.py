@@ -189,7 +189,7 @@ def amplification_row(what: str, found: dict[str, float], bounded: bool) -> Row:
     """Bytes handed to write calls for each byte of key and value; flush and moves included."""
     from bench.report import at_most
 
-    note = f"on disk at the end: {found['kept']:.2f} of what was written"
+    note = f"on disk at the end: {found['kept']:.2f} of the bytes written"
     target = at_most(2.1) if bounded else None
     return Row(
         f"write amplification, {what}", found["amplification"], "×", target=target, note=note

@@ -85,7 +85,7 @@ class Job(NamedTuple):
         return import_module("confluent_kafka").Producer(self.kafka_settings() | settings)
 
     def consumer(self) -> tuple[Callable[[], list[bytes]], Callable[[], None]]:
-        """Join the group; return one function that polls for values, and one that closes."""
+        """Join the group; return the poll function and the close function."""
         if self.native:
             client = import_module("streambus_client").Consumer(
                 self.address,

@@ -1,6 +1,6 @@
 """The brokers under test.
 
-StreamBus starts anew for each turn. Kafka's JVM needs a long warm-up, so one cluster serves all
+Each turn starts new StreamBus brokers. Kafka's JVM needs a long warm-up, so one cluster serves all
 turns and is suspended with SIGSTOP between them.
 """
 

@@ -25,7 +25,7 @@ class BrokerRecord(NamedTuple):
         leaving: The broker is shutting down gracefully; cleared by the next registration.
         maintenance: Whether the broker is in maintenance mode, which keeps leadership and new
             replicas off it.
-        replaced_by: The id of the broker that is replacing this broker; NOBODY for none.
+        replaced_by: The id of the broker that is replacing this broker; otherwise NO_BROKER.
         vote: Whether it should be a metadata voter; None leaves its role as it is.
         level_min: The oldest level of metadata that its release supports.
         level_max: The newest level of metadata that its release supports.

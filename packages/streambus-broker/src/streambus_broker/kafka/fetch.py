@@ -125,7 +125,7 @@ class ResultConverter:
     """Converts the per-partition results of one fetch response to Kafka's format.
 
     Attributes:
-        room_bytes: What is left of `TRANSLATED_BYTES_MAX`.
+        room_bytes: The unused part of `TRANSLATED_BYTES_MAX`.
         hints: The new leaders that the results name.
     """
 

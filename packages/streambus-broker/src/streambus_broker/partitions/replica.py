@@ -43,7 +43,7 @@ class Replica:
         record: The partition's metadata.
         changed_at: The metadata log index at which this broker last saw ``record`` change.
         leading: The leader's replication state; None while it does not lead.
-        follows: The broker that it follows, NOBODY for none.
+        follows: The leader from which this replica fetches; otherwise NO_BROKER.
         lingering: The transaction markers delayed until the next batch; None before the first
             marker.
     """

@@ -336,8 +336,8 @@ class _WorkerTasks:
         if self._dead_letter is not None:
             try:
                 await self._dead_letter(task, error)
-            except ClientError as pending_dead_letters:
-                error = pending_dead_letters
+            except ClientError as write_error:
+                error = write_error
             else:
                 return True
         self.failure = self.failure or error

@@ -136,8 +136,8 @@ class WorkerThreads:
         if self._dead_letter is not None and isinstance(error, Exception):
             try:
                 self._dead_letter(task, error)
-            except BaseException as pending_dead_letters:  # noqa: BLE001 - raised by `run`
-                error = pending_dead_letters
+            except BaseException as write_error:  # noqa: BLE001 - raised by `run`
+                error = write_error
             else:
                 return True
         self.failure = self.failure or error

@@ -71,7 +71,7 @@ class Delay:
 def delaying_interrupts() -> Iterator[Delay]:
     """Install handlers that route Ctrl-C and SIGTERM through a reusable `Delay`.
 
-    Installing handlers anew for each protected block would cost 60 µs each time.
+    Reinstalling the handlers for each protected block would cost 60 µs each time.
     """
     delay, replaced = Delay(), []
     try:

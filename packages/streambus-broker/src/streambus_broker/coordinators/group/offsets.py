@@ -188,7 +188,7 @@ def keep(group: Group | None, name: str, offsets: Sequence[Kept], now_ms: int) -
 
 
 def in_transaction(group: Group | None, name: str, entries: Sequence[Entry]) -> list[Entry]:
-    """Add an entry that flags the group as one that commits offsets in transactions.
+    """Add an entry that records that the group commits offsets in transactions.
 
     Cluster links delay copying the offsets of such groups.
     """
