@@ -247,7 +247,7 @@ def _invalid_other_columns(
     if offset_deltas is not None and not _is_ascending(offset_deltas, thinned=thinned):
         return "offset deltas do not ascend from 0"
     if flat_headers is not None and not _are_flat_headers(flat_headers):
-        return f"headers are not a flat list of at most {HEADERS_MAX} name and value pairs"
+        return f"headers are not a flat list of name and value pairs ({HEADERS_MAX} at most)"
     return None
 
 
