@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from streambus_broker.backup.plan import NEWEST_MS
 from streambus_broker.backup.repository import Repository, opener
+from streambus_broker.backup.restore_test import next_test_delay_s
 from streambus_broker.backup.sampling import sampled
 from streambus_broker.backup.topics import restore_cluster
 from streambus_broker.embedded import EmbeddedBroker
@@ -55,9 +56,17 @@ def test_restore_test_uses_the_newest_point_and_detects_a_lost_object(tmp_path: 
         assert b" ago" in ran(broker, "backup", "status").stdout.partition(b"rehearsed")[2]
         plan = asyncio.run(planned(opener(str(key), None)(str(folder)), NEWEST_MS))
         oldest = next(iter(plan.objects))
-        (folder / oldest.name).unlink()
+        removed = (folder / oldest.name).rename(tmp_path / "removed")
         status = status_when(admin, lambda now: now.problem)
         assert f"the restore test failed: file://{folder}/{oldest.name}" in str(status.problem)
+        removed.rename(folder / oldest.name)
+        status_when(admin, lambda now: now.problem is None)
+
+
+def test_failed_restore_tests_are_retried_with_exponential_backoff():
+    delays = [next_test_delay_s(3600, failures) for failures in (0, 1, 2, 3, 7, 10_000)]
+    assert delays == [3600, 15, 30, 60, 600, 600]
+    assert next_test_delay_s(1, 3) == 1
 
 
 def test_sample_restores_a_record_range_within_its_byte_limit() -> None:

@@ -21,8 +21,7 @@ if TYPE_CHECKING:
     from streambus_broker.partitions.node import Node
 
 CHECK_INTERVAL_S = 60.0
-_RETRY_S = 600.0
-"""The longest delay before a failed restore test is retried."""
+_RETRY_S_MIN, _RETRY_S_MAX = 15.0, 600.0
 _LIMIT_S = 6 * 3600.0
 _VOLUMES_MAX, _PIECES_MAX = 256, 500_000
 """Limits a restore test to about a day of history, because its whole plan is held in memory."""
@@ -32,6 +31,17 @@ sys.path[:] = sys.argv[2:]
 from streambus_broker.commands.rehearsal import main
 main(sys.argv[1])
 """
+
+
+def next_test_delay_s(interval_s: float, failures: int) -> float:
+    """Return the delay before the next restore test, after that many consecutive failures.
+
+    Retries back off exponentially: the alert for a transient failure, such as a full disk, clears
+    soon, and a damaged backup is not downloaded every minute.
+    """
+    if not failures:
+        return interval_s
+    return min(interval_s, _RETRY_S_MAX, _RETRY_S_MIN * (1 << min(failures - 1, 16)))
 
 
 class RestoreTests:
@@ -52,6 +62,7 @@ class RestoreTests:
         self._node = node
         self._url = url
         self._due_s = 0.0
+        self._failures = 0
 
     async def test_restore_if_due(self) -> None:
         """Restore the newest restore point, unless the last restore test is recent.
@@ -72,12 +83,12 @@ class RestoreTests:
         finally:
             await clear(self._node)
         interval_s = config.backup_rehearsal_ms / 1000
-        if response.isdecimal():
+        self._failures = 0 if response.isdecimal() else self._failures + 1
+        self._due_s = loop.time() + next_test_delay_s(interval_s, self._failures)
+        if not self._failures:
             self.restored_ms, self.problem = int(response), None
-            self._due_s = loop.time() + interval_s
             return
         self.problem = f"the restore test failed: {response}"
-        self._due_s = loop.time() + min(interval_s, _RETRY_S)
         raise BackupError(self._url, self.problem, "`streambus backup verify` names any damage")
 
 
