@@ -138,7 +138,7 @@ class CompactedError(StorageError):
 
 
 class UnavailableError(StorageError):
-    """The log ends at ``last_index``, before this index."""
+    """The requested index is beyond the end of the log, which is at ``last_index``."""
 
     def __init__(self, index: int, last_index: int) -> None:
         self.index = index
@@ -147,7 +147,7 @@ class UnavailableError(StorageError):
 
 
 class SnapshotGoneError(StorageError):
-    """The snapshot was replaced or deleted. Its transfer begins again with a newer one."""
+    """The snapshot was replaced or deleted. The transfer restarts with a newer snapshot."""
 
 
 class StorageFullError(StorageError):

@@ -76,7 +76,7 @@ def merge(sources: Sequence[Source], *, reverse: bool = False) -> Iterator[Slice
         yield from sources[0].begin()
         return
     step = _step_back if reverse else _step_forward
-    waiting = [*enumerate(sources)]  # the next to begin is the last in the list
+    waiting = [*enumerate(sources)]  # unopened sources; the last is opened next
     waiting.sort(key=_upper if reverse else _lower, reverse=not reverse)
     heads: list[_Head] = []
     while waiting or heads:

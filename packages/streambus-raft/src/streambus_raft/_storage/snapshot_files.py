@@ -44,7 +44,7 @@ BLOCK_BYTES: Final = 64 * 1024
 MAGIC: Final = b"SBRAFTSN"
 VERSION: Final = 1
 KEEP: Final = 2
-"""How many snapshots stay: the newest, and an older snapshot that a follower may be receiving."""
+"""Number of retained snapshots: the newest, and an older one that a follower may be receiving."""
 CHECKSUM_MASK: Final = NUMBER_MAX
 _META_NAME: Final = re.compile(r"snapshot-(\d{20})-(\d{20})\.meta")
 _DATA_NAME: Final = re.compile(r"snapshot-(\d{20})-(\d{20})\.data")
@@ -332,7 +332,7 @@ def _meta_name(meta: SnapshotMeta) -> str:
 
 
 def _blocks(chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """Cut a stream of bytes into blocks; the last one may be short."""
+    """Split a stream of bytes into blocks of ``BLOCK_BYTES``; the last block may be shorter."""
     rest = bytearray()
     for chunk in chunks:
         rest += chunk

@@ -187,7 +187,7 @@ class TcpTransport:
             self._dial(node_id, address)
 
     def remove_peer(self, node_id: int) -> None:
-        """Send no more messages to a node. It may still send messages to this one."""
+        """Stop sending messages to a peer. Messages from that peer are still accepted."""
         self._addresses.pop(node_id, None)
         peer = self._peers.pop(node_id, None)
         if peer is not None:
@@ -310,7 +310,7 @@ class TcpTransport:
         return False
 
     async def _watch_for_end(self, stream: ByteStream, scope: anyio.CancelScope) -> None:
-        """Detect that the peer has closed an outgoing connection, on which it sends no messages."""
+        """Cancel ``scope`` when the peer closes an outgoing connection or sends data on it."""
         try:
             await stream.receive(1)
         except _CLOSED:
@@ -320,7 +320,7 @@ class TcpTransport:
         scope.cancel()
 
     async def _send_queued(self, peer: _Peer, stream: ByteStream) -> None:
-        """Send all waiting messages with one write, up to a limit."""
+        """Send a peer's queued messages in a loop, combining several messages into each write."""
         metrics, limit = self.metrics, self.options.message_bytes_max
         while True:
             await peer.signal.wait()
@@ -374,7 +374,7 @@ class TcpTransport:
             self.metrics.garbage += 1
             logger.warning("an accepted connection was closed: %s", exc)
         except Exception:
-            # A fault of this library must not close the other connections.
+            # A bug in this library must not close the other connections.
             self.metrics.garbage += 1
             logger.exception("an accepted connection was closed by an internal error")
 

@@ -123,7 +123,7 @@ class Client:
             node.propose(data, outcome)
         except RaftError:
             if self._current == number:
-                self._end()  # it certainly had no effect
+                self._end()  # the operation was rejected, so it had no effect
                 self.think()
 
     def _end(self) -> None:
@@ -140,7 +140,7 @@ class Client:
             return
         self._end()
         if operation.kind != "read" and result is None:
-            self.think()  # it certainly was not done
+            self.think()  # the proposal was dropped, so it had no effect
             return
         now = self.simulation.kernel.now
         self.history.append(operation._replace(result=result, end=now))

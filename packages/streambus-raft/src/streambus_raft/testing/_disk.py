@@ -111,7 +111,7 @@ class SimulatedDisk:
         self.contents: dict[SnapshotMeta, bytes] = {snapshot: b""}
         """The bytes of complete snapshots, including snapshots still being sent."""
 
-    # The core's part
+    # Reads, called by ``RaftCore``
 
     def state(self) -> StorageState:
         image = self.memory
@@ -156,7 +156,7 @@ class SimulatedDisk:
             raise SnapshotGoneError(f"the snapshot at {meta.index} is gone")
         return self.contents[meta][offset : offset + bytes_max]
 
-    # The owner's part
+    # Writes, called by the code that drives ``RaftCore``
 
     def write(self, write: Write) -> None:
         self.memory.apply(write)

@@ -252,7 +252,7 @@ class Faults:
         if status.membership_pending:
             return
         if self._wiped not in status.membership.voters:
-            # Its demotion is committed, so its lost votes and entries matter no more.
+            # The node's demotion is committed, so its lost votes and entries no longer matter.
             self.simulation.oracle.wiped.discard(self._wiped)
             changes = [Change(ChangeKind.VOTER, self._wiped)]
             self._wiped = None

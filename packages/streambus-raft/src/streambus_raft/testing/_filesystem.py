@@ -169,7 +169,7 @@ class SimulatedFileSystem:
         try:
             self._mutate()
         except (PowerCut, OSError):
-            inode.data += data[: self._random.randint(0, len(data))]  # a part was written before
+            inode.data += data[: self._random.randint(0, len(data))]  # simulate a torn write
             raise
         inode.data += data
 

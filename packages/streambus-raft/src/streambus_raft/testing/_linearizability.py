@@ -122,7 +122,7 @@ def _possible_next(history: list[Operation], done: int) -> list[int]:
             continue
         horizon = min(horizon, each.end)
         if each.value is UNSEEN and each.kind == "write":
-            # They are equal, so only the first is tried.
+            # Unobserved writes are interchangeable, so only the first is tried.
             if nothing_seen:
                 continue
             nothing_seen = True

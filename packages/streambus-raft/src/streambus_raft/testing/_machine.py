@@ -21,13 +21,13 @@ class Registers:
         """How many commands have had an effect, ever."""
 
     def apply(self, index: int, commands: Sequence[bytes]) -> list[bool]:  # noqa: ARG002 - not needed
-        """Carry out commands; a result says whether the command changed anything."""
+        """Apply commands and return, for each command, whether it wrote a register."""
         return [self._apply(command) for command in commands]
 
     def _apply(self, data: bytes) -> bool:
         self.commands += 1
         if not data.startswith(b"\x93"):
-            return False  # filler of a burst
+            return False  # a filler command, sent only to generate load
         key, expected, value = msgpack.unpackb(data)
         if expected is not False and self.values.get(key) != expected:
             return False

@@ -70,7 +70,7 @@ class Oracle:
         self.wiped: set[NodeId] = set()
 
     def note_message(self, message: Message) -> None:
-        """Check a message that leaves a node."""
+        """Check that an outgoing message does not grant a second vote in the same term."""
         if isinstance(message, VoteReply) and message.granted and not message.pre_vote:
             key = (message.storage_id, message.term)
             earlier = self.votes.setdefault(key, message.to)
@@ -81,7 +81,7 @@ class Oracle:
                 )
 
     def note_write(self, node: ObservedNode, entries: list[Entry]) -> None:
-        """Check new entries of a node's log."""
+        """Check that the entries appended to a node's log satisfy the log matching property."""
         known = self.entries
         previous = node.core._node.log.term(entries[0].index - 1)
         for entry in entries:
@@ -97,7 +97,7 @@ class Oracle:
             previous = entry.term
 
     def note_applied(self, node: ObservedNode, entries: list[Entry]) -> None:
-        """Check entries that a node applies."""
+        """Check that a node applies exactly the committed entries, in order."""
         if entries[0].index != node.machine.index + 1:
             raise BreachError(
                 f"state-machine safety: node {node.id} applies {entries[0].index} after"

@@ -61,8 +61,7 @@ class Plan:
     encoded: bool = False
     """Whether messages are encoded and decoded."""
     registered: bool = True
-    """Whether the first configuration has the storages' identities. Otherwise the leader adds
-    them."""
+    """Whether the initial membership lists the storage ids; if not, the leader adds them."""
 
 
 FAULTS = (

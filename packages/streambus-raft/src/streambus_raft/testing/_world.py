@@ -190,7 +190,7 @@ class SimulatedNode:
         self.up = False
         random = self.random
         if self.core._node.term > self.disk.memory.hard_state.term:
-            # No write had this term yet, so no other node knows it.
+            # This term was never written to storage, so no other node has seen it.
             self.seen_term = self.disk.memory.hard_state.term
         self.disk.crash(
             random.randint(0, len(self.disk.unsynced)), random.randint(0, 4), random.randint(0, 3)

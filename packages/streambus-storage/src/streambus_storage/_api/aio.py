@@ -215,7 +215,7 @@ def _trio() -> Any:
 
 def _asyncio() -> Any:
     """Return asyncio without importing it, which would double this package's import time."""
-    return sys.modules["asyncio"]  # a program that runs it has imported it
+    return sys.modules["asyncio"]  # a program that runs asyncio has imported it
 
 
 async def in_thread(function: Callable[[], T]) -> T:
@@ -231,7 +231,7 @@ async def in_thread(function: Callable[[], T]) -> T:
 
 
 async def in_thread_shielded(function: Callable[[], None]) -> None:
-    """Call a function in a worker thread even if the task is cancelled: for cleaning up."""
+    """Run a clean-up function in a worker thread, even if the calling task is cancelled."""
     if trio := _trio():
         with trio.CancelScope(shield=True):
             await trio.to_thread.run_sync(function)

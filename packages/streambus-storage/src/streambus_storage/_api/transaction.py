@@ -226,7 +226,7 @@ class Transaction(Mapping, Prefixable["Transaction"]):
             self.put(key, value)
 
     def _open_work(self) -> TransactionState:
-        """Raise `ClosedError` if the transaction or the tree has ended."""
+        """Return the transaction's state; raise `ClosedError` if it ended or the tree is closed."""
         work = self._work
         work.check()
         if work.ended:

@@ -60,7 +60,7 @@ class PackedRuns:
     def __init__(self) -> None:
         self._newest: dict[bytes, bytes | None] = {}
         self._runs: list[_Run] = []
-        self._first_keys: list[bytes] = []  # of all chunks
+        self._first_keys: list[bytes] = []  # the first key of every chunk
         self._pack = msgpack.Packer().pack
 
     def add(self, keys: list[bytes], values: list[bytes | None]) -> None:

@@ -109,7 +109,8 @@ def targets(version: Version, options: Options) -> Targets:
         base -= 1
         bytes_left //= options.level_multiplier
         sizes[base] = max(bytes_left, options.level1_bytes // options.level_multiplier)
-    # Levels above the base that hold tables (from other options) are drained first.
+    # Levels above the base level may hold tables written under different options. Those levels are
+    # drained first.
     occupied = next((lv for lv in range(1, LEVELS) if version.levels[lv]), DEEPEST)
     return Targets(min(base, occupied), tuple(sizes))
 
@@ -191,7 +192,7 @@ def isolated(version: Version) -> list[TableMeta]:
     """Return the tables of level 0 that share no key range with any other table."""
     ordered = sorted(version.levels[0], key=lambda table: table.lower)
     found: list[TableMeta] = []
-    reach = b""  # no table before this one ends after it
+    reach = b""  # the largest upper bound of the preceding tables
     for at, table in enumerate(ordered):
         following = ordered[at + 1] if at + 1 < len(ordered) else None
         if (

@@ -56,7 +56,7 @@ class Flusher:
         self._failures = 0
         self._error: StorageError | None = None  # from the last flush
         self._helper = Helper(store, self._free_deferred)
-        self._announced = -1  # the log segment of the last memtable that a bulk load announced
+        self._announced = -1  # WAL segment of the last memtable that triggered a helper warm-up
         self._is_expecting = False
         self.worker = store.scheduler.worker("streambus-storage-flush", self._step)
 

@@ -48,7 +48,7 @@ ATTEMPT_SECONDS_MAX = 10.0
 PAUSE_SECONDS = 0.001
 
 UNDISTURBED_ATTEMPTS = 3
-"""After this many failures without a concurrent write, an error counts as permanent."""
+"""Number of failed reads, with no concurrent write, after which a read-only tree gives up."""
 
 
 class Fingerprint(NamedTuple):

@@ -154,14 +154,14 @@ class Store:
         self.closing = False
         self.is_child = False
         self.hold_lock = threading.Lock()
-        self.held = False  # True: an ingest keeps writers out
+        self.held = False  # True while a bulk load blocks writes
         self.failure: StorageError | None = None
         self.background_error: StorageError | None = None
         self.pace = FREE
         self.throttle = WriteThrottle()
         self.gate = manifest is None  # True: writers must take the slow path
         self.last_sequence = replayed.last_sequence
-        self.unsynced: list[SegmentWriter] = []  # rotated away, perhaps not synced, oldest first
+        self.unsynced: list[SegmentWriter] = []  # earlier WAL segments, oldest first
         self.segment = segment
         self.prepared: SegmentWriter | None = None
         self.reserve = reserve
@@ -232,7 +232,7 @@ class Store:
         self.manifest_lock = threading.Lock()
         self.write_lock = threading.Lock()
 
-    # -- what writers and readers ask ------------------------------------------------------
+    # -- queries for writers and readers ---------------------------------------------------
 
     def present(self) -> TreeState:
         """Return the current state.
@@ -306,13 +306,13 @@ class Store:
         Skipped if newer writes exist, because every WAL record carries that number.
         """
         with self.write_lock:
-            # The next write carries the mark for free; without it, damage to the last record could
-            # not be told from a torn tail.
+            # Without a later record that stores the durable sequence number, recovery could not
+            # distinguish corruption of the last record from a torn write.
             if self.segment is not None and self.last_sequence == durable:
                 record = encode_mark(self.segment.seed, durable + 1, durable)
                 try:  # noqa: SIM105 - every durable write waits for this, and `suppress` is slow
                     self.segment.file.append(record)
-                except OSError:  # only the mark is lost, no data
+                except OSError:  # only the sync marker is lost, no data
                     pass
 
     @contextlib.contextmanager
@@ -354,7 +354,7 @@ class Store:
         return self.pace.pressure
 
     def is_urgent(self) -> bool:
-        """Report whether writers wait for flush or compaction."""
+        """Report whether writes are stopped until flush or compaction catches up."""
         return self.pace.pressure is Pressure.STOP
 
     def is_overfull(self) -> bool:
@@ -500,7 +500,7 @@ class Store:
             error = translated(path, "append", exc)
             if isinstance(error, DiskFullError):
                 raise error from exc
-            # The edit may have reached the disk whole: keep the files of both states.
+            # The complete edit may be on disk, so keep the files of both the old and new version.
             self.fail(error)
             raise TreeFailedError(error) from exc
         try:

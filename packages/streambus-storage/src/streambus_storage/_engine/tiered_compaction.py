@@ -159,7 +159,7 @@ class TieredCompactor:
         return [single_table(store.file_system, store.directory, t, cache, files) for t in tables]
 
     def _run_next(self) -> bool:
-        if is_requested := self.is_purge_requested:  # first, so that the version has its deletes
+        if is_requested := self.is_purge_requested:  # read before the version, to see all deletes
             self.is_purge_requested = False
         version, now = self._version(), self._store.scheduler.now()
         self._schedule.update(version, now, self._new_pacer().tick)

@@ -94,7 +94,7 @@ class Helper:
     """The helper process of one worker. Not thread-safe, except for `abandon`."""
 
     def __init__(self, store: Store, meanwhile: Callable[[], None] = lambda: None) -> None:
-        """``meanwhile`` is called when the helper has been given a job."""
+        """Set up without starting the process; ``meanwhile`` is called while a job is running."""
         self._store = store
         self._meanwhile = meanwhile
         self._process: subprocess.Popen[bytes] | None = None

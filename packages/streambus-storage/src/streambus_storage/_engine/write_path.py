@@ -327,7 +327,7 @@ class Writer:
                 store.target = following, fresh
         return active, True
 
-    # -- the gate --------------------------------------------------------------------------
+    # -- write stalls and throttling -------------------------------------------------------
 
     def _pass_gate(self, size: int, *, frees: bool = False) -> None:
         """The slow path: reject, throttle or stall a write, and return when it may proceed.
@@ -383,7 +383,10 @@ class Writer:
         return isinstance(self._store.background_error, DiskFullError)
 
     def _may_grow(self, frees: bool) -> bool:
-        """Whether a write may proceed on a full disk: it ``frees`` space, and is small enough."""
+        """Whether a write is allowed on a full disk.
+
+        The write must free space, and the memtable must be below `FREEING_FACTOR` times its limit.
+        """
         return frees and self._store.present().active.bytes < FREEING_FACTOR * self._memtable_bytes
 
     def _check_room(self, frees: bool) -> None:

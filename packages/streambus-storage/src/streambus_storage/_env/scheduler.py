@@ -83,7 +83,7 @@ class ThreadWorker:
         self._due: float | None = None  # monotonic time of the earliest wake asked for
         self._stopped = False
         self._thread: threading.Thread | None = None
-        self._inline = False  # a step runs in a thread that woke it
+        self._inline = False  # True while steps run in the thread that called `wake`
 
     def wake(self, delay_seconds: float = 0.0) -> None:
         """See `Worker.wake`."""
@@ -93,8 +93,8 @@ class ThreadWorker:
                 return
             if self._thread is not None:
                 self._ring()
-                self._due = due  # set last: if a signal handler raised before the ring, later wakes
-                return  # would see the worker as due and never ring
+                self._due = due  # set last: if a signal handler raised before `_ring`, later calls
+                return  # would see the worker as scheduled and never wake the thread
             self._due = due
             if self._inline or self._start():
                 return
@@ -171,7 +171,7 @@ class ThreadScheduler:
     """The default `Scheduler`, based on threads and the monotonic clock."""
 
     def __init__(self) -> None:
-        self._waiting: list[threading.Lock] = []  # each is taken until the next `notify`
+        self._waiting: list[threading.Lock] = []  # one lock per waiter, released by `notify`
 
     def worker(self, name: str, step: Step) -> Worker:
         """See `Scheduler.worker`."""

@@ -119,7 +119,7 @@ def _install(
         if newest is not None:
             flusher.wait(newest)
         sequence = store.last_sequence + 1
-        may_be_named = False  # by the manifest
+        may_be_named = False  # whether the manifest may list the new tables
         try:
             with store.order_lock:
                 with translate(store.directory, "ingest"):

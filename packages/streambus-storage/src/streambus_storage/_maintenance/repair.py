@@ -145,7 +145,7 @@ def repair(path: str | os.PathLike[str], options: Options | None = None) -> Repa
 
 
 class _Repair:
-    """One repair. The directory is locked."""
+    """The state of one repair run. The caller holds the directory lock."""
 
     def __init__(self, directory: str, options: Options) -> None:
         self._directory = directory
@@ -339,7 +339,7 @@ class _Repair:
         self._made.append(path)
         return number, path
 
-    # -- the end -----------------------------------------------------------------------------
+    # -- WAL salvage and the new manifest ----------------------------------------------------
 
     def _with_log(self, version: Version, state: ManifestState) -> Version:
         """Return the version with the WAL's writes added as the newest data."""
@@ -349,8 +349,9 @@ class _Repair:
             self._keep(exc.path)
 
         if self._report.guessed:
-            # Flushes go in order. The flush of a kept segment is complete if the next segment is
-            # kept too, or is gone. Replaying it would put its values over newer ones.
+            # Memtables are flushed in order. A value log segment was therefore fully flushed if a
+            # later segment is also a value log, or if the next segment was deleted. Replaying such
+            # a segment would overwrite newer values.
             kept, there = version.value_log_segments(), set(self._listing.segments)
             flushed = {n for n in kept if n < max(kept) or n + 1 not in there}
             segments = [Segment(n) for n in self._listing.segments if n not in flushed]
@@ -373,7 +374,7 @@ class _Repair:
             next_segment=max([state.next_segment - 1, *listing.segments]) + 1,
         )
         self._fs.sync_directory(self._directory)
-        self._made = []  # the new manifest may be valid after an error; else an open removes them
+        self._made = []  # keep the new tables after an error: the new manifest may list them
         manifest = Manifest(self._fs, self._directory, max(listing.manifests, default=0) + 1, fresh)
         manifest.close()
         remove_orphans(self._fs, self._directory, listing, fresh, manifest.number, RecoveryReport())
@@ -387,7 +388,7 @@ class _Repair:
         name = path + DAMAGED
         try:
             self._fs.link(path, name)
-        except OSError:  # it is missing, or has the name already
+        except OSError:  # the file is missing, or the link already exists
             with contextlib.suppress(OSError):
                 self._fs.create(name).close()
         else:

@@ -146,7 +146,7 @@ def _value_steps(
     if RawValue not in map(type, block.values):
         yield Scrubbed(size_bytes, None)
         return
-    has_sound = False  # a readable entry has come since the last step
+    has_sound = False  # whether an intact entry was read since the last yield
     for key, value in zip(block.keys, block.values, strict=True):
         if value is None or inside(hidden, key):
             continue

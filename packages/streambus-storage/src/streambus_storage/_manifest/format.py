@@ -156,7 +156,7 @@ def edit_parts(edit: ManifestEdit, number: int) -> list[bytes | memoryview]:
         | ({"extents": []} if extents else {})
     )
     parts: list[bytes | memoryview] = [payload]
-    if extents:  # they replace the empty array in the last byte
+    if extents:  # the extents replace the empty array in the payload's last byte
         head = packer.pack_array_header(1 + len(extents)) + packer.pack(EXTENTS_VERSION)
         parts = [payload[:-1], head]
         for table, each in extents.items():

@@ -93,12 +93,12 @@ class Sublevels:
 
     @property
     def depth(self) -> int:
-        """The number of sublevels above the lowest."""
+        """The number of sorted runs (sublevels) above the lowest; 0 if no tables overlap."""
         return len(self._runs) - 1
 
     @property
     def extent_count(self) -> int:
-        """The number of extents."""
+        """The total number of key ranges (extents) that the tables occupy."""
         return sum(map(len, self._runs))
 
     def recency(self, number: int) -> tuple[int, int]:
@@ -123,13 +123,16 @@ class Sublevels:
     def walks(
         self, start: bytes, stop: bytes, *, reverse: bool
     ) -> Iterator[Iterator[tuple[TableMeta, bytes, bytes]]]:
-        """Yield for each sublevel, newest first, its extents clipped to [start, stop)."""
+        """Yield one iterator per sorted run (sublevel), newest first.
+
+        Each iterator yields (table, lower, upper) for the run's key ranges within [start, stop).
+        """
         for run in reversed(self._runs):
             if run and start < self._upper(run[-1]) and self._lower(run[0]) < stop:
                 yield self._walk(run, start, stop, reverse)
 
     def region(self, key: bytes) -> tuple[bool, bytes]:
-        """Return whether ``key`` lies in an extent, and where that extent or gap ends."""
+        """Return whether a table's key range contains ``key``, and where that range or gap ends."""
         end = END_OF_KEYS
         for run in self._runs:
             at = self._seek(run, key)
@@ -203,7 +206,7 @@ class Sublevels:
         """Build the index from scratch, placing each table above the older tables it overlaps."""
         run = _Run("Q")
         lifted: set[int] = set()
-        reach = b""  # no earlier extent ends after it
+        reach = b""  # the largest upper bound of the preceding extents
         unfinished: list[tuple[bytes, int]] = []  # the ends and references of earlier extents
         for references, lowers, uppers in _windows(self._extents):
             order = sorted(range(len(lowers)), key=lowers.__getitem__)

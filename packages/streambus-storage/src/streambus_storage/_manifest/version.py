@@ -182,7 +182,7 @@ class Version:
 
 
 def is_covered(table: TableMeta, holes: RangeTombstones) -> bool:
-    """Report whether range deletes hide every extent of a table."""
+    """Report whether range tombstones cover every key range that a table occupies."""
     if min(holes.at(table.lower), holes.at(table.upper[:-1])) <= table.clean:
         return False
     left = visible(table.lower, table.upper, holes.above(table.clean, table.lower, table.upper))

@@ -117,7 +117,7 @@ class KeyOrder:
         runs = [late] if late and (is_last or len(late) >= LATE_KEYS_MAX) else []
         late = [] if runs else late
         moment = len(self._runs) + len(runs), late
-        self._runs += runs  # no call from here on: see the module's last rule
+        self._runs += runs  # no calls below: a signal handler could interrupt the update
         self._late, self.ordered = late, ordered
         return moment
 
@@ -139,17 +139,18 @@ class KeyOrder:
             else:
                 keys, begin = keys + more, stop
             left -= len(more)
-        if late and not left:  # only nearer keys matter, and there is seldom one
+        if late and not left:  # narrow the range to keys that could displace a result
             low, high = (keys[0], high) if reverse else (low, keys[-1])
         if late and (more := _cut(late, low, high, count, reverse)):
-            keys = [*dict.fromkeys(sorted(keys + more))]  # a late key may be in a span by now
+            keys = [*dict.fromkeys(sorted(keys + more))]  # a key may be in both lists by now
             return keys[-count:] if reverse else keys[:count]
         return keys
 
     def following(self, low: bytes, count: int) -> list[bytes] | None:
-        """Return the first ``count`` keys from ``low`` on, if one merged span has them; else None.
+        """Return the first ``count`` keys at or after ``low``, if no sorting or merging is needed.
 
-        A fast path of `some` for the current state. Call under the write lock.
+        Returns None unless a single cached key range (span) contains all of those keys. This is a
+        fast path of `some` for the current state. Call under the write lock.
         """
         if self._late or self.ordered < len(self._entries):
             return None

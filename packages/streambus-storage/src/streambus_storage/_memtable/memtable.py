@@ -158,7 +158,7 @@ class MemTable:
             if entries.keys().isdisjoint(keys):
                 versions = zip(range(sequence, sequence + count), values, strict=True)
                 fresh = dict(zip(keys, versions, strict=True))
-            if len(fresh) < count:  # older versions matter
+            if len(fresh) < count:  # some keys are overwritten, and snapshots may need them
                 for key, value in zip(keys, values, strict=True):
                     self.put(sequence, key, value, snapshot)
                     sequence += 1
@@ -290,7 +290,7 @@ def merged(
         count = min(few, SPARE_KEYS + 2 * few // len(views))
         owners: dict[bytes, MemTable] = {}
         edges: list[bytes] = []  # the last key fetched from each memtable
-        for memtable, _, moment in reversed(views):  # the newest comes last, and stays
+        for memtable, _, moment in reversed(views):  # oldest first, so that the newest wins
             keys = memtable.order.some(moment, low, high, count, reverse=reverse)
             if keys:
                 owners.update(dict.fromkeys(keys, memtable))

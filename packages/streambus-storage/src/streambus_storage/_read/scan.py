@@ -50,7 +50,7 @@ class Release:
         """Run the callback, unless it has already run."""
         try:
             callback = self._callback.pop()
-        except (IndexError, AttributeError):  # none yet: a signal handler raised in `__init__`
+        except (IndexError, AttributeError):  # already run, or `__init__` was interrupted
             return
         callback()
 
@@ -287,7 +287,7 @@ def live(
                 yield [pair[0] for pair in pairs], [pair[1] for pair in pairs]
             continue
         for key, value in reversed(pairs) if reverse else pairs:
-            yield [key], [_read(value)]  # one at a time: large values are read when wanted
+            yield [key], [_read(value)]  # load large values lazily, one at a time
             check()
 
 

@@ -95,7 +95,7 @@ def opened(data: Stored, path: str, offset: int) -> tuple[Stored | bytes, int]:
     if size < 0:
         raise CorruptionError(path, offset, "a block is truncated")
     codec, checksum = _TRAILER.unpack_from(data, size)
-    if checksum != xxh3_64_intdigest(data[: size + 1], offset):  # 8 KiB: a view costs more
+    if checksum != xxh3_64_intdigest(data[: size + 1], offset):  # a copy is faster at 8 KiB
         raise CorruptionError(path, offset, "a block's checksum does not match")
     if codec == CODEC_NONE:
         return data, size

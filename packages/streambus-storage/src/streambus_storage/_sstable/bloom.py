@@ -53,7 +53,7 @@ def build_slices(
 ) -> Iterator[Filter | None]:
     """Build a filter incrementally: yield None after each slice, and finally the filter."""
     count = max(1, -(-len(hashes) * bits_per_key // 64))
-    words = array("Q", bytes(8 * count))  # a fifth of a list's memory: it is written at random
+    words = array("Q", bytes(8 * count))  # a fifth of a list's size, so fewer CPU cache misses
     pair = _PAIR
     for begin in range(0, len(hashes), slice_keys):
         for h in hashes[begin : begin + slice_keys]:

@@ -80,7 +80,7 @@ MISSING = Missing()
 
 
 def marks_of(hashes: array[int]) -> bytes:
-    """Return the low byte of each key's hash."""
+    """Return the low byte of each key's hash, a fingerprint for finding the key in its block."""
     return hashes.tobytes()[_LOW_BYTE::8]
 
 

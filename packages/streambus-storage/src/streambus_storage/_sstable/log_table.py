@@ -55,7 +55,7 @@ class _SparseSlots(dict[int, Any]):
 
 
 class LogTable(Table):
-    """A table whose index is evicted with its handle."""
+    """A table of a tiered tree, which drops its block index when its file handle is evicted."""
 
     def evict_handle(self) -> None:
         """See `Table.evict_handle`."""

@@ -123,7 +123,7 @@ class Table:
         self._filter_known = False
 
     def renew_in_child(self, cache: BlockCache, open_files: OpenFiles) -> None:
-        """Renew the locks in a forked child, where their holders do not exist."""
+        """Replace the locks and caches after a fork, as a parent's thread may have held a lock."""
         self._cache, self._open_files = cache, open_files
         self._lock = threading.Lock()
         self.blocks = self._new_slots(len(self.blocks))
@@ -247,7 +247,7 @@ class Table:
         return index
 
     def _adopt(self, index: TableIndex) -> TableIndex:
-        """Prepare for caching the blocks of an index; return the index in the form to keep."""
+        """Allocate a cache slot for each block in ``index``, and return the index to store."""
         if not self.blocks:
             self.blocks = self._new_slots(len(index.offsets))
             self._history = new_history(len(index.offsets))

@@ -123,7 +123,7 @@ class TableWriter:
         self._lengths: list[int] = []
         self._counts: list[int] = []
         self._lower = b""
-        self._left = Piece([], [])  # less than a block, waiting
+        self._left = Piece([], [])  # buffered entries that do not fill a block yet
         self._log: LogPart | None = None
 
     def extend(self, piece: Piece) -> None:

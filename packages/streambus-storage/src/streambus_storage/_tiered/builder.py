@@ -147,7 +147,7 @@ class TieredBuilder:
         self._done: dict[str, TableMeta] = {}  # by path
         self._prefix: bytes | None = None
         self._stream = _MAIN
-        self._end = b""  # of the current extent, at the latest
+        self._end = b""  # the key at which the current extent must end
         self._continues = False  # the current extent has entries
 
     def add(self, keys: list[bytes], values: list[Any]) -> None:

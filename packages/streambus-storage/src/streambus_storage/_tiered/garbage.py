@@ -141,7 +141,7 @@ class PurgeSchedule:
         self.deadlines: dict[int, float] = {}
         self._options = options
         self._opened = opened
-        self._sequence = -1  # of the last version
+        self._sequence = -1  # the sequence number of the last version examined
         self._known: set[int] = set()
         self._deleted_bytes: dict[int, float] = {}  # a cache, by table number
 
@@ -175,7 +175,7 @@ class PurgeSchedule:
         return table.data_bytes - self._deleted_bytes[table.number]
 
     def make_due(self, now: float) -> None:
-        """Move every deadline to ``now``."""
+        """Make all scheduled table rewrites due at time ``now``."""
         self.deadlines = dict.fromkeys(self.deadlines, now)
 
     def _newly_deleted(self, version: Version, tick: Callable[[int], None]) -> dict[int, bool]:

@@ -105,7 +105,8 @@ def scan_segment(
         if isinstance(record, str):
             yield offset, record
             return
-        # A mark repeats the sequence number of its time; an ingest may have come after that.
+        # A sync marker may carry an older sequence number than expected, because a later bulk load
+        # uses up a sequence number without writing to the WAL.
         if record.sequence != next_sequence and not (
             record.is_mark and record.sequence < next_sequence
         ):

@@ -119,8 +119,8 @@ class File:
         data, start = self.data, self.synced
         if mode == "torn":
             return bytes(data[: source.randint(start, len(data))])
-        # The length may have reached the platter when the blocks have not: they read as zeros,
-        # or as stale data.
+        # The file length may have reached the disk before the data blocks. Those blocks then read
+        # as zeros or as stale data.
         end = source.randint(start, len(data)) if source.random() < 0.5 else len(data)
         left = bytearray(data[:end])
         at = start

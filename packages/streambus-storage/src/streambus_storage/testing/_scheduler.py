@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 Step = Callable[[], bool]
 
 STEPS_MAX = 1_000_000
-"""Steps in one run before it counts as a livelock; a real test needs some hundreds."""
+"""Number of steps in one run that indicates a livelock; a typical test needs a few hundred."""
 
 
 class DeadlockError(AssertionError):
