@@ -75,7 +75,7 @@ class EmbeddedBroker:
         self._log_stream = log_stream
         self._temporary: str | None = None
         self._thread: threading.Thread | None = None
-        self._process = 0  # the id of the process that has started it
+        self._process = 0  # the id of the process that started the broker
         self._loop: asyncio.AbstractEventLoop | None = None
         self._stop: asyncio.Event | None = None
         self._error: BaseException | None = None

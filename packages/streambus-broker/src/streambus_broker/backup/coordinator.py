@@ -347,7 +347,7 @@ class BackupCoordinator:
                 self._forget_checks()
             self.ledger = found
             self._keep_times(found)
-            return False  # the next run knows where partitions end
+            return False  # the next run will have the partitions' end offsets
         ledger, repository = self.ledger, self._place
         assert repository is not None
         loop = asyncio.get_running_loop()
@@ -430,7 +430,7 @@ class BackupCoordinator:
                 broker_id, request, BackupSaveResponse, _STORE_S
             )
         except (PeerError, TimeoutError):
-            return None  # any object that it stored is ignored
+            return None  # no manifest will list an object that the broker has stored
         return found
 
     async def tidy(self) -> None:

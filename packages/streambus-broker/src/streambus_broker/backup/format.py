@@ -1,4 +1,6 @@
-"""Encoding of backup objects: headers, digests, encryption, manifests. Pure but for the nonce.
+"""Encoding of backup objects: headers, digests, encryption and manifests.
+
+The functions are pure, except that encryption generates a random nonce.
 
 Every object begins with a header of 24 bytes: ``SBB1``, an encryption flag byte, three zeros, and
 the XXH3-128 of the rest.

@@ -80,7 +80,7 @@ class Ledger:
         self._noted = RestorePoint(-1, {}, b"")  # the next restore point is a delta against this
         self._pending: deque[RestorePoint] = deque()
         self._restarted: set[int] = set()
-        self._drop_epochs: dict[int, int] = {}  # the last drop that was handled, by partition
+        self._drop_epochs: dict[int, int] = {}  # epoch of the last forced promotion, by partition
 
     # --- what is in the bucket -----------------------------------------------------------------
 
@@ -156,7 +156,7 @@ class Ledger:
             self._inherited[partition_id] = inherited
 
     def note_drop(self, partition_id: int, first_epoch: int) -> None:
-        """Restart a partition's backup if a link promotion may have dropped saved records.
+        """Restart a partition's backup if a forced link promotion may have dropped saved records.
 
         The dropped records belong to leader epochs before ``first_epoch``.
         """
@@ -181,7 +181,10 @@ class Ledger:
         )
 
     def _compare(self, reported: PartitionEnds) -> None:
-        """Forget the records that a leader's log has lost, saved ones and unsaved ones."""
+        """Compare leader epochs, and stop tracking the records that the leader's log has lost.
+
+        If any lost record is already in the backup, the partition is saved again from the start.
+        """
         partition_id, epochs = reported.partition_id, LeaderEpochs()
         for each in reported.epochs or ():
             epochs.begin(*each)
@@ -280,7 +283,7 @@ class Ledger:
         and the leader has not reported that deletion yet.
         """
         if piece.partition_id in self._restarted and piece.partition_id in self._drop_epochs:
-            return False  # it may have been read before the drop
+            return False  # possibly read before a forced promotion dropped records
         end = self.ends.get(piece.partition_id)
         return (
             end is not None

@@ -86,14 +86,14 @@ class Planner:
     def __init__(self, at_ms: int) -> None:
         self._at_ms = at_ms
         self._objects = PackedObjects()
-        self._void_before: dict[int, int] = {}  # by partition: how many objects are void
+        self._void_before: dict[int, int] = {}  # objects before a truncation, by partition
         self._ends: dict[int, End] = {}
         self._metadata = b""
         self._first_ms = self._last_ms = self._exact_ms = -1
         self._count = 0  # objects that the restore point may need
         self._void_then: dict[int, int] = {}
         self._passed = False
-        self._saved_before: dict[int, Saved] = {}  # by manifests before the first restorable one
+        self._saved_before: dict[int, Saved] = {}  # as of the oldest restorable manifest
 
     def take(self, manifest: Manifest, *, counts: bool = True) -> bool:
         """Apply the next manifest; return whether later manifests may be needed.

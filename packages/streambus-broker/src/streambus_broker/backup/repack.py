@@ -65,7 +65,7 @@ class Repacker:
         self._random = random
         self._pace = pace
         self._standing: Checkpoint
-        self._void_before: dict[int, int] = {}  # by partition: the number of a manifest
+        self._void_before: dict[int, int] = {}  # manifest of each partition's last truncation
         self._compacted: dict[int, SavedLog] = {}
 
     async def run(
@@ -192,7 +192,7 @@ class _Edition:
         self._mark = mark
         self._random = random
         self._objects: list[SavedObject] = []
-        # The pieces that are not stored yet, by partition; the outer key is `is_compacted`.
+        # The buffered offset ranges and their batches, by `is_compacted` and then by partition.
         self._waiting: dict[bool, dict[int, tuple[SavedPiece, bytearray]]] = {True: {}, False: {}}
         self._waiting_bytes = 0
 

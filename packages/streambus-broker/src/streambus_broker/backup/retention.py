@@ -113,7 +113,7 @@ async def let_go(repository: Repository, before_ms: int, swept: int = 0) -> Rete
     if not old:
         return RetentionResult(0, -1)
     known = await repository.marks(HORIZONS)
-    horizon = max([old[-1], *known])  # a longer retention period brings nothing back
+    horizon = max([old[-1], *known])  # the horizon stays even if retention is extended
     if not known or known[-1].number < horizon.number:
         with contextlib.suppress(FileExistsError):  # an earlier attempt created this marker
             await repository.create(horizon.name(HORIZONS), b"")

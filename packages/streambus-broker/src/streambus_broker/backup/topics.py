@@ -1,4 +1,4 @@
-"""Restores: the order of their steps, for a whole cluster and for single topics."""
+"""Runs the steps of a restore, for a whole cluster or for individual topics."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def choose(pattern: str, target: str, names: Iterable[str]) -> dict[str, str]:
 
 
 def without_retention(plan: Plan) -> Plan:
-    """Change a plan so that its topics keep their records, however old these are by now."""
+    """Disable retention for a restore plan's topics, so that old records are not deleted again."""
     saved = ClusterState()
     saved.load(plan.metadata)
     for topic in plan.topics:

@@ -211,7 +211,7 @@ class Uploader:
                 offset = _end_of(batches, span.stop_offset)
                 await pace.after_read(len(batches))
             is_behind |= builder.size_bytes >= limit
-            # Otherwise the log may have been truncated.
+            # If leadership changed during the reads, the log may have been truncated.
             if offset > start and replica.leading is leading:
                 piece = (span.partition_id, start, offset, position, builder.size_bytes - position)
                 pieces.append(SavedPiece(*piece, replica.stored.epochs.epoch_before(offset)))
@@ -288,7 +288,7 @@ def _holds(replica: Replica, piece: SavedPiece) -> bool:
     An unclean election or a link reversal may have truncated the log.
     """
     stored, end = replica.stored, piece.next_offset
-    if piece.last_epoch < stored.erased_epoch:  # a forced promotion may have dropped some
+    if piece.last_epoch < stored.erased_epoch:  # a forced promotion may have dropped records
         return False
     return end <= stored.log.high_watermark and stored.epochs.epoch_before(end) == piece.last_epoch
 

@@ -113,7 +113,7 @@ def rotate(
     folder = data_dir / "security"
     try:
         former = Authority.load(folder)
-        if former.has_predecessor and not drop:  # a certificate carries one bridge, not two
+        if former.has_predecessor and not drop:  # a chain links to one previous CA only
             _fail(
                 "nothing was changed: the last rotation is not finished, and another one would cut"
                 " off all clients that use the old CA's files; run `streambus"

@@ -98,8 +98,8 @@ def init(
         authority.check_valid()
     except AuthorityError as exc:
         _fail(str(exc), EXIT_USAGE)
-    # The draft is renamed last, so an interrupted command can be rerun. Delete that command's
-    # profile first, while the old draft still identifies it.
+    # The staging folder is renamed last, so an interrupted command can be rerun. Delete that
+    # command's client profile first, while the old staging folder still identifies the profile.
     for name in ("client.key", "ca.crt", "client.crt"):  # the last one identifies the profile
         (home / name).unlink(missing_ok=True)
     shutil.rmtree(draft, ignore_errors=True)
@@ -112,7 +112,7 @@ def init(
     _write_broker(authority, draft, first, places[first][0])
     sync_folder(data_dir)
     written = home.resolve()
-    if written.is_relative_to(folder.resolve()):  # the profile moves with the draft
+    if written.is_relative_to(folder.resolve()):  # stage the profile with the other files
         written = draft / written.relative_to(folder.resolve())
     admin = _user_files(authority, "admin")
     write_files(draft, {_OWN_PROFILE: admin["client.crt"]})

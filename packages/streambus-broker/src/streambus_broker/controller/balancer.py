@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from streambus_broker.controller.placement import Load
 
 Where = tuple[str, int]
-"""Topic and partition."""
+"""A topic name and a partition number."""
 
 
 def rebalance(

@@ -28,7 +28,7 @@ def highest(state: ClusterState) -> int:
 
 
 def check_rise(state: ClusterState, level: int) -> None:
-    """Check that the cluster can be raised to a level.
+    """Check that the cluster's metadata version can be upgraded to ``level``.
 
     Raises:
         RefusedError: The level is below the current level, or a broker does not support it.

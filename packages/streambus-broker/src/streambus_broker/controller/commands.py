@@ -810,7 +810,7 @@ def level_needed(command: Command) -> int:
 
 
 def brought_by(level: int) -> list[str]:
-    """The commands and fields that a level introduced, for the documentation."""
+    """List the commands and fields that a cluster version introduced, for the documentation."""
     kinds = [kind.__name__ for kind, since in LEVEL_OF.items() if since == level]
     return kinds + [
         f"{kind.__name__}.{each.name}"

@@ -29,7 +29,7 @@ STOPPED = "stopped"
 """Copying has stopped because the source's log no longer matches. An operator must intervene."""
 
 ATOMIC_LEVEL = 4
-"""The minimum cluster level of the source and the destination of an atomic link."""
+"""The minimum cluster version at both ends of an atomic link, which never splits a transaction."""
 
 OWN_SETTINGS = frozenset({"min_insync_replicas", "schema_validation"})
 """Topic settings that a link does not copy, because they depend on the destination cluster."""
@@ -162,7 +162,7 @@ class CopyRecord(NamedTuple):
 
     @property
     def all_drops(self) -> tuple[Drop, ...]:
-        """The drops of all promotions, oldest first."""
+        """The offset ranges that forced promotions have deleted from this topic, oldest first."""
         return (*self.former_drops, *self.drops)
 
     def row(self) -> tuple[Any, ...]:
@@ -205,7 +205,7 @@ class TopicCheckpoint(NamedTuple):
         return self.ends[partition], self.undecided[partition]
 
     def stable(self, partition: int) -> int:
-        """The offset below which a promotion drops nothing from a partition."""
+        """Return a partition's last stable offset; a forced promotion keeps all earlier records."""
         end, undecided = self.of(partition)
         return undecided[0][0] if undecided else end
 
@@ -226,16 +226,23 @@ class Checkpoint(NamedTuple):
     offsets: tuple[LinkOffset, ...]
 
     def covering(self, name: str, topic_id: bytes, copy: CopyRecord) -> TopicCheckpoint | None:
-        """The state to which a forced promotion rolls a copy back; None if there is none."""
+        """Return the offsets to which a forced promotion rolls a mirrored topic back.
+
+        Returns None if this checkpoint does not cover the topic.
+        """
         if (known := self.topics.get(name)) is not None:
             return known if known.ends and known.topic_id == topic_id else None
-        # A later topic was empty, unless it has a history from a reversal or from compaction.
+        # A topic added after the checkpoint counts as empty at that time, unless a link reversal or
+        # compaction at the source shows that the topic has older records.
         if self.time_ms < 0 or copy.state == REWINDING or copy.cuts or any(copy.cleaned.values()):
             return None
         return TopicCheckpoint(topic_id, (), ())
 
     def compaction_limit(self, name: str, topic_id: bytes, partition: int) -> int | None:
-        """The offset up to which a copy may be compacted; None for an excluded topic."""
+        """Return the offset up to which a mirrored partition may be compacted.
+
+        Returns None if this checkpoint excludes the topic.
+        """
         known = self.topics.get(name)
         if known is None or known.topic_id != topic_id:
             return 0

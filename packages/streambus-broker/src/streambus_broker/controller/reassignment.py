@@ -113,7 +113,7 @@ def finish(record: PartitionRecord, electable: Electable, overrides: Overrides) 
 
 
 def _only(record: PartitionRecord, live: Collection[int]) -> PartitionRecord:
-    """The record as if dead replicas had left the in-sync set."""
+    """Return the partition's record with dead replicas removed from the ISR."""
     return election.with_in_sync(record, [each for each in record.in_sync if each in live])
 
 

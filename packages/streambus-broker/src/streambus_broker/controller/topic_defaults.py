@@ -44,7 +44,7 @@ _ALL_BUILT_IN = BUILT_IN | BROKER_SETTINGS
 SETTING_NAMES = {key: PREFIX + key if key in BUILT_IN else key for key in _ALL_BUILT_IN}
 """Maps each key that brokers report to the name of the matching broker and cluster setting."""
 AT_CREATION = "min_insync_replicas"
-"""This default is copied into a topic when the topic is created."""
+"""The setting whose default is copied into a topic at creation, and not updated afterwards."""
 _LARGER_KEEPS_MORE = frozenset(
     key for key, value in _ALL_BUILT_IN.items() if isinstance(value, int) and key != AT_CREATION
 )
@@ -111,7 +111,7 @@ class TopicDefaults(NamedTuple):
         return TopicDefaults(decided, reports)
 
     def after_restore(self, saved: TopicDefaults) -> TopicDefaults:
-        """Take over the defaults of a restored cluster."""
+        """Merge the topic defaults from a backup (``saved``) into this cluster's defaults."""
         restored = {
             key: restored_value(key, value, self.decided.get(key, value))
             for key, value in saved.decided.items()

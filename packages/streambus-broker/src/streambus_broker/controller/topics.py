@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 TOPIC_NAME_CHARACTERS_MAX = 249  # as in Kafka, so that migrated topics keep their names
 PARTITIONS_PER_TOPIC_MAX = 10_000
 _FIRST_EPOCH_MAX = 1 << 30  # half of the range of an epoch
-_FLOOR_LEVEL = 3  # from this level on, brokers keep a floor of free space
+_FLOOR_LEVEL = 3  # from this cluster version on, brokers reserve free disk space
 _TOPIC_NAME = re.compile(r"[A-Za-z0-9._-]+")
 
 

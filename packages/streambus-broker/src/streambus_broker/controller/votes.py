@@ -167,7 +167,7 @@ def _replace(state: ClusterState, status: Status, old: BrokerRecord) -> Step:
     if left:
         placed = any(old.broker_id not in record.removing for _, _, record in left)
         able = state.brokers.get(old.replaced_by)
-        if placed and able is not None and able.leads:  # it got new replicas meanwhile
+        if placed and able is not None and able.leads:  # the old broker gained replicas
             return Step(command=c.ReplaceBroker(old.broker_id, old.replaced_by))
         return NOTHING
     number, successor = NodeId(old.broker_id), NodeId(old.replaced_by)
@@ -188,10 +188,10 @@ def _replace(state: ClusterState, status: Status, old: BrokerRecord) -> Step:
             return handing if handing != NOTHING else _unless_harmful(status, *changes[1:])
         return _unless_harmful(status, *changes)
     if number == status.node_id:
-        return NOTHING  # it steps down once the change is committed
+        return NOTHING  # the controller steps down once its demotion is committed
     if (
         old.vote and replacement is not None and not replacement.vote
-    ):  # as after the loss of a voter's disk
+    ):  # the old broker was awaiting promotion, for example after a disk replacement
         return Step(command=c.SetVote(successor, wanted=True))
     return Step(command=c.RemoveBroker(number))
 

@@ -362,7 +362,7 @@ class Coordinator:
         dropped = overwrite(self.shard.transactions, name, partition_ids)
         group = self.shard.groups.get(name)
         if dropped and group is not None and group.members:
-            self._sessions_of(name).settled = False  # assignments may have waited for them
+            self._sessions_of(name).settled = False  # unblock partitions with pending offsets
         return entries + dropped
 
     def store(self, entries: Sequence[Entry]) -> None:

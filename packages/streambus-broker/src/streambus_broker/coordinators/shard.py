@@ -89,7 +89,10 @@ class Group:
         return claim is not None and claim.owner in self.members
 
     def claim_of(self, member_id: str, epoch: int) -> tuple[int, ClaimValue] | None:
-        """The partition that a member reads under this epoch; None if there is none."""
+        """Look up the partition that was assigned to a member with this ownership epoch.
+
+        Returns the partition's id and its ownership record, or None if the member does not own it.
+        """
         partition_id = self.by_epoch.get(epoch)
         if partition_id is None or member_id not in self.members:
             return None

@@ -291,7 +291,7 @@ class Transactor:
         known = self.known
         before = known.producers.get(name)
         self._store(entries, owner)
-        producer = known.producers[name]  # a successor may take the name during the wait
+        producer = known.producers[name]  # another producer may take over during the wait
         ending = (before or producer).transaction_id
         await self._coordinator.committed()
         ends_s = self._node.loop.time() + _MARKER_TIMEOUT_S
@@ -351,7 +351,7 @@ class Transactor:
         for name, offsets in held.items():
             group = self._coordinator.shard.groups.get(name)
             if group and group.members and not all(group.is_read(each[0]) for each in offsets):
-                self._coordinator.sessions(name).settled = False  # `place` has waited for this
+                self._coordinator.sessions(name).settled = False  # unblock the pending rebalance
             if marker.commit and offsets:
                 kept = claims.keep(group, name, offsets, now_ms)
                 entries += claims.in_transaction(group, name, kept)
@@ -362,7 +362,7 @@ class Transactor:
     # --- operators -----------------------------------------------------------------------------
 
     def describe(self, wanted: Iterable[int] | None) -> list[TransactionDescription]:
-        """Describe the given transactions, or else all unsettled transactions."""
+        """Describe the given transactions; for None, all that are open or still lack markers."""
         ids = self.unsettled() if wanted is None else wanted
         now_s = self._node.loop.time()
         found = []

@@ -89,7 +89,7 @@ def heartbeat(
     if known is None or declared != (known.name, known.client_id, known.rack, known.topics):
         member = MemberValue(beat.member_name, beat.client_id, host, beat.rack, beat.topics)
         last = next(reversed(group.members.values()), None)
-        if member == last:  # most members of a group are alike: they share their entry's value
+        if member == last:  # share one object between identical members, to save memory
             member = last
         entries.append(Entry(Key(Kind.MEMBER, group.name, beat.member_id), member))
     for returned in beat.returned:

@@ -142,7 +142,7 @@ class PendingHeartbeats:
         self._ending: dict[float, tuple[dict[PendingHeartbeat, None], asyncio.TimerHandle]] = {}
 
     def find(self, group: str, member_id: str) -> PendingHeartbeat | None:
-        """A member's entry; None while the member has no connection."""
+        """Look up a member's heartbeat state; None while the member has no connection."""
         heartbeats = self._by_group.get(group)
         return None if heartbeats is None else heartbeats.get(member_id)
 

@@ -69,7 +69,7 @@ def _check_transaction(
 ) -> None:
     if value.state is State.OPEN:
         _check(known.open_usage, value.owner, OPEN_MAX, "open transactions", "end some of them")
-    # An imposed abort comes from a recovery, and readers wait for it.
+    # An abort of a hanging transaction is exempt from the limit, because consumers wait for it.
     if not (value.reused or value.imposed or known.latest_of(transaction_id) >= 0):
         _check(known.outcome_usage, value.owner, limit, "transaction outcomes", _REMEDY)
 

@@ -280,7 +280,7 @@ def end(
         return [*_supersede(known, transaction_id, now_ms), Entry(key_of(transaction_id), ended)]
     if value.state is State.OPEN:
         ended = value._replace(state=wanted, ended_ms=now_ms)
-        if not (commit and value.reserved):  # an abort does not show that its producer has begun it
+        if not (commit and value.reserved):  # only a commit proves the reservation was used
             return [Entry(key_of(transaction_id), ended)]
         ended = ended._replace(reserved=False)
         return [*_supersede(known, transaction_id, now_ms), Entry(key_of(transaction_id), ended)]
